@@ -22,7 +22,7 @@ use svcnet_why::gather::{answer_url, ask};
 
 use super::local_agent::{InspectFlags, Output};
 use super::single_role::SingleRole;
-use super::{block_on, exit_code};
+use super::{block_on, exit_code, input};
 use crate::flags::{Cluster, address_and_port, namespaced};
 use crate::process::Process;
 use crate::settings::{Given, Problems};
@@ -125,7 +125,7 @@ enum Command {
 /// manifests. Ends with status 1 if anything is refused.
 #[derive(Debug, Args)]
 struct ReportArgs {
-    /// A manifest, or a directory of manifests; more by repeating this
+    /// A manifest, a directory of manifests, or - for standard input; more by repeating this
     #[arg(long, short, value_name = "PATH")]
     filename: Vec<PathBuf>,
     #[command(flatten)]
@@ -208,9 +208,9 @@ pub(super) fn explain(
     Ok(exit_code(explanation.arrives))
 }
 
-/// Reads a file, or all YAML and JSON files below a directory.
+/// Reads a file, standard input, or all YAML and JSON files below a directory.
 fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
-    if path.is_dir() {
+    if path != Path::new(input::STDIN) && path.is_dir() {
         let entries = std::fs::read_dir(path).with_context(|| format!("read {}", path.display()))?;
         let mut paths = entries
             .map(|entry| entry.map(|entry| entry.path()))
@@ -225,10 +225,8 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
             .filter(|path| is_manifest(path))
             .try_for_each(|path| read_files(path, objects));
     }
-    let text = svcnet_text::read(path).with_context(|| format!("read {}", path.display()))?;
-    objects
-        .add_manifest(&text)
-        .with_context(|| path.display().to_string())
+    let text = input::read(path)?;
+    objects.add_manifest(&text).with_context(|| input::name(path))
 }
 
 fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {

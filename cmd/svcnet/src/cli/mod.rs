@@ -16,6 +16,7 @@ mod datastore;
 mod dns;
 mod duration;
 mod ingress;
+mod input;
 mod inspect;
 mod inspection;
 mod isolation;

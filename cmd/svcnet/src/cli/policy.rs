@@ -1,6 +1,5 @@
 //! `svcnet policy`: what NetworkPolicies would deny.
 
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,8 +11,8 @@ use svcnet_policy::view::View;
 use svcnet_runtime::connect;
 use svcnet_why::gather::{ask, block_on, policy_objects, tracked_connections};
 
-use super::exit_code;
 use super::local_agent::InspectFlags;
+use super::{exit_code, input};
 
 /// Check the effect of NetworkPolicies
 #[derive(Debug, clap::Args)]
@@ -90,23 +89,9 @@ fn print(title: &str, findings: &[Finding]) {
     }
 }
 
-/// Reads a file, or standard input for `-`.
-fn text(path: &Path) -> io::Result<String> {
-    if path != Path::new("-") {
-        return svcnet_text::read(path);
-    }
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes)?;
-    svcnet_text::decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
-}
-
 /// Adds the policies and namespaces of a manifest.
 fn apply(path: &Path, namespace: &str, view: &mut View) -> anyhow::Result<()> {
-    let shown = match path.to_str() {
-        Some("-") => "standard input".to_string(),
-        _ => path.display().to_string(),
-    };
-    let text = text(path).with_context(|| format!("read {shown}"))?;
+    let (shown, text) = (input::name(path), input::read(path)?);
     let manifests = manifests::read(&text, namespace).with_context(|| shown.clone())?;
     if !manifests.skipped.is_empty() {
         let kinds = manifests.skipped.iter();

@@ -1,5 +1,8 @@
 //! What operators learn about the ingress: options that it does not serve, and its metrics.
 
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
 use svcnet_e2e::{Lab, binary, until};
 
 use super::get;
@@ -66,4 +69,39 @@ fn options_without_effect_are_named_and_dashboards_find_their_metrics() {
             "no {name} in {metrics}"
         );
     }
+}
+
+#[test]
+fn the_report_reads_standard_input_and_fails_for_restrictions() {
+    let report = |manifest: &str| {
+        let mut child = Command::new(binary())
+            .args(["ingress", "report", "-f", "-"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(manifest.as_bytes())
+            .unwrap();
+        let output = child.wait_with_output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code(), text)
+    };
+    let (code, text) = report(OBJECTS);
+    assert!(
+        code == Some(1) && text.contains("enable-modsecurity: refused"),
+        "{text}"
+    );
+    let (code, text) = report(&OBJECTS.replace("'true'", "'false'"));
+    assert!(
+        code == Some(0) && text.contains("worker-processes: without effect"),
+        "{text}"
+    );
+    assert!(!text.contains("enable-modsecurity"), "{text}");
+    let (code, text) = report("kind: [");
+    assert!(code != Some(0) && text.contains("standard input"), "{text}");
 }

@@ -1,0 +1,29 @@
+//! The input of `-f`: a file, or standard input for `-`.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+
+pub(super) const STDIN: &str = "-";
+
+/// The name of the input in errors.
+pub(super) fn name(path: &Path) -> String {
+    match path.to_str() {
+        Some(STDIN) => "standard input".to_string(),
+        _ => path.display().to_string(),
+    }
+}
+
+pub(super) fn read(path: &Path) -> anyhow::Result<String> {
+    text(path).with_context(|| format!("read {}", name(path)))
+}
+
+fn text(path: &Path) -> io::Result<String> {
+    if path != Path::new(STDIN) {
+        return svcnet_text::read(path);
+    }
+    let mut bytes = Vec::new();
+    io::stdin().lock().read_to_end(&mut bytes)?;
+    svcnet_text::decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+}
