@@ -406,7 +406,7 @@ impl Defaults {
             "use-http2" => self.tls.http2 = boolean(value)?,
             "ssl-reject-handshake" => self.tls.refuses_unknown = boolean(value)?,
             "ssl-protocols" => return self.set_protocols(value),
-            "disable-access-log" => self.access_log.disabled = boolean(value)?,
+            "disable-access-log" | "disable-http-access-log" => self.access_log.disabled |= boolean(value)?,
             "skip-access-log-urls" => self.access_log.skipped = list(value, Pattern::parse)?,
             "log-format-escape-json" | "log-format-escape-none" => _ = boolean(value)?,
             "log-format-upstream" => {
@@ -446,6 +446,7 @@ impl Defaults {
             .find(|name| !["TLSv1.2", "TLSv1.3"].contains(&name.as_str()))
         {
             Some(old) => Err(format!("{old} is not secure: only TLS 1.2 and 1.3 are served")),
+            None if !has("TLSv1.3") => Ok(Effect::WithoutEffect("TLS 1.3 is always served".to_string())),
             None => Ok(Effect::Served),
         }
     }

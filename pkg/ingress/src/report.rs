@@ -190,6 +190,7 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
     }
     let mut found = Vec::new();
     for (key, ingress) in ingresses() {
+        let mut without_slash = Vec::new();
         for rule in &ingress.rules {
             let regex = regex_hosts.get(rule.host.as_str());
             for path in &rule.paths {
@@ -202,14 +203,19 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
                     );
                     found.push((key.clone(), text));
                 } else if path.kind == PathType::Prefix && path.path.len() > 1 && path.path.ends_with('/') {
-                    let without = place.trim_end_matches('/');
-                    found.push((
-                        key.clone(),
-                        format!("{without} is served; ingress-nginx redirects it to {place}"),
-                    ));
+                    without_slash.push(place.trim_end_matches('/').to_string());
                 }
             }
         }
+        let redirected = match without_slash.as_slice() {
+            [] => None,
+            [one] => Some(format!("{one} is served; ingress-nginx redirects it to {one}/")),
+            all => Some(format!(
+                "{} are served; ingress-nginx redirects them to the same paths with a trailing slash",
+                all.join(", ")
+            )),
+        };
+        found.extend(redirected.map(|text| (key.clone(), text)));
         let class = match &ingress.class {
             ClassName::Spec(name) => view.classes.get(&ObjectKey::new("", name)),
             ClassName::Annotation(_) | ClassName::Default => None,

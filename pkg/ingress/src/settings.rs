@@ -59,6 +59,8 @@ pub struct Settings {
     pub response_headers: Vec<HeaderChange>,
     /// A ConfigMap with more of them.
     pub response_headers_from: Option<ObjectKey>,
+    /// Of `server-snippet`: changes to the responses of all paths of the host.
+    pub server_headers: Vec<HeaderChange>,
     pub backend_urls: Option<Box<BackendUrls>>,
     /// In bytes; 0 is no limit.
     pub body_max: Option<u64>,

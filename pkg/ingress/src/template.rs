@@ -19,6 +19,8 @@ enum Part {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Variable {
     Host,
+    /// With the port. In HTTP/2, it is not among the headers.
+    Authority,
     Scheme,
     /// Path and query as received.
     RequestUri,
@@ -47,6 +49,8 @@ pub enum Variable {
     IngressName,
     ServiceName,
     ServicePort,
+    /// `NAMESPACE-SERVICE-PORT`
+    UpstreamName,
     Header(HeaderName),
     Cookie(String),
     Arg(String),
@@ -200,6 +204,7 @@ impl Variable {
         let prefixed = |prefix| name.strip_prefix(prefix).filter(|rest: &&str| !rest.is_empty());
         Some(match name {
             "host" | "best_http_host" => Self::Host,
+            "http_host" => Self::Authority,
             "scheme" | "pass_access_scheme" => Self::Scheme,
             "request_uri" => Self::RequestUri,
             "escaped_request_uri" => Self::EscapedRequestUri,
@@ -220,6 +225,8 @@ impl Variable {
             "ingress_name" => Self::IngressName,
             "service_name" => Self::ServiceName,
             "service_port" => Self::ServicePort,
+            // ingress-nginx overwrites nginx's own value.
+            "proxy_host" | "proxy_upstream_name" => Self::UpstreamName,
             _ => {
                 if let Some(header) = prefixed("http_") {
                     Self::Header(header.replace('_', "-").parse().ok()?)
@@ -239,6 +246,7 @@ impl fmt::Display for Variable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Host => f.write_str("$host"),
+            Self::Authority => f.write_str("$http_host"),
             Self::Scheme => f.write_str("$scheme"),
             Self::RequestUri => f.write_str("$request_uri"),
             Self::EscapedRequestUri => f.write_str("$escaped_request_uri"),
@@ -258,6 +266,7 @@ impl fmt::Display for Variable {
             Self::IngressName => f.write_str("$ingress_name"),
             Self::ServiceName => f.write_str("$service_name"),
             Self::ServicePort => f.write_str("$service_port"),
+            Self::UpstreamName => f.write_str("$proxy_upstream_name"),
             Self::Header(name) => write!(f, "$http_{}", name.as_str().replace('-', "_")),
             Self::Cookie(name) => write!(f, "$cookie_{name}"),
             Self::Arg(name) => write!(f, "$arg_{name}"),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::regex::Captures;
 use crate::request::{Request, credentials, escape};
-use crate::table::Route;
+use crate::table::{Backend, Route};
 use crate::template::{Variable, Variables};
 use crate::{client_auth, path};
 
@@ -26,6 +26,7 @@ impl Variables for Matched<'_> {
         let request = self.request;
         match variable {
             Variable::Host => request.host_name().into(),
+            Variable::Authority => request.host.into(),
             Variable::Scheme => request.scheme.to_string().into(),
             Variable::RequestUri => request.uri.into(),
             Variable::EscapedRequestUri => escape(request.uri).into(),
@@ -52,6 +53,10 @@ impl Variables for Matched<'_> {
             Variable::IngressName => self.of_route(|route| route.ingress.name.clone()),
             Variable::ServiceName => self.of_route(|route| route.backend.service.name.clone()),
             Variable::ServicePort => self.of_route(|route| route.backend.port.to_string()),
+            Variable::UpstreamName => self.of_route(|route| {
+                let Backend { service, port, .. } = &*route.backend;
+                format!("{}-{}-{port}", service.namespace, service.name)
+            }),
             Variable::Header(name) => request.header(name.as_str()).unwrap_or_default().into(),
             Variable::Cookie(name) => request.cookie(name).unwrap_or_default().into(),
             Variable::Arg(name) => request.argument(name).unwrap_or_default().into(),

@@ -105,6 +105,10 @@ pub(super) static KEYS: &[Key] = &[
         WithoutEffect("redirects keep the URL as requested"),
     ),
     key("relative-redirects", set!(relative_redirects, boolean)),
+    key(
+        "use-port-in-redirects",
+        Served(|_, value| only_off(value, "redirects to HTTPS lead to port 443")),
+    ),
     //
     key("enable-cors", set!(cors.enabled, boolean)),
     key("cors-allow-origin", Served(origins)),
@@ -291,6 +295,8 @@ pub(super) static KEYS: &[Key] = &[
     ),
     //
     key("backend-protocol", set!(protocol, protocol)),
+    key("fastcgi-index", Refused(NO_FASTCGI)),
+    key("fastcgi-params-configmap", Refused(NO_FASTCGI)),
     key(
         "secure-backends",
         Served(|settings, value| {
@@ -394,18 +400,27 @@ pub(super) static KEYS: &[Key] = &[
         "enable-rewrite-log",
         WithoutEffect("`svcnet why` explains each URL"),
     ),
-    key("enable-opentelemetry", Refused(NO_TRACING)),
+    key(
+        "enable-opentelemetry",
+        Served(|_, value| only_off(value, NO_TRACING)),
+    ),
     key("opentelemetry-operation-name", Refused(NO_TRACING)),
     key("opentelemetry-trust-incoming-span", Refused(NO_TRACING)),
-    key("enable-opentracing", Refused(NO_TRACING)),
+    key(
+        "enable-opentracing",
+        Served(|_, value| only_off(value, NO_TRACING)),
+    ),
     key(
         "enable-modsecurity",
         Served(|settings, value| {
             settings.waf = boolean(value)?;
-            no_waf(settings, value)
+            only_off(value, NO_WAF)
         }),
     ),
-    key("enable-owasp-core-rules", Served(no_waf)),
+    key(
+        "enable-owasp-core-rules",
+        Served(|_, value| only_off(value, NO_WAF)),
+    ),
     key("modsecurity-snippet", Judged(modsecurity_snippet)),
     key("modsecurity-transaction-id", Refused(NO_WAF)),
 ];
@@ -541,6 +556,7 @@ fn server_snippet(settings: &mut Settings, value: &str) -> Effect {
     let snippet = snippet::read(value, SnippetContext::Server);
     let effect = snippet_effect(&snippet);
     settings.server_rules = snippet.rules.into();
+    settings.server_headers = snippet.response;
     effect
 }
 
@@ -557,9 +573,10 @@ fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<(), String> 
     Ok(())
 }
 
-fn no_waf(_: &mut Settings, value: &str) -> Result<(), String> {
+/// A switch for a feature that svcnet lacks.
+fn only_off(value: &str, reason: &str) -> Result<(), String> {
     match boolean(value)? {
         false => Ok(()),
-        true => Err(NO_WAF.to_string()),
+        true => Err(reason.to_string()),
     }
 }

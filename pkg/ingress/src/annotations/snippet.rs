@@ -164,6 +164,13 @@ impl Snippet {
                 self.auth_variables.insert(name.to_string(), header);
             }
             words if place == SnippetContext::Path => self.change_headers(words)?,
+            // Paths inherit these. They have their own `proxy_set_header`, which hides that of the server.
+            [
+                "more_set_headers" | "more_clear_headers" | "add_header" | "proxy_hide_header",
+                ..,
+            ] if place == SnippetContext::Server => {
+                self.change_headers(&words)?;
+            }
             _ => return Err(unsupported(directive)),
         }
         Ok(())
@@ -241,6 +248,10 @@ fn read_location(directive: &Directive) -> Result<Snippet, String> {
             }
             _ => inner.add(one, SnippetContext::Server),
         }
+    }
+    if !inner.response.is_empty() {
+        let reason = "changes to headers are not supported in a location";
+        inner.refused.get_or_insert(reason.to_string());
     }
     if inner.rules.is_empty() {
         return Err(unsupported(directive));
@@ -387,6 +398,10 @@ mod tests {
             "return 301 https://$unknown;",
             "deny nobody;",
             "access_by_lua_block { if x then ngx.exit(403) end }",
+            r#"access_by_lua_block { if ngx.var.x ~= "y" then require("gate").check() end }"#,
+            r#"access_by_lua_block { ngx.header["A"] = '"' ngx.redirect(ngx.var.x) '"' }"#,
+            "if ($request_method = OPTIONS) { add_header A b; return 403; }",
+            "if ($http_x = OPTIONS) { add_header A b; return 204; }",
             "ssl_verify_client on;",
             "modsecurity_rules 'SecRuleEngine On';",
             "deny all",
@@ -404,6 +419,8 @@ mod tests {
             "location /x { auth_basic on; }",
             "client_max_body_size 1m;",
             "log_by_lua_block { x() }",
+            r#"access_by_lua_block { if ngx.var.x ~= "" then ngx.header["A"] = "b=" .. ngx.var.x end }"#,
+            "if ($request_method = 'OPTIONS') { add_header A b; return 204; }",
             "add_header A b",
         ] {
             assert!(!closes(text), "{text}");

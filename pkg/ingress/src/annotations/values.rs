@@ -13,6 +13,8 @@ use crate::template::Template;
 
 pub(crate) type Parsed<T> = Result<T, String>;
 
+pub(super) const NO_FASTCGI: &str = "FastCGI is not supported";
+
 fn not<T>(text: &str, wanted: &str) -> Parsed<T> {
     Err(format!("{text:?} is not {wanted}"))
 }
@@ -203,7 +205,7 @@ pub(crate) fn protocol(text: &str) -> Parsed<BackendProtocol> {
         "GRPC" => Ok(BackendProtocol::Grpc),
         "GRPCS" => Ok(BackendProtocol::Grpcs),
         "AUTO_HTTP" => Ok(BackendProtocol::Auto),
-        "FCGI" => Err("FastCGI is not supported".to_string()),
+        "FCGI" => Err(NO_FASTCGI.to_string()),
         _ => not(text, "HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS"),
     }
 }

@@ -1,5 +1,6 @@
 //! Options of ingress-nginx that svcnet does not need, by group, and those that it does not support.
 
+use super::restrictions::NO_WAF;
 use crate::annotations::Effect;
 use crate::annotations::values::boolean;
 
@@ -29,6 +30,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         &[
             "client-body-buffer-size",
             "client-header-buffer-size",
+            "grpc-buffer-size-kb",
             "http2-max-field-size",
             "http2-max-header-size",
             "large-client-header-buffers",
@@ -69,6 +71,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
             "access-log-path",
             "debug-connections",
             "enable-access-log-for-default-backend",
+            "enable-auth-access-log",
             "enable-syslog",
             "error-log-level",
             "error-log-path",
@@ -78,7 +81,12 @@ static NEEDLESS: &[(&str, &[&str])] = &[
     ),
     (
         "the kernel forwards TCP and UDP, without a process in between",
-        &["log-format-stream", "proxy-stream-*", "stream-access-log-path"],
+        &[
+            "disable-stream-access-log",
+            "log-format-stream",
+            "proxy-stream-*",
+            "stream-access-log-path",
+        ],
     ),
     (
         "requests are not traced",
@@ -98,7 +106,23 @@ static NEEDLESS: &[(&str, &[&str])] = &[
     ),
     (
         "a change of endpoints needs no reload and closes no connection",
-        &["service-upstream"],
+        &["enable-serial-reloads", "service-upstream"],
+    ),
+    (
+        "the protocol is negotiated with each backend",
+        &["proxy-http-version"],
+    ),
+    (
+        "redirects keep the URL as requested",
+        &["preserve-trailing-slash"],
+    ),
+    ("there are no geographic data", &["geoip2-autoreload-in-minutes"]),
+    (
+        "the header of the PROXY protocol is read directly, within 60 s",
+        &[
+            "forwarded-for-proxy-protocol-header",
+            "proxy-protocol-header-timeout",
+        ],
     ),
     (
         "annotations never become configuration text, and refer to objects of their own namespace only",
@@ -122,17 +146,40 @@ static NEEDLESS: &[(&str, &[&str])] = &[
     ),
 ];
 
+const ANNOTATION: &str = "set the annotation of this name";
+const NO_NGINX: &str = "there is no nginx that could run it";
+
 /// Options whose default alone is served, with that value and the reason.
 static DEFAULT_ONLY: &[(&str, &[&str], &str)] = &[
+    ("bind-address", &[], "nodes listen on all of their addresses"),
+    ("disable-proxy-intercept-errors", &["false"], ANNOTATION),
+    ("enable-modsecurity", &["false"], NO_WAF),
     ("enable-ocsp", &["false"], "responses of OCSP are not stapled"),
     ("enable-opentelemetry", &["false"], "requests are not traced"),
     ("enable-opentracing", &["false"], "requests are not traced"),
+    ("enable-owasp-modsecurity-crs", &["false"], NO_WAF),
+    (
+        "limit-conn-zone-variable",
+        &["$binary_remote_addr", "$remote_addr"],
+        "limits count by the address of the client",
+    ),
     ("load-balance", &["round_robin"], "requests are spread evenly"),
-    ("proxy-cookie-domain", &["off"], "set the annotation of this name"),
-    ("proxy-cookie-path", &["off"], "set the annotation of this name"),
-    ("proxy-redirect-from", &["off"], "set the annotation of this name"),
+    ("main-snippet", &[], NO_NGINX),
+    ("modsecurity-snippet", &[], NO_WAF),
+    ("plugins", &[], NO_NGINX),
+    ("proxy-cookie-domain", &["off"], ANNOTATION),
+    ("proxy-cookie-path", &["off"], ANNOTATION),
+    ("proxy-redirect-from", &["off"], ANNOTATION),
+    ("proxy-redirect-to", &["off"], ANNOTATION),
+    ("relative-redirects", &["false"], ANNOTATION),
+    ("stream-snippet", &[], NO_NGINX),
     ("use-geoip", &["false"], "there are no geographic data"),
     ("use-geoip2", &["false"], "there are no geographic data"),
+    (
+        "use-port-in-redirects",
+        &["false"],
+        "redirects to HTTPS lead to port 443",
+    ),
 ];
 
 /// How svcnet treats an option that [`Defaults`](super::Defaults) does not have.
@@ -153,9 +200,6 @@ pub(super) fn other(key: &str, value: &str) -> Effect {
             } else {
                 Effect::refused(*reason, false)
             }
-        }
-        None if matches!(key, "main-snippet" | "stream-snippet" | "plugins") => {
-            Effect::refused("there is no nginx that could run it", false)
         }
         None => Effect::refused(unknown(key), false),
     }
@@ -215,7 +259,9 @@ mod tests {
             other("variables-hash-max-size", "1"),
             Effect::WithoutEffect(_)
         ));
-        assert_eq!(other("enable-opentelemetry", "false"), Effect::Served);
+        for key in ["enable-opentelemetry", "enable-modsecurity", "relative-redirects"] {
+            assert_eq!(other(key, "false"), Effect::Served, "{key}");
+        }
         assert_eq!(
             other("load-balance", "ewma"),
             Effect::refused("requests are spread evenly", false)

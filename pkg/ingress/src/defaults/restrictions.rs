@@ -13,6 +13,7 @@ use crate::annotations::{Effect, Finding, snippet_effect};
 use crate::regex::Regex;
 use crate::request::Request;
 use crate::rules::{AccessRule, Rules};
+use crate::settings::{HeaderChange, Timeouts};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Restrictions {
@@ -28,6 +29,9 @@ pub struct Restrictions {
     pub http_rules: Vec<AccessRule>,
     pub server_rules: Arc<Rules>,
     pub path_rules: Arc<Rules>,
+    /// The changes to responses in the same snippets.
+    pub server_headers: Vec<HeaderChange>,
+    pub path_headers: Vec<HeaderChange>,
     /// Options that restrict access and are not supported. Some of them close the paths of all Ingresses.
     pub refused: Vec<Finding>,
 }
@@ -79,9 +83,11 @@ impl Restrictions {
             _ => SnippetContext::Path,
         };
         let mut snippet = snippet::read(value, place);
-        if !snippet.request.is_empty() || !snippet.response.is_empty() {
-            let reason = "changes to headers are only supported in annotations";
+        let changes_requests = !snippet.request.is_empty() || !snippet.copied_headers.is_empty();
+        if changes_requests || snippet.timeouts != Timeouts::default() || snippet.body_max.is_some() {
+            let reason = "headers of requests, timeouts and sizes are only supported in annotations";
             snippet.refused.get_or_insert(reason.to_string());
+            snippet.response.clear();
         }
         if snippet.satisfy_any.is_some() {
             let reason = "`satisfy` is only supported in annotations";
@@ -96,8 +102,12 @@ impl Restrictions {
         let restricts = snippet.rules.closed.is_some() || closes_some;
         match place {
             SnippetContext::Http => self.http_rules = snippet.rules.access,
-            SnippetContext::Server => self.server_rules = snippet.rules.into(),
-            SnippetContext::Path => self.path_rules = snippet.rules.into(),
+            SnippetContext::Server => {
+                (self.server_rules, self.server_headers) = (snippet.rules.into(), snippet.response)
+            }
+            SnippetContext::Path => {
+                (self.path_rules, self.path_headers) = (snippet.rules.into(), snippet.response)
+            }
         }
         self.report(key, effect, restricts)
     }
@@ -139,7 +149,7 @@ impl Restrictions {
     }
 }
 
-const NO_WAF: &str = "there is no web application firewall";
+pub(super) const NO_WAF: &str = "there is no web application firewall";
 
 fn read<T>(list: &mut Vec<T>, parsed: Result<Vec<T>, String>) -> Effect {
     match parsed {

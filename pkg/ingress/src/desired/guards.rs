@@ -1,4 +1,4 @@
-//! Restrictions that the ConfigMap and snippets add to the paths of Ingresses.
+//! Restrictions and headers that the ConfigMap and snippets add to the paths of Ingresses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -53,13 +53,21 @@ impl Builder<'_> {
     /// Adds the rules of snippets. In nginx, a snippet of one Ingress applies to its whole host; here, only to the
     /// paths of its namespace.
     pub(super) fn add_guards(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
-        let mut servers: HashMap<(&str, &str), Vec<Arc<Rules>>> = HashMap::new();
+        let mut servers: HashMap<(&str, &str), Vec<&Settings>> = HashMap::new();
         for (key, ingress) in ingresses {
             let settings = ingress.annotations.effective(self.view.defaults.snippets);
-            let rules = &settings.server_rules;
-            for rule in ingress.rules.iter().filter(|_| !rules.is_empty()) {
+            if settings.server_rules.is_empty() && settings.server_headers.is_empty() {
+                continue;
+            }
+            let is_same = |other: &&Settings| {
+                other.server_rules == settings.server_rules && other.server_headers == settings.server_headers
+            };
+            for rule in &ingress.rules {
                 let server = servers.entry((&rule.host, &key.namespace)).or_default();
-                server.push(rules.clone());
+                // Charts repeat a snippet in each of their Ingresses.
+                if !server.iter().any(is_same) {
+                    server.push(settings);
+                }
             }
         }
         let defaults = &self.view.defaults.restrictions;
@@ -71,8 +79,8 @@ impl Builder<'_> {
             }
         }
         if let Some(route) = &mut self.table.fallback {
-            let own = route.settings.server_rules.clone();
-            route.add_guards(&[own], defaults);
+            let own = route.settings.clone();
+            route.add_guards(&[&own], defaults);
         }
     }
 }
@@ -92,12 +100,26 @@ pub(super) fn source_ranges(settings: &Settings, defaults: &Restrictions) -> Acc
 }
 
 impl Route {
-    fn add_guards(&mut self, server: &[Arc<Rules>], defaults: &Restrictions) {
+    fn add_guards(&mut self, server: &[&Settings], defaults: &Restrictions) {
+        // The most specific change comes last, and takes precedence.
+        let of_host = server.iter().flat_map(|settings| &settings.server_headers);
+        let inherited = defaults
+            .server_headers
+            .iter()
+            .chain(of_host)
+            .chain(&defaults.path_headers);
+        let inherited: Vec<_> = inherited.cloned().collect();
+        if !inherited.is_empty() {
+            Arc::make_mut(&mut self.settings)
+                .response_headers
+                .splice(..0, inherited);
+        }
         let some = |rules: &[&Arc<Rules>]| {
             let rules = rules.iter().filter(|rules| !rules.is_empty());
             rules.map(|rules| Arc::clone(rules)).collect::<Vec<_>>()
         };
-        let server = some(&Vec::from_iter(server.iter().chain([&defaults.server_rules])));
+        let server = server.iter().map(|settings| &settings.server_rules);
+        let server = some(&Vec::from_iter(server.chain([&defaults.server_rules])));
         let path = some(&[&self.settings.path_rules, &defaults.path_rules]);
         if self.access.is_empty() {
             // As in nginx, a level without rules inherits those above it.

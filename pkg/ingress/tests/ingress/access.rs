@@ -132,6 +132,15 @@ fn clients_prove_who_they_are_by_a_certificate() {
         let other = w.curl(&["-i", "--http1.1", "-H", "Host: w.test", "https://v.test/"]);
         assert!(other.starts_with("HTTP/1.1 421 "), "{other}");
 
+        let snippet = "proxy_set_header X-Certificate $ssl_client_escaped_cert;";
+        serve(
+            w,
+            &[
+                ("configuration-snippet", snippet),
+                ("auth-tls-match-cn", "CN=(ann|bob)"),
+            ],
+        );
+        assert!(get(w, Some(&known)).contains("\nx-certificate: -----BEGIN%20CERTIFICATE-----%0A"));
         serve(w, &[("auth-tls-match-cn", "CN=(bob|eve)")]);
         assert!(get(w, Some(&known)).starts_with("HTTP/1.1 403 "));
         serve(w, &[("auth-tls-error-page", "https://help.test/")]);

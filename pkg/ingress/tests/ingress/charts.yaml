@@ -1,7 +1,8 @@
-# Ingresses in the shape that well-known Helm charts give them, with the annotations that they set or that their users commonly add.
-# They are written anew, not rendered from the charts. `#>` is the line of the report that differs from "served in full".
+# Ingresses in the shape that well-known Helm charts give them. They are written by a model, with other names, and not rendered from
+# the charts. Each was compared with the files in its title, in one version that is not always the latest, and has only those annotations
+# of ingress-nginx that these files set or suggest. `#>` is the line of the report that differs from "served in full".
 
-#= argo-cd: the server terminates TLS itself, and its gRPC API has a host of its own
+#= argo-cd (template, README): TLS that passes through, that ends at the ingress, and that starts anew there
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -9,7 +10,6 @@ metadata:
   annotations:
     nginx.ingress.kubernetes.io/force-ssl-redirect: "true"
     nginx.ingress.kubernetes.io/ssl-passthrough: "true"
-    nginx.ingress.kubernetes.io/backend-protocol: "HTTPS"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [deploy.test], secretName: deploy-tls}]
@@ -22,19 +22,35 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  name: deploy-grpc
+  name: deploy-plain
   annotations:
-    nginx.ingress.kubernetes.io/backend-protocol: "GRPC"
+    nginx.ingress.kubernetes.io/force-ssl-redirect: "true"
+    nginx.ingress.kubernetes.io/backend-protocol: "HTTP"
 spec:
   ingressClassName: nginx
-  tls: [{hosts: [deploy-grpc.test], secretName: deploy-grpc-tls}]
+  tls: [{hosts: [deploy-plain.test], secretName: deploy-plain-tls}]
   rules:
-  - host: deploy-grpc.test
+  - host: deploy-plain.test
     http:
       paths:
-      - {path: "/", pathType: Prefix, backend: {service: {name: deploy-grpc, port: {number: 443}}}}
+      - {path: "/", pathType: Prefix, backend: {service: {name: deploy, port: {number: 80}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: deploy-again
+  annotations:
+    nginx.ingress.kubernetes.io/backend-protocol: "HTTPS"
+spec:
+  ingressClassName: nginx
+  tls: [{hosts: [deploy-again.test], secretName: deploy-again-tls}]
+  rules:
+  - host: deploy-again.test
+    http:
+      paths:
+      - {path: "/", pathType: Prefix, backend: {service: {name: deploy, port: {number: 443}}}}
 
-#= kubernetes-dashboard
+#= kubernetes-dashboard (template), below a path
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -43,6 +59,7 @@ metadata:
     nginx.ingress.kubernetes.io/backend-protocol: "HTTPS"
     nginx.ingress.kubernetes.io/ssl-passthrough: "true"
     nginx.ingress.kubernetes.io/ssl-redirect: "true"
+    nginx.ingress.kubernetes.io/rewrite-target: "/$2"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [console.test], secretName: console-tls}]
@@ -50,43 +67,37 @@ spec:
   - host: console.test
     http:
       paths:
-      - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: console, port: {number: 443}}}}
+      - {path: "/console(/|$)(.*)", pathType: ImplementationSpecific, backend: {service: {name: console, port: {number: 443}}}}
 
-#= grafana, below a path
+#= grafana (README), below a path
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: charts
   annotations:
+    kubernetes.io/ingress.class: "nginx"
     nginx.ingress.kubernetes.io/rewrite-target: "/$1"
     nginx.ingress.kubernetes.io/use-regex: "true"
 spec:
-  ingressClassName: nginx
   rules:
   - host: charts.test
     http:
       paths:
       - {path: "/charts/?(.*)", pathType: ImplementationSpecific, backend: {service: {name: charts, port: {number: 80}}}}
 
-#= kube-prometheus-stack: Alertmanager with a password
+#= kube-prometheus-stack (template of Alertmanager), without a host
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: alerts
-  annotations:
-    nginx.ingress.kubernetes.io/auth-type: "basic"
-    nginx.ingress.kubernetes.io/auth-secret: "alert-users"
-    nginx.ingress.kubernetes.io/auth-realm: "Staff only"
 spec:
   ingressClassName: nginx
-  tls: [{hosts: [alerts.test], secretName: alerts-tls}]
   rules:
-  - host: alerts.test
-    http:
+  - http:
       paths:
       - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: alerts, port: {number: 9093}}}}
 
-#= gitlab: the web service, and the agent server with its WebSockets
+#= gitlab (templates of the web service and the agent server, values of the former)
 #> differs: agents.test/k8s-proxy is served; ingress-nginx redirects it to agents.test/k8s-proxy/
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -113,6 +124,10 @@ metadata:
   annotations:
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
     nginx.ingress.kubernetes.io/custom-http-errors: ""
+    nginx.ingress.kubernetes.io/backend-protocol: "https"
+    nginx.ingress.kubernetes.io/proxy-ssl-verify: "on"
+    nginx.ingress.kubernetes.io/proxy-ssl-name: "agents.default.svc"
+    nginx.ingress.kubernetes.io/proxy-ssl-secret: "default/agents-ca"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [agents.test], secretName: agents-tls}]
@@ -123,8 +138,8 @@ spec:
       - {path: "/k8s-proxy/", pathType: Prefix, backend: {service: {name: agents, port: {number: 8154}}}}
       - {path: "/", pathType: Prefix, backend: {service: {name: agents, port: {number: 8150}}}}
 
-#= harbor
-#> differs: images.test/v2 is served; ingress-nginx redirects it to images.test/v2/
+#= harbor (template, values)
+#> differs: images.test/api, images.test/service, images.test/v2, images.test/c are served; ingress-nginx redirects them to the same paths with a trailing slash
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -133,6 +148,7 @@ metadata:
     nginx.ingress.kubernetes.io/ssl-redirect: "true"
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     ingress.kubernetes.io/ssl-redirect: "true"
+    ingress.kubernetes.io/proxy-body-size: "0"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [images.test], secretName: images-tls}]
@@ -140,17 +156,17 @@ spec:
   - host: images.test
     http:
       paths:
+      - {path: "/api/", pathType: Prefix, backend: {service: {name: images, port: {number: 80}}}}
+      - {path: "/service/", pathType: Prefix, backend: {service: {name: images, port: {number: 80}}}}
       - {path: "/v2/", pathType: Prefix, backend: {service: {name: images, port: {number: 80}}}}
-      - {path: "/", pathType: Prefix, backend: {service: {name: images, port: {number: 80}}}}
+      - {path: "/c/", pathType: Prefix, backend: {service: {name: images, port: {number: 80}}}}
+      - {path: "/", pathType: Prefix, backend: {service: {name: portal, port: {number: 80}}}}
 
-#= gitea
+#= gitea (template)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: forge
-  annotations:
-    nginx.ingress.kubernetes.io/proxy-body-size: "512m"
-    kubernetes.io/tls-acme: "true"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [forge.test], secretName: forge-tls}]
@@ -160,31 +176,31 @@ spec:
       paths:
       - {path: "/", pathType: Prefix, backend: {service: {name: forge, port: {number: 3000}}}}
 
-#= jenkins, below a path
+#= jenkins (template): no path, and a second host for artifacts
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: builds
-  annotations:
-    nginx.ingress.kubernetes.io/app-root: "/builds"
-    nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
-    nginx.ingress.kubernetes.io/proxy-body-size: "50m"
 spec:
   ingressClassName: nginx
+  tls: [{hosts: [builds.test, artifacts.test], secretName: builds-tls}]
   rules:
   - host: builds.test
     http:
       paths:
-      - {path: "/builds", pathType: ImplementationSpecific, backend: {service: {name: builds, port: {number: 8080}}}}
+      - {pathType: ImplementationSpecific, backend: {service: {name: builds, port: {number: 8080}}}}
+  - host: artifacts.test
+    http:
+      paths:
+      - {pathType: ImplementationSpecific, backend: {service: {name: builds, port: {number: 8080}}}}
 
-#= keycloakx: sessions stay at their pod, and metrics are private
+#= keycloakx (values, README): metrics are private, and the console has an Ingress of its own
+#> differs: login.test/auth is served; ingress-nginx redirects it to login.test/auth/
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: login
   annotations:
-    nginx.ingress.kubernetes.io/affinity: "cookie"
-    nginx.ingress.kubernetes.io/session-cookie-name: "LOGIN_NODE"
     nginx.ingress.kubernetes.io/proxy-buffer-size: "128k"
     nginx.ingress.kubernetes.io/server-snippet: "location ~* /auth/realms/[^/]+/metrics { return 403; }"
 spec:
@@ -194,23 +210,36 @@ spec:
   - host: login.test
     http:
       paths:
-      - {path: "/auth", pathType: Prefix, backend: {service: {name: login, port: {number: 8080}}}}
+      - {path: "/auth/", pathType: Prefix, backend: {service: {name: login, port: {name: http}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: login-console
+  annotations:
+    nginx.ingress.kubernetes.io/whitelist-source-range: "10.0.0.0/8"
+spec:
+  ingressClassName: nginx
+  rules:
+  - host: login.test
+    http:
+      paths:
+      - {path: "/auth/admin", pathType: Prefix, backend: {service: {name: login, port: {name: http}}}}
 
-#= nextcloud
-#> server-snippet: refused: `proxy_hide_header` is not supported here
+#= nextcloud (values)
+#> server-snippet: refused: `rewrite` is not supported here
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: files
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "4G"
-    nginx.ingress.kubernetes.io/enable-cors: "true"
-    nginx.ingress.kubernetes.io/cors-allow-headers: "X-Forwarded-For"
     nginx.ingress.kubernetes.io/server-snippet: |
       server_tokens off;
       proxy_hide_header X-Powered-By;
-      rewrite ^/.well-known/webfinger /index.php/.well-known/webfinger last;
-      location = /.well-known/caldav { return 301 $scheme://$host/remote.php/dav; }
+      rewrite ^/.well-known/people /index.php?find=people last;
+      location = /.well-known/calendars { return 301 $scheme://$host/dav; }
+      location = /robots.txt { allow all; log_not_found off; access_log off; }
       location ~ ^/(?:config|lib|data)/ { deny all; }
 spec:
   ingressClassName: nginx
@@ -221,16 +250,15 @@ spec:
       paths:
       - {path: "/", pathType: Prefix, backend: {service: {name: files, port: {number: 8080}}}}
 
-#= minio
+#= minio (values)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: objects
   annotations:
-    nginx.ingress.kubernetes.io/proxy-body-size: "0"
-    nginx.ingress.kubernetes.io/whitelist-source-range: "10.0.0.0/8,192.168.0.0/16"
     nginx.ingress.kubernetes.io/secure-backends: "true"
     nginx.ingress.kubernetes.io/backend-protocol: "HTTPS"
+    nginx.ingress.kubernetes.io/whitelist-source-range: "0.0.0.0/0"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [objects.test], secretName: objects-tls}]
@@ -240,33 +268,36 @@ spec:
       paths:
       - {path: "/", pathType: Prefix, backend: {service: {name: objects, port: {number: 9000}}}}
 
-#= oauth2-proxy, and an application behind it
+#= oauth2-proxy (template), and an application behind it (the program's manual): svcnet passes on all cookies without the snippet
+#> configuration-snippet: refused: `auth_request_set` only reads headers, not $upstream_cookie_session_1
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: gate
-  annotations:
-    nginx.ingress.kubernetes.io/proxy-buffer-size: "16k"
 spec:
   ingressClassName: nginx
-  tls: [{hosts: [gate.test], secretName: gate-tls}]
+  tls: [{hosts: [notes.test], secretName: gate-tls}]
   rules:
-  - host: gate.test
+  - host: notes.test
     http:
       paths:
-      - {path: "/oauth2", pathType: ImplementationSpecific, backend: {service: {name: gate, port: {number: 4180}}}}
+      - {path: "/oauth2", pathType: ImplementationSpecific, backend: {service: {name: gate, port: {number: 80}}}}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: notes
   annotations:
-    nginx.ingress.kubernetes.io/auth-url: "https://gate.test/oauth2/auth"
-    nginx.ingress.kubernetes.io/auth-signin: "https://gate.test/oauth2/start?rd=$scheme://$host$escaped_request_uri"
-    nginx.ingress.kubernetes.io/auth-response-headers: "X-Auth-Request-User,X-Auth-Request-Email"
+    nginx.ingress.kubernetes.io/auth-url: "https://$host/oauth2/auth"
+    nginx.ingress.kubernetes.io/auth-signin: "https://$host/oauth2/start?rd=$escaped_request_uri"
+    nginx.ingress.kubernetes.io/auth-response-headers: "Authorization"
     nginx.ingress.kubernetes.io/configuration-snippet: |
-      auth_request_set $mail $upstream_http_x_auth_request_email;
-      proxy_set_header X-Email $mail;
+      auth_request_set $rest $upstream_cookie_session_1;
+      access_by_lua_block {
+        if ngx.var.rest ~= "" then
+          ngx.header["Set-Cookie"] = "session_1=" .. ngx.var.rest .. ngx.var.auth_cookie:match("(; .*)")
+        end
+      }
 spec:
   ingressClassName: nginx
   tls: [{hosts: [notes.test], secretName: notes-tls}]
@@ -276,7 +307,7 @@ spec:
       paths:
       - {path: "/", pathType: Prefix, backend: {service: {name: notes, port: {number: 80}}}}
 
-#= rancher
+#= rancher (template): no path
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -292,9 +323,9 @@ spec:
   - host: clusters.test
     http:
       paths:
-      - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: clusters, port: {number: 80}}}}
+      - {pathType: ImplementationSpecific, backend: {service: {name: clusters, port: {number: 80}}}}
 
-#= longhorn
+#= longhorn (template; the annotations of its manual, as users quote them)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -302,6 +333,7 @@ metadata:
   annotations:
     nginx.ingress.kubernetes.io/auth-type: "basic"
     nginx.ingress.kubernetes.io/auth-secret: "volume-users"
+    nginx.ingress.kubernetes.io/auth-realm: "Staff only "
     nginx.ingress.kubernetes.io/ssl-redirect: "false"
     nginx.ingress.kubernetes.io/proxy-body-size: "10000m"
 spec:
@@ -310,18 +342,13 @@ spec:
   - host: volumes.test
     http:
       paths:
-      - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: volumes, port: {number: 80}}}}
+      - {path: "/", pathType: Prefix, backend: {service: {name: volumes, port: {number: 80}}}}
 
-#= vault
+#= vault (template)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: secrets
-  annotations:
-    nginx.ingress.kubernetes.io/backend-protocol: "HTTPS"
-    nginx.ingress.kubernetes.io/proxy-ssl-secret: "default/secrets-ca"
-    nginx.ingress.kubernetes.io/proxy-ssl-verify: "on"
-    nginx.ingress.kubernetes.io/proxy-ssl-name: "secrets.default.svc"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [secrets.test], secretName: secrets-tls}]
@@ -331,15 +358,11 @@ spec:
       paths:
       - {path: "/", pathType: Prefix, backend: {service: {name: secrets, port: {number: 8200}}}}
 
-#= jupyterhub
+#= jupyterhub (template)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: notebooks
-  annotations:
-    nginx.ingress.kubernetes.io/proxy-body-size: "64m"
-    nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
-    cert-manager.io/cluster-issuer: "acme"
 spec:
   ingressClassName: nginx
   tls: [{hosts: [notebooks.test], secretName: notebooks-tls}]
@@ -347,15 +370,13 @@ spec:
   - host: notebooks.test
     http:
       paths:
-      - {path: "/", pathType: Prefix, backend: {service: {name: notebooks, port: {number: 80}}}}
+      - {path: "/", pathType: Prefix, backend: {service: {name: notebooks, port: {name: http}}}}
 
-#= sonarqube
+#= sonarqube (template, values)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: quality
-  annotations:
-    nginx.ingress.kubernetes.io/proxy-body-size: "64m"
 spec:
   ingressClassName: nginx
   rules:
@@ -364,7 +385,7 @@ spec:
       paths:
       - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: quality, port: {number: 9000}}}}
 
-#= mattermost-team-edition, with a cache for files
+#= mattermost-team-edition (values), with a cache for files
 #> configuration-snippet: refused: only changes to headers and restrictions of access are supported, not `proxy_cache`
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -387,38 +408,31 @@ spec:
       paths:
       - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: chat, port: {number: 8065}}}}
 
-#= airflow, which leaves one path to its other component
+#= airflow (template of the web server)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: flows
-  annotations:
-    nginx.ingress.kubernetes.io/use-regex: "true"
-    nginx.ingress.kubernetes.io/proxy-read-timeout: "300"
 spec:
   ingressClassName: nginx
   rules:
   - host: flows.test
     http:
       paths:
-      - {path: "/(?!flower)(.*)", pathType: ImplementationSpecific, backend: {service: {name: flows, port: {number: 8080}}}}
+      - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: flows, port: {name: ui}}}}
 
-#= wordpress
+#= wordpress of Bitnami (template, values)
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: blog
   annotations:
     nginx.ingress.kubernetes.io/from-to-www-redirect: "true"
-    nginx.ingress.kubernetes.io/proxy-body-size: "64m"
-    nginx.ingress.kubernetes.io/limit-rps: "20"
-    nginx.ingress.kubernetes.io/affinity: "cookie"
-    nginx.ingress.kubernetes.io/session-cookie-max-age: "172800"
 spec:
   ingressClassName: nginx
-  tls: [{hosts: [blog.test], secretName: blog-tls}]
+  tls: [{hosts: [blog.test, www.blog.test], secretName: blog-tls}]
   rules:
   - host: blog.test
     http:
       paths:
-      - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: blog, port: {number: 80}}}}
+      - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: blog, port: {name: http}}}}

@@ -292,3 +292,13 @@ fn endpoints_take_turns() {
         assert_eq!(names.matches('a').count(), 5, "{names}");
     });
 }
+
+#[test]
+fn an_external_name_without_an_address_is_a_bad_gateway() {
+    world(|w| {
+        let service = serde_json::json!({"type": "ExternalName", "externalName": "absent.invalid"});
+        w.cluster.service("a", service);
+        w.serve(&[]);
+        assert_eq!(w.get("/").status, 502);
+    });
+}

@@ -1,7 +1,8 @@
-//! Headers that Ingresses take from ConfigMaps.
+//! Headers that Ingresses take from ConfigMaps and snippets.
 
 use svcnet_api::types::ObjectKey;
 
+use crate::cluster::{Cluster, Get};
 use crate::world::{AUTH, pod, world};
 
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
@@ -60,4 +61,45 @@ fn a_config_map_has_headers_for_the_authentication_service() {
         assert_eq!(status(w, "other"), 503);
         assert_eq!(status(w, "none"), 503, "it has not arrived yet");
     });
+}
+
+#[test]
+fn paths_inherit_the_response_headers_of_snippets() {
+    let mut cluster = Cluster::new();
+    let own = [
+        (
+            "server-snippet",
+            "add_header X-Host 1; more_set_headers 'X-Level: server';",
+        ),
+        ("configuration-snippet", "more_set_headers 'X-Level: path';"),
+    ];
+    cluster.ingress("w", &own, &["w.test Prefix / a", "w.test Prefix /more a"]);
+    cluster.ingress("same", &[], &["w.test Prefix /same a", "v.test Prefix / a"]);
+    cluster.ingress("other/w", &[], &["w.test Prefix /foreign a"]);
+    let mut shown = |snippets: &str, url: &str| {
+        let options = [
+            ("server-snippet", "more_set_headers 'X-Level: all';"),
+            ("location-snippet", "add_header X-Path 1;"),
+            ("allow-snippet-annotations", snippets),
+        ];
+        cluster.config_map(CONTROLLER, &options);
+        assert!(cluster.view.defaults.findings.is_empty());
+        let headers = Get::new(&cluster.desired(), url).response_headers(200);
+        let count = |name| headers.get_all(name).iter().count();
+        let level = headers["x-level"].to_str().unwrap();
+        format!("{level} {} {}", count("x-host"), count("x-path"))
+    };
+    assert_eq!(shown("true", "http://w.test/"), "path 1 1");
+    assert_eq!(shown("true", "http://w.test/same"), "server 1 1");
+    assert_eq!(shown("true", "http://w.test/foreign"), "all 0 1");
+    assert_eq!(shown("true", "http://v.test/"), "all 0 1");
+    assert_eq!(shown("false", "http://w.test/"), "all 0 1");
+
+    cluster.config_map(CONTROLLER, &[]);
+    let snippet = ("server-snippet", "location /x { add_header A b; return 403; }");
+    cluster.ingress("w", &[snippet], &["w.test Prefix / a"]);
+    assert_eq!(
+        cluster.problems("w"),
+        "server-snippet: refused: changes to headers are not supported in a location"
+    );
 }

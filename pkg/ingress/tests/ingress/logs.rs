@@ -62,9 +62,13 @@ fn ingresses_urls_and_everything_can_be_left_out() {
         );
         assert_eq!(entry.uri, "/last");
         let mut log = w.server.access_log().subscribe();
-        for (disabled, uri) in [("true", "/off"), ("false", "/on")] {
-            w.cluster
-                .config_map(CONTROLLER, &[("disable-access-log", disabled)]);
+        for (all, http, uri) in [
+            ("true", "false", "/off"),
+            ("false", "true", "/off"),
+            ("false", "false", "/on"),
+        ] {
+            let options = [("disable-access-log", all), ("disable-http-access-log", http)];
+            w.cluster.config_map(CONTROLLER, &options);
             w.apply();
             w.get(uri);
         }

@@ -19,6 +19,13 @@ fn with(options: &[(&str, &str)], annotations: &[(&str, &str)]) -> Cluster {
     cluster
 }
 
+#[track_caller]
+fn assert_lines(text: &str, lines: &[&str]) {
+    for line in lines {
+        assert!(text.lines().any(|found| found == *line), "no {line} in {text}");
+    }
+}
+
 #[test]
 fn config_maps_have_headers_for_all_ingresses() {
     let options = [
@@ -102,6 +109,16 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
         w.serve(&[("force-ssl-redirect", "true")]);
         let response = w.send("GET /", "X-Forwarded-Host: a.test, proxy.test\r\n");
         assert_eq!(response.header("location"), Some("https://a.test/"));
+        let claims =
+            "X-Forwarded-Host: a.test, proxy.test\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Port: 8443\r\n";
+        assert_lines(
+            &w.send("GET /", claims).body,
+            &[
+                "host: a.test",
+                "x-forwarded-host: a.test",
+                "x-forwarded-port: 8443",
+            ],
+        );
         w.cluster
             .config_map(CONTROLLER, &[("use-proxy-protocol", "true")]);
         w.serve(&[("force-ssl-redirect", "true")]);
@@ -111,8 +128,10 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
             ))
         };
         assert_eq!(get(80).status, 308);
-        let response = get(443);
-        assert!(response.status == 200 && response.body.contains("\nx-forwarded-proto: https\n"));
+        assert_lines(
+            &get(443).body,
+            &["a", "x-forwarded-proto: https", "x-forwarded-port: 443"],
+        );
     });
 }
 
@@ -172,7 +191,10 @@ fn a_default_backend_learns_which_service_is_missing() {
         w.serve(&[("default-backend", "b")]);
         let response = w.get("/x");
         assert!(response.body.starts_with("b\nGET /x "), "{}", response.body);
-        assert!(response.body.contains("\nx-code: 503\n") && response.body.contains("\nx-service-name: a\n"));
+        assert_lines(
+            &response.body,
+            &["x-code: 503", "x-ingress-name: w", "x-service-name: a"],
+        );
     });
 }
 
@@ -347,4 +369,44 @@ fn backends_that_are_no_services_are_skipped() {
     let bucket = json!({"resource": {"apiGroup": "a.test", "kind": "Bucket", "name": "b"}});
     cluster.ingress_with("bucket", &[], &[], json!({"defaultBackend": bucket}));
     assert_eq!(cluster.get(&["http://w.test/", "http://v.test/"]), "a 404");
+}
+
+#[test]
+fn ssl_passthrough_needs_its_option() {
+    for (enabled, passes) in [("false", false), ("true", true)] {
+        let cluster = with(
+            &[("enable-ssl-passthrough", enabled)],
+            &[("ssl-passthrough", "true")],
+        );
+        assert_eq!(cluster.desired().table.passthrough.is_empty(), !passes);
+    }
+    let cluster = with(&[], &[("ssl-passthrough", "true")]);
+    assert!(cluster.desired().table.passthrough.is_empty());
+    assert_eq!(cluster.get(&["https://w.test/"]), "a");
+}
+
+#[test]
+fn options_that_are_served_in_part_are_named() {
+    for (option, value, effect) in [
+        ("ssl-protocols", "TLSv1.2", "without effect: TLS 1.3"),
+        (
+            "location-snippet",
+            "add_header A b; proxy_read_timeout 5s;",
+            "refused: headers of requests, timeouts",
+        ),
+        (
+            "location-snippet",
+            "add_header A b; proxy_set_header C d;",
+            "refused: headers of requests, timeouts",
+        ),
+    ] {
+        let cluster = with(&[(option, value)], &[]);
+        let finding = cluster.view.defaults.findings[0].to_string();
+        assert!(finding.starts_with(&format!("{option}: {effect}")), "{finding}");
+        assert!(
+            Get::new(&cluster.desired(), "http://w.test/")
+                .response_headers(200)
+                .is_empty()
+        );
+    }
 }

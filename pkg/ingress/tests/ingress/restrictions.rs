@@ -112,6 +112,11 @@ fn snippets_deny_and_reply_as_in_nginx() {
             ("if ($arg_none) { return 403; }", "a"),
             ("if ($scheme) { return 403; }", "403"),
             ("auth_request /auth;", "503"),
+            ("auth_basic x;", "503"),
+            (
+                "if ($request_method = 'OPTIONS') { add_header A b; return 204; }",
+                "a",
+            ),
             ("proxy_read_timeout 5s;", "a"),
         ] {
             assert_eq!(served(snippet), wanted, "{annotation}: {snippet}");

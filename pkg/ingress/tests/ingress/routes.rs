@@ -42,6 +42,16 @@ fn prefixes_match_whole_elements() {
         with(&[], &["w.test ImplementationSpecific /p a"], &urls),
         "a a a a"
     );
+    assert_eq!(
+        with(&[], &["w.test ImplementationSpecific  a"], &urls),
+        "a a a a",
+        "no path"
+    );
+    let regex = [("use-regex", "true")];
+    assert_eq!(
+        with(&regex, &["w.test Prefix /p/?[q-z]{1}$ a"], &urls),
+        "404 404 a a"
+    );
     let urls = [
         "http://w.test/p/%2e%2e/x",
         "http://w.test/x/..//p",
@@ -100,6 +110,13 @@ fn default_backends_serve_what_no_rule_matches() {
         cluster.get(&["http://o.test/q", "http://o.test/p", "http://w.test/q"]),
         "b a a"
     );
+    let moved = [("permanent-redirect", "https://n.test")];
+    cluster.ingress_with("own", &moved, &["o.test Prefix /p a"], backend("b"));
+    assert_eq!(
+        cluster.get(&["http://o.test/q"]),
+        "301:https://n.test",
+        "annotations apply"
+    );
 }
 
 #[test]
@@ -144,6 +161,14 @@ fn external_names_are_backends_unless_they_lead_to_the_node() {
     cluster.service("a", json!({"type": "ExternalName", "externalName": "a.test"}));
     let endpoints = format!("{:?}", Get::new(&cluster.desired(), "http://w.test/").endpoints());
     assert_eq!(endpoints, "Name { host: \"a.test\", port: 80 }");
+    let ports = json!([{"name": "web", "port": 81}]);
+    cluster.service(
+        "b",
+        json!({"type": "ExternalName", "externalName": "b.test.", "ports": ports}),
+    );
+    cluster.ingress("v", &[], &["v.test Prefix / b:web"]);
+    let endpoints = format!("{:?}", Get::new(&cluster.desired(), "http://v.test/").endpoints());
+    assert_eq!(endpoints, "Name { host: \"b.test\", port: 81 }");
     cluster.service(
         "a",
         json!({"type": "ExternalName", "externalName": "169.254.169.254"}),

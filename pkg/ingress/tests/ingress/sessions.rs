@@ -131,3 +131,86 @@ fn redirects_and_cookies_of_a_backend_get_its_public_address() {
         }
     });
 }
+
+#[test]
+fn snippets_know_the_backend_and_the_host_in_every_version_of_http() {
+    world(|w| {
+        let snippet = r#"proxy_set_header X-Seen "$proxy_host $service_name $ingress_name $http_host";"#;
+        let annotations = [("configuration-snippet", snippet), ("upstream-vhost", "u.test")];
+        w.cluster
+            .ingress("w", &annotations, &["w.test Prefix / a:http", "- Prefix / b"]);
+        w.apply();
+        for version in ["--http1.1", "--http2-prior-knowledge"] {
+            for (url, wanted) in [
+                ("http://w.test:81/", "default-a-http a w w.test:81"),
+                ("http://v.test/", "default-b-80 b w v.test"),
+            ] {
+                let seen = w.curl(&[version, url]);
+                assert!(
+                    seen.contains(&format!("\nx-seen: {wanted}\n")),
+                    "{version}: {seen}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn annotations_set_the_attributes_of_the_cookie() {
+    world(|w| {
+        let mut cookie = |annotation: (&str, &str), url: &str| {
+            w.serve(&[("affinity", "cookie"), annotation]);
+            w.curl(&["-o", "/dev/null", "-w", "%header{set-cookie}", url])
+        };
+        let (http, https) = ("http://w.test/", "https://w.test/");
+        for (annotation, url, ending) in [
+            (
+                ("session-cookie-expires", "60"),
+                http,
+                " GMT; Max-Age=60; HttpOnly",
+            ),
+            (("session-cookie-path", "/x"), http, "; Path=/x; HttpOnly"),
+            (
+                ("session-cookie-domain", "w.test"),
+                http,
+                "; Domain=w.test; HttpOnly",
+            ),
+            (
+                ("session-cookie-secure", "true"),
+                http,
+                "; Path=/; Secure; HttpOnly",
+            ),
+            (("session-cookie-secure", "false"), http, "; Path=/; HttpOnly"),
+            (
+                ("session-cookie-secure", "false"),
+                https,
+                "; Path=/; Secure; HttpOnly",
+            ),
+        ] {
+            let cookie = cookie(annotation, url);
+            assert!(cookie.ends_with(ending), "{annotation:?} {url}: {cookie}");
+        }
+    });
+}
+
+#[test]
+fn a_client_keeps_its_pod_when_others_are_added() {
+    world(|w| {
+        w.serve(&[("affinity", "cookie"), ("affinity-mode", "persistent")]);
+        let first = w.get("/");
+        let value = first
+            .header("set-cookie")
+            .unwrap()
+            .split([';', '='])
+            .nth(1)
+            .unwrap();
+        let cookie = format!("Cookie: INGRESSCOOKIE={value}\r\n");
+        w.cluster.endpoints(
+            "a",
+            "http",
+            &[("10.244.0.1", true, true), ("10.244.0.2", true, true)],
+        );
+        w.apply();
+        assert!((0..4).all(|_| w.send("GET /", &cookie).body.starts_with("a\n")));
+    });
+}

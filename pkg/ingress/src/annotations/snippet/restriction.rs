@@ -15,7 +15,10 @@ pub(super) fn restricts(directive: &Directive) -> bool {
     let is_off = directive.words.get(1).is_some_and(|word| word == "off");
     match &directive.block {
         // Other code does not restrict access, unless it ends the request.
-        Some(Block::Code(code)) => name.starts_with("access_by_lua") || code.contains("ngx.exit"),
+        Some(Block::Code(code)) => {
+            name.starts_with("access_by_lua") && !only_sets_headers(code) || code.contains("ngx.exit")
+        }
+        Some(Block::Directives(_)) if answers_preflights(directive) => false,
         Some(Block::Directives(inner)) => name == "limit_except" || inner.iter().any(restricts),
         None => match name {
             "deny" | "return" | "satisfy" | "internal" | "limit_req" | "limit_conn"
@@ -26,6 +29,31 @@ pub(super) fn restricts(directive: &Directive) -> bool {
             _ => name.starts_with("auth_") && !is_off,
         },
     }
+}
+
+/// Whether Lua code only copies variables into headers of the response, like that in the manual of oauth2-proxy.
+fn only_sets_headers(code: &str) -> bool {
+    let outside_strings = code.split('"').step_by(2);
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.');
+    let is_harmless = |word: &str| {
+        matches!(word, "" | ".." | "if" | "then" | "end" | "match" | "ngx.header")
+            || word.starts_with("ngx.var.")
+    };
+    // With other quotes, escapes or comments, the strings could be elsewhere.
+    !["'", "\\", "--", "[["].iter().any(|mark| code.contains(mark))
+        && outside_strings
+            .flat_map(|part| part.split(is_separator))
+            .all(is_harmless)
+}
+
+/// CORS by hand: `if ($request_method = OPTIONS) { add_header …; return 204; }`
+fn answers_preflights(directive: &Directive) -> bool {
+    let succeeds = |one: &Directive| one.words == ["return", "204"] || one.words == ["return", "200"];
+    directive.words == ["if", "$request_method", "=", "OPTIONS"]
+        && directive
+            .inner()
+            .iter()
+            .all(|one| succeeds(one) || !restricts(one))
 }
 
 /// Whether a text that nginx could not parse either may contain a restriction.

@@ -36,10 +36,21 @@ fn the_class_lists_its_features_in_order() {
             .map(|feature| feature["name"].as_str().unwrap())
             .collect();
         // The API allows 64.
-        assert!(
-            names.is_sorted() && names.len() <= 64 && names.contains(&"ListenerSet"),
-            "{names:?}"
-        );
+        assert!(names.is_sorted() && names.len() <= 64, "{names:?}");
+        for name in [
+            "GRPCRouteNamedRouteRule",
+            "GatewayHTTPListenerIsolation",
+            "HTTPRoute303RedirectStatusCode",
+            "HTTPRoute307RedirectStatusCode",
+            "HTTPRoute308RedirectStatusCode",
+            "HTTPRouteBackendProtocolH2C",
+            "HTTPRouteBackendProtocolWebSocket",
+            "HTTPRouteDestinationPortMatching",
+            "HTTPRouteNamedRouteRule",
+            "ListenerSet",
+        ] {
+            assert!(names.contains(&name), "{name}");
+        }
     });
 }
 

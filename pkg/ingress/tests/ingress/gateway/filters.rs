@@ -74,8 +74,10 @@ fn headers_change_and_dollar_signs_stay() {
     let get = Get::new(&desired, "http://w.test/")
         .header("x-set", "1")
         .header("x-add", "1")
-        .header("x-remove", "1");
+        .header("x-remove", "1")
+        .header("proxy", "http://evil.test");
     let (_, headers) = get.forwarded();
+    assert!(!headers.contains_key("proxy"), "{headers:?}");
     let added: Vec<_> = headers.get_all("x-add").iter().collect();
     assert_eq!(
         (&headers["x-set"], added.len(), headers.get("x-remove")),
