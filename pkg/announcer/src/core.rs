@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Instant;
 
+use ipnet::IpNet;
 use svcnet_netlink::packet::Mac;
 
 use crate::desired::{Desired, Links, NotAnnounced};
 use crate::links::{AnnouncingLink, selected};
 use crate::membership::{Membership, Timing};
 use crate::message::{CandidateList, Message, ReceiverHealth};
+use crate::networks;
 use crate::plan::{AnnouncedAddresses, Operation};
 use crate::standby::{BestAlternative, Standby};
 use crate::view::NodeFault;
@@ -27,6 +29,8 @@ pub(crate) struct Core {
     probe: bool,
     desired: Desired,
     links: Vec<AnnouncingLink>,
+    /// The networks of those links.
+    networks: BTreeSet<IpNet>,
     /// When to re-evaluate the addresses that an unready node leaves to others.
     standby_deadline: Option<Instant>,
     /// The membership's counters of changes and arrivals at the last step.
@@ -52,6 +56,7 @@ impl Core {
             probe,
             desired: Desired::default(),
             links: Vec::new(),
+            networks: BTreeSet::new(),
             standby_deadline: None,
             seen: (0, 0),
             is_stale: true,
@@ -91,11 +96,14 @@ impl Core {
         if self.links.is_empty() {
             self.membership.settle(now);
         }
-        self.membership
-            .set_macs(links.iter().map(|link| link.mac).collect());
         self.links = links;
         self.announced.announce_again(now);
         self.is_stale = true;
+    }
+
+    pub(crate) fn set_networks(&mut self, networks: BTreeSet<IpNet>) {
+        self.is_stale |= self.networks != networks;
+        self.networks = networks;
     }
 
     /// Only listens to heartbeats for a while before taking part in elections.
@@ -148,11 +156,12 @@ impl Core {
         self.membership.tick(now);
         let is_due = self.standby_deadline.is_some_and(|at| at <= now);
         let mut is_changed = std::mem::take(&mut self.is_stale) || is_due;
+        if is_changed {
+            self.membership.set_macs(self.macs());
+        }
         if is_changed || self.seen.0 != self.membership.changes() {
             self.update_standby(now);
-            if is_changed || self.standby.is_active() {
-                self.membership.set_candidacies(self.candidacies());
-            }
+            self.membership.set_candidacies(self.candidacies());
             is_changed = true;
             let won = self.won(now);
             self.announced.set_desired(now, &won);
@@ -280,8 +289,28 @@ impl Core {
         let addresses = self.desired.addresses.keys().copied();
         let candidate: BTreeSet<IpAddr> = addresses
             .filter(|a| self.candidacy(*a).is_ok() && self.standby.competes(*a))
+            .filter(|a| self.is_on_network(*a) || !self.membership.has_rival_on_network(*a))
             .collect();
         CandidateList::new(candidate)
+    }
+
+    fn is_on_network(&self, address: IpAddr) -> bool {
+        self.networks.iter().any(|network| network.contains(&address))
+    }
+
+    /// For heartbeats: the addresses of the links, and those of their networks that have LoadBalancer addresses.
+    fn macs(&self) -> Vec<Mac> {
+        let is_used = |net: &&IpNet| {
+            let mut inside = self.desired.addresses.range(net.network()..=net.broadcast());
+            inside.next().is_some()
+        };
+        let networks = self
+            .networks
+            .iter()
+            .filter(is_used)
+            .copied()
+            .map(networks::encode);
+        self.links.iter().map(|link| link.mac).chain(networks).collect()
     }
 
     /// The addresses whose election this node has won.

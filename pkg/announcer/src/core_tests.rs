@@ -395,6 +395,62 @@ fn a_preferred_node_takes_over_and_no_two_answer_meanwhile() {
 }
 
 #[test]
+fn nodes_on_the_network_of_an_address_are_preferred() {
+    let all = addresses(20);
+    let mut segment = Segment::new(3, &all);
+    let settle = |segment: &mut Segment, networks: [&str; 3]| {
+        for (host, network) in segment.hosts.iter_mut().zip(networks) {
+            host.core.set_networks(network.parse().into_iter().collect());
+        }
+        segment.run_in_steps(1500, &all);
+        segment.all_owners(&all)
+    };
+    let (near, far) = ("172.30.0.0/24", "192.168.1.0/24");
+    // Earlier releases name no networks.
+    let usual = settle(&mut segment, [""; 3]);
+    assert_eq!(settle(&mut segment, [far, far, ""]), usual);
+    assert_eq!(settle(&mut segment, [near; 3]), usual);
+    assert_eq!(settle(&mut segment, [far, near, "fd00::/64"]), [1; 20]);
+    assert!(!settle(&mut segment, [near, "172.16.0.0/12", far]).contains(&2));
+
+    // The others stand in, as they may be on its segment without an address there.
+    settle(&mut segment, [far, near, far]);
+    segment.kill(1);
+    assert!(!settle(&mut segment, [far, near, far]).contains(&1));
+    segment.restart(1, &all);
+    assert_eq!(settle(&mut segment, [far, near, far]), [1; 20]);
+    segment.report(1, Some(NodeFault::PodNetwork), 0..3);
+    for host in &mut segment.hosts {
+        let mut desired = host.core.desired().clone();
+        desired
+            .addresses
+            .values_mut()
+            .for_each(|address| address.has_alternative = true);
+        host.core.set_desired(desired, false);
+    }
+    assert!(!settle(&mut segment, [far, near, far]).contains(&1));
+}
+
+#[test]
+fn a_preference_of_the_advertisement_outweighs_the_network() {
+    let all = addresses(5);
+    let mut segment = Segment::new(2, &all);
+    for host in &mut segment.hosts {
+        let mut desired = host.core.desired().clone();
+        desired
+            .addresses
+            .values_mut()
+            .for_each(|address| address.scores = [("n2".into(), 1)].into());
+        host.core.set_desired(desired, false);
+    }
+    segment.hosts[0]
+        .core
+        .set_networks(["172.30.0.0/24".parse().unwrap()].into());
+    segment.run(Duration::from_secs(2));
+    assert_eq!(segment.all_owners(&all), [1; 5]);
+}
+
+#[test]
 fn a_restart_within_the_timeout_moves_nothing() {
     // While another node is down, the restarted one cannot hear all of its peers.
     for down in [None, Some(0)] {

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use k8s_openapi::api::core::v1::Service;
 use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
-use svcnet_netlink::Rtnl;
 use svcnet_netlink::monitor::{Event, Group, Monitor};
 use svcnet_netlink::packet::{arp, ndp};
+use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::Component;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::servers::MovedNodes;
@@ -83,7 +83,7 @@ impl Engine {
             Instant::now(),
         );
         let (ports, frames) = Ports::new();
-        let monitor = Monitor::open(&[Group::Link])
+        let monitor = Monitor::open(&[Group::Link, Group::Address])
             .inspect_err(|error| tracing::warn!(%error, "cannot watch links, polling instead"))
             .ok();
         let mut running = Running {
@@ -329,10 +329,19 @@ impl Running {
     }
 
     async fn update_links(&mut self) {
-        let links = async { Rtnl::shared()?.links().await };
-        match links.await {
-            Ok(found) => {
-                let links = links::announcing(&found, &self.engine.config);
+        let read = async {
+            let mut rtnl = Rtnl::shared()?;
+            let links = links::announcing(&rtnl.links().await?, &self.engine.config);
+            let mut networks = BTreeSet::new();
+            for link in &links {
+                let addresses = rtnl.addresses(Some(link.index)).await?;
+                networks.extend(addresses.iter().map(|address| address.net.trunc()));
+            }
+            Ok::<_, rt::Error>((links, networks))
+        };
+        match read.await {
+            Ok((links, networks)) => {
+                self.core.set_networks(networks);
                 if links != self.core.links() {
                     let names: Vec<&str> = links.iter().map(|link| link.name.as_str()).collect();
                     tracing::info!(links = names.join(","), "selected links to announce on");

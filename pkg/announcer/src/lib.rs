@@ -4,6 +4,7 @@
 //! - `view`: the objects of the API that matter for announcements.
 //! - `desired`: the addresses that this node is a candidate for, and why it is not one for others.
 //! - `standby`: leaves the addresses of a node that is not ready to others.
+//! - `networks`: leaves an address to the nodes on its network.
 //! - `membership`, `election`, `message`: which nodes are alive, which candidate wins, and the heartbeat protocol.
 //! - `trust`, `signature`: authentication of heartbeats.
 //! - `plan`: probes, claims and announcements for the addresses won, and their timing.
@@ -24,6 +25,7 @@ mod links;
 mod membership;
 mod message;
 mod metrics;
+mod networks;
 mod ping;
 mod plan;
 mod signature;

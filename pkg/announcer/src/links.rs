@@ -41,10 +41,12 @@ pub(crate) fn announcing(links: &[Link], config: &Config) -> Vec<AnnouncingLink>
     links.iter().filter_map(announcing).collect()
 }
 
-/// Whether an event may change the selection. Events of pod links never do.
+/// Whether an event may change the selection or its networks. Events of pod links never do.
 pub(crate) fn affects(event: &Event, current: &[AnnouncingLink], config: &Config) -> bool {
-    let Event::Link(happened, link) = event else {
-        return *event == Event::Lost;
+    let (happened, link) = match event {
+        Event::Link(happened, link) => (happened, link),
+        Event::Address(_, address) => return current.iter().any(|link| link.index == address.link),
+        _ => return *event == Event::Lost,
     };
     let known = current.iter().find(|c| c.index == link.index);
     match (happened, usable(link, config)) {

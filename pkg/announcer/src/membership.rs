@@ -24,6 +24,7 @@ use svcnet_netlink::packet::Mac;
 
 use crate::election::{Scores, elect};
 use crate::message::{Body, CandidateChunk, CandidateList, Heartbeat, Message, Phase, ReceiverHealth};
+use crate::networks;
 
 /// Chunks of a list that a peer gets with one heartbeat.
 const CHUNKS_AT_ONCE: usize = 64;
@@ -155,6 +156,16 @@ impl Membership {
         rivals.map(|(name, _)| &**name)
     }
 
+    /// Whether a rival is on the address's network, and is not less preferred than this node.
+    pub(crate) fn has_rival_on_network(&self, address: IpAddr) -> bool {
+        let score = |node: &str| self.scores.get(&address).and_then(|scores| scores.get(node));
+        self.rivals(address).any(|name| {
+            let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
+            score(name) >= score(&self.me)
+                && state.is_some_and(|state| networks::contain(&state.beat.macs, address))
+        })
+    }
+
     /// Whether the API reports it as ready, or does not report its state.
     fn is_ready(&self, peer: &str) -> bool {
         self.health.get(peer).is_none_or(|health| health.is_ready)
@@ -250,6 +261,10 @@ impl Membership {
                 }
                 let (was_alive, was_phase) = (peer.alive, peer.phase());
                 let (former_report, was_listed) = (peer.report(), peer.is_listed());
+                let has_other_links = peer
+                    .state
+                    .as_ref()
+                    .is_some_and(|h| h.beat.macs != state.beat.macs);
                 let is_restarted = peer
                     .state
                     .as_ref()
@@ -264,6 +279,7 @@ impl Membership {
                 peer.alive = true;
                 peer.state = Some(state);
                 let is_changed = peer.phase() != was_phase
+                    || has_other_links
                     || peer.report() != former_report
                     || (!is_ready && peer.is_listed() != was_listed);
                 self.changes += u64::from(!was_alive || is_changed);

@@ -3,7 +3,7 @@
 use svcnet_e2e::{Lab, until};
 
 use crate::stream::{Stream, assert_transfer};
-use crate::{assert_matrix, path, replace_key, shell, start_pods, status, status_says};
+use crate::{assert_matrix, path, reaches, replace_key, shell, start_pods, status, status_says};
 
 /// Leaves the server only the ports of the API and of WireGuard.
 const FIREWALL: &str = "nft -f - <<EOF
@@ -28,6 +28,23 @@ table inet watch {
   }
 }
 EOF";
+
+/// Of the four nodes, n2 has the lowest hash for this address, but only n1 is on its network.
+const LOAD_BALANCER: &str = "
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: first, namespace: metallb-system}
+spec: {addresses: [172.30.0.240/32]}
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: first, namespace: metallb-system}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: public}
+spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}]}
+";
 
 fn assert_kubelet_answers(lab: &Lab, node: &str) {
     let overrides = format!(r#"--overrides={{"spec":{{"nodeName":"{node}"}}}}"#);
@@ -58,8 +75,10 @@ fn assert_kubelet_answers(lab: &Lab, node: &str) {
 #[test]
 fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     let lab = Lab::up(&["--site", "home=2", "--site", "shop=1"]);
-    shell(&lab, "n1", FIREWALL);
     let pods = start_pods(&lab, 4);
+    lab.apply(LOAD_BALANCER);
+    reaches(&lab, "client", ("172.30.0.240", 80), &pods);
+    shell(&lab, "n1", FIREWALL);
     assert_matrix(&lab, &pods);
     assert_kubelet_answers(&lab, "n4");
     assert_transfer(&lab, "n1", "n4", "192.168.1.14");
