@@ -1,6 +1,6 @@
 //! `svcnet apiserver`: the API server alone.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(crate) struct ApiFlags {
     /// Port of the API
     #[arg(long, value_name = "PORT", default_value_t = API_PORT)]
     secure_port: u16,
-    /// Addresses to serve the API on, separated by commas
-    #[arg(long, value_name = "ADDRESSES", default_value = "0.0.0.0", value_parser = list::<IpAddr>)]
+    /// Addresses to serve the API on, separated by commas [default: 0.0.0.0, or :: if this node's first address is IPv6]
+    #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = list::<IpAddr>)]
     bind_address: List<IpAddr>,
     /// More names and addresses for the server's certificate, separated by commas
     #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true,
@@ -176,7 +176,10 @@ pub(super) async fn start(
     let ApiServerOptions { api, cluster, .. } = options;
     let mut addresses = api.bind_address.clone();
     if addresses.is_empty() {
-        addresses.push(Ipv4Addr::UNSPECIFIED.into());
+        addresses.push(match options.node_ip {
+            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        });
     }
     host_address::has_addresses(&process.start, &addresses).await;
     let services = &cluster.service_cluster_ip_range;

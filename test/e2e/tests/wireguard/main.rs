@@ -2,6 +2,7 @@
 //! kernel's.
 #![allow(clippy::unwrap_used, reason = "a test says what it expects")]
 
+mod ipv6_only;
 mod one_network;
 mod other_programs;
 mod sites;
