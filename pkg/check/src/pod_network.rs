@@ -28,10 +28,18 @@ pub fn pod_network(status: &Status) -> Vec<Finding> {
     let overlay = reported::<OverlayStatus>(status, "overlay");
     let wireguard = overlay.as_ref().and_then(|overlay| overlay.wireguard.as_ref());
     let paths: Vec<Finding> = wireguard.into_iter().flat_map(paths).collect();
+    let unencrypted = overlay
+        .as_ref()
+        .and_then(|overlay| overlay.lacks_wireguard.clone());
+    let unencrypted = unencrypted.map(|why| finding(Verdict::Optional, why));
     let unreachable = overlay.into_iter().flat_map(|overlay| overlay.unreachable);
     let unreachable = unreachable
         .map(|(node, why)| finding(Verdict::Optional, format!("no route to pods of {node}: {why}")));
-    faults.chain(unreachable).chain(paths).collect()
+    faults
+        .chain(unreachable)
+        .chain(unencrypted)
+        .chain(paths)
+        .collect()
 }
 
 fn paths(wireguard: &WireguardStatus) -> impl Iterator<Item = Finding> {

@@ -37,6 +37,8 @@ pub(crate) fn accept_ra(link: &str) -> String {
 pub struct Facts {
     /// The link towards the peers.
     pub underlay: Underlay,
+    /// All addresses of that link.
+    pub addresses: Vec<IpAddr>,
     /// The networks that the underlay reaches without a router.
     pub on_link: Vec<IpNet>,
     /// The addresses of the pods' bridge, once it exists.
@@ -168,6 +170,8 @@ pub struct Masquerade {
     pub sources: Vec<IpNet>,
     /// … unless it goes to one of these.
     pub inside: Vec<IpNet>,
+    /// The link towards the other nodes, and the InternalIPs on it, which traffic to their addresses gets as its source.
+    pub to_nodes: (String, Vec<IpAddr>),
     /// Whether to clamp the segment size of pods' TCP connections to the MTU of the routes, because some path is
     /// smaller than its links allow.
     pub clamp: bool,
@@ -468,6 +472,7 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     let clients = tunnels
         .into_iter()
         .flat_map(|tunnels| tunnels.clients.iter().copied());
+    let on_underlay = own.addresses.iter().filter(|own| facts.addresses.contains(own));
     let masquerade = Masquerade {
         sources: own
             .pod_cidrs
@@ -480,6 +485,7 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
             .iter()
             .chain(services.iter().copied())
             .collect(),
+        to_nodes: (facts.underlay.name.clone(), on_underlay.copied().collect()),
         clamp: has_small_path_mtu(&entries),
         guard,
     };

@@ -1,6 +1,7 @@
 //! The nftables table `svcnet-overlay`.
 //!
-//! - Pod traffic that leaves the cluster is masqueraded, because hosts outside have no route to pods.
+//! - Pod traffic that leaves the cluster is masqueraded, because hosts outside have no route to pods. Traffic to other nodes gets
+//!   its address by `snat`: WireGuard may take over its route, and the kernel ends a masqueraded connection that changes links.
 //! - If the path to some peer is smaller than its links allow, the segment size of pods' TCP connections is clamped:
 //!   routers that drop large packets often do not report it.
 //! - Redirects to pods are dropped: the node routes between its pods.
@@ -15,17 +16,19 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use svcnet_api::wellknown::{BRIDGE_NAME, HEARTBEAT_PORT};
+use svcnet_netlink::conntrack::{self, Entry, UDP};
 use svcnet_netlink::nft::{
     self, Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Hook, PRIORITY_SRCNAT, Rule,
     Ruleset, Set, Socket, Table,
 };
 
-use crate::desired::Masquerade;
+use crate::desired::{Desired, Masquerade};
+use crate::{Kernel, KernelError};
 
 /// The set of the other nodes' addresses.
 const NODES: &str = "nodes";
-/// `IPPROTO_UDP`
-const UDP: u8 = 17;
+/// `IPPROTO_TCP`
+const TCP: u8 = 6;
 /// `NF_IP_PRI_MANGLE`
 const PRIORITY_MANGLE: i32 = -150;
 
@@ -47,6 +50,12 @@ fn ruleset(family: Family, masquerade: &Masquerade) -> Ruleset {
         for inside in masquerade.inside.iter().filter(of_family) {
             let rule = Rule::new("postrouting").saddr(*pods).daddr(*inside).accept();
             rules.push(rule.comment("no masquerading within the cluster"));
+        }
+        let (link, sources) = &masquerade.to_nodes;
+        if let Some(source) = sources.iter().find(|source| Family::of(**source) == family) {
+            let rule = Rule::new("postrouting").saddr(*pods).out_link(link);
+            let rule = rule.in_set(family, &[Field::Daddr], NODES).snat(*source);
+            rules.push(rule.comment("from pods to other nodes"));
         }
         let rule = Rule::new("postrouting").saddr(*pods).masquerade();
         rules.push(rule.comment("masquerade pods to the outside"));
@@ -117,6 +126,29 @@ fn guards(family: Family, masquerade: &Masquerade, pods: &[IpNet]) -> Vec<Rule> 
         }
     }
     rules
+}
+
+/// Ends the connections from pods to other nodes whose source this host has lost. The kernel does that only for masqueraded ones.
+pub(crate) fn end_stale_connections(kernel: &mut Kernel, desired: &Desired) -> Result<(), KernelError> {
+    let (own, pods) = (kernel.rt.addresses(None)?, &desired.masquerade.sources);
+    let is_stale = |entry: &Entry| {
+        let (pod, source) = (entry.original.source.ip(), entry.reply.destination.ip());
+        source != pod
+            && pods.iter().any(|pods| pods.contains(&pod))
+            && desired.nodes.contains(&entry.reply.source.ip())
+            && own.iter().all(|own| own.net.addr() != source)
+    };
+    for family in FAMILIES
+        .into_iter()
+        .filter(|family| desired.masquerade.has_table(*family))
+    {
+        for protocol in [TCP, UDP] {
+            for entry in conntrack::list(&mut kernel.nft, family, protocol, is_stale)? {
+                conntrack::delete(&mut kernel.nft, &entry)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Reads the addresses of the other nodes.

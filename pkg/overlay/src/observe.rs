@@ -51,7 +51,9 @@ pub fn facts_of(
         .iter()
         .filter(|route| matches!(config.mode, Mode::Direct | Mode::Auto) && route.link == underlay.link);
     let links = rt.links()?;
+    let addresses = rt.addresses(Some(underlay.link))?;
     Ok(Ok(Facts {
+        addresses: addresses.iter().map(|address| address.net.addr()).collect(),
         on_link: on_link.filter_map(on_link_net).collect(),
         gateways: gateways.into_iter().map(|address| address.net.addr()).collect(),
         foreign: routes

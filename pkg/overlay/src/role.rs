@@ -14,7 +14,7 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use serde_json::json;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::VXLAN_NAME;
-use svcnet_api::wireguard::ANNOTATION;
+use svcnet_api::wireguard::{ANNOTATION, Announcement};
 use svcnet_netlink::monitor::{Group, Monitor};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::vxlan_overhead;
@@ -37,7 +37,7 @@ use crate::plan::{Operation, Plan, plan};
 use crate::status::{Checksums, OverlayStatus};
 use crate::view::{NodeNet, View};
 use crate::wireguard::{Mesh, Settings, Surroundings};
-use crate::{Config, Kernel, apply, observe};
+use crate::{Config, Kernel, apply, masquerade, observe};
 
 /// Other programs change links and routes in bursts.
 const SETTLE: Duration = Duration::from_millis(50);
@@ -55,6 +55,8 @@ pub struct Overlay {
     monitor: Monitor,
     monitor_error: Option<std::io::Error>,
     nodes: Index<NodeNet>,
+    /// The nodes with `--overlay wireguard`.
+    encrypting: Index<()>,
     view: View,
     kernel: Kernel,
     sysctls: Sysctls,
@@ -108,6 +110,7 @@ impl Overlay {
             monitor: Monitor::open(&[Group::Link, Group::Address, Group::Route, Group::Neighbour])?,
             monitor_error: None,
             nodes: Index::default(),
+            encrypting: Index::default(),
             view: View::new(&ctx.node_name),
             kernel,
             sysctls: Sysctls::new(&ctx.run_dir, "overlay"),
@@ -239,6 +242,11 @@ impl Reconciler for Overlay {
         let (observed, mut links) = observe::observe(&mut self.kernel, &facts, &desired)?;
         let plan = plan(&desired, &observed);
         let errors = self.apply(&plan, facts.underlay.link);
+        if observed.masquerade.is_none()
+            && let Err(error) = masquerade::end_stale_connections(&mut self.kernel, &desired)
+        {
+            tracing::warn!(%error, "cannot clear stale connections");
+        }
         if plan
             .ops
             .iter()
@@ -294,6 +302,8 @@ impl Overlay {
             let annotations = own.map(|own| own.metadata.annotations.clone().unwrap_or_default());
             replace(&self.announced.observed, annotations);
         }
+        let encrypts = |node: &Node| Announcement::of(node).filter(|own| !own.leaving).map(drop);
+        self.encrypting.take(change.clone(), encrypts);
         let mut needs_sync = self.mesh.as_mut().is_some_and(|mesh| mesh.take(change.clone()));
         for update in self.nodes.take(change, |node| Some(NodeNet::of(node))) {
             needs_sync |= self.update_node(&update.key) != Trigger::Nothing;
@@ -436,6 +446,7 @@ impl Overlay {
             checksums: self.probes.checksums,
             limited: self.view.path_mtus().clone(),
             lacks_ipv6: self.lacks_ipv6(facts),
+            lacks_wireguard: self.lacks_wireguard(),
             wireguard: self.mesh.as_deref().and_then(Mesh::status),
             ..self.status.clone()
         };
@@ -445,6 +456,9 @@ impl Overlay {
             .filter(|_| self.status.lacks_ipv6.is_none())
         {
             tracing::warn!(reason, "the pod network is IPv4 only");
+        }
+        if let (None, Some(reason)) = (&self.status.lacks_wireguard, &status.lacks_wireguard) {
+            tracing::warn!(reason, "this node does not encrypt");
         }
         if std::mem::take(&mut self.probes.is_stale) {
             self.report_peers(facts, &mut status);
@@ -462,6 +476,14 @@ impl Overlay {
     fn lacks_ipv6(&self, facts: &Facts) -> Option<String> {
         self.view.own()?.pod_cidrs.iter().find(|cidr| is_ipv6(cidr))?;
         Some(lacks_ipv6(&self.config, facts)?.to_string())
+    }
+
+    fn lacks_wireguard(&self) -> Option<String> {
+        let mut others = self.encrypting.iter().map(|(key, ())| &key.name);
+        let other = others.find(|name| self.mesh.is_none() && **name != self.view.own_name)?;
+        Some(format!(
+            "{other} uses WireGuard, and this node does not: start it with --overlay wireguard, which also works behind a router"
+        ))
     }
 
     fn report_peers(&self, facts: &Facts, status: &mut OverlayStatus) {

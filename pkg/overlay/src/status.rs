@@ -29,6 +29,9 @@ pub struct OverlayStatus {
     /// Why this node's pods have no IPv6 although the cluster has.
     #[serde(default)]
     pub lacks_ipv6: Option<String>,
+    /// Set, with the remedy, if other nodes use WireGuard and this one does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks_wireguard: Option<String>,
     pub checksums: Checksums,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wireguard: Option<WireguardStatus>,

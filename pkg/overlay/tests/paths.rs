@@ -327,6 +327,18 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
 fn a_new_address_of_a_node_is_used_by_all_nodes() {
     let pair = pair();
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    let [pod, other] =
+        [&pair.pod_a, &pair.b].map(|on| on.ns.run(|| UdpSocket::bind("0.0.0.0:7000")).unwrap().unwrap());
+    other.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    let arrives_from = |source: &str| {
+        eventually("a pod's flow to another node has its own node's address", || {
+            _ = pod.send_to(b"x", "172.30.0.12:7000");
+            other
+                .recv_from(&mut [0])
+                .is_ok_and(|(_, from)| from.ip().to_string() == source)
+        });
+    };
+    arrives_from("172.30.0.11");
     assert!(pair.a.run("ip addr del 172.30.0.11/24 dev eth0").0);
     assert!(pair.a.run("ip addr add 172.30.0.21/24 dev eth0").0);
     // The node role updates the Node.
@@ -345,6 +357,7 @@ fn a_new_address_of_a_node_is_used_by_all_nodes() {
     });
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
     eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
+    arrives_from("172.30.0.21");
 }
 
 #[test]

@@ -33,6 +33,8 @@ pub struct HostSettings {
     pub node_ports: Option<Vec<IpNet>>,
     /// The addresses of the Node object (`InternalIP`).
     pub addresses: Box<[IpAddr]>,
+    /// The pod CIDRs of the Node object.
+    pub pod_cidrs: Vec<IpNet>,
     pub tuning: Tuning,
 }
 

@@ -221,6 +221,7 @@ impl Engine {
         HostSettings {
             node_ports: self.node_ports.networks(&addresses),
             addresses,
+            pod_cidrs: self.view.node().pod_cidrs.clone(),
             tuning: self.tuning,
         }
     }

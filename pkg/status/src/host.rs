@@ -176,6 +176,9 @@ fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Re
     if let Some(wireguard) = &overlay.wireguard {
         write!(f, "{wireguard}")?;
     }
+    if let Some(why) = &overlay.lacks_wireguard {
+        writeln!(f, "  NOT ENCRYPTED: {why}")?;
+    }
     for (node, bytes) in &overlay.limited {
         writeln!(
             f,

@@ -30,6 +30,7 @@ fn facts(with_bridge: bool) -> Facts {
             address: "172.30.0.11".parse().unwrap(),
             mtu: 1500,
         },
+        addresses: vec!["172.30.0.11".parse().unwrap()],
         on_link: vec!["172.30.0.0/24".parse().unwrap()],
         foreign: Vec::new(),
         advertised: Vec::new(),

@@ -15,7 +15,7 @@ use super::{Difference, Facts, Kernel};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::model::Frontend;
-use crate::view::Name;
+use crate::view::{Name, NodeFacts};
 
 /// The proxy may be applying a change: compare again before reporting a difference.
 const COMPARE_ATTEMPTS: usize = 3;
@@ -42,8 +42,7 @@ pub struct Snapshot {
     pub facts: Facts,
     /// Sorted by name and key.
     pub frontends: Vec<Frontend>,
-    /// Of the Node object.
-    addresses: Box<[IpAddr]>,
+    node: NodeFacts,
     pub(super) load_balancers: HashSet<IpAddr>,
     pub(super) targets: HashMap<IpAddr, EndpointNames>,
 }
@@ -90,7 +89,7 @@ impl Inspector {
         loop {
             let snapshot = self.snapshot()?;
             let Facts { config, mode, .. } = &snapshot.facts;
-            let difference = Kernel::with_addresses(config, snapshot.addresses.clone(), *mode)
+            let difference = Kernel::of_node(config, snapshot.node.clone(), *mode)
                 .and_then(|mut kernel| kernel.diff(snapshot.frontends.iter().cloned()));
             let differs = difference
                 .as_ref()
@@ -138,7 +137,7 @@ impl Snapshot {
                 ..facts.clone()
             },
             frontends: engine.desired().collect(),
-            addresses: view.node().addresses.clone(),
+            node: view.node().clone(),
             load_balancers: services
                 .flat_map(|service| &service.load_balancer_ips)
                 .copied()

@@ -1,7 +1,5 @@
 //! The kernel's state for each proxy mode, compared with the desired state.
 
-use std::net::IpAddr;
-
 use super::OnNode;
 use crate::backend::{Backend, Difference, HostSettings};
 use crate::config::Config;
@@ -25,19 +23,14 @@ pub enum Kernel {
 
 impl Kernel {
     pub fn open(on: OnNode<'_>, mode: Mode) -> Result<Self, Error> {
-        let addresses = on.node.map(|node| NodeFacts::new(node).addresses);
-        Self::with_addresses(on.config, addresses.unwrap_or_default(), mode)
+        Self::of_node(on.config, on.node.map(NodeFacts::new).unwrap_or_default(), mode)
     }
 
-    /// `addresses` are those of the Node object.
-    pub(super) fn with_addresses(
-        config: &Config,
-        addresses: Box<[IpAddr]>,
-        mode: Mode,
-    ) -> Result<Self, Error> {
+    pub(super) fn of_node(config: &Config, node: NodeFacts, mode: Mode) -> Result<Self, Error> {
         let host = HostSettings {
-            node_ports: config.node_ports.networks(&addresses),
-            addresses,
+            node_ports: config.node_ports.networks(&node.addresses),
+            addresses: node.addresses,
+            pod_cidrs: node.pod_cidrs,
             tuning: config.tuning(),
         };
         Ok(match mode {

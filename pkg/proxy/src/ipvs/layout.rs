@@ -167,9 +167,9 @@ fn filter(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
 fn masquerade(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset {
     let rule = || Rule::new("postrouting");
     let originally = |rule: Rule, protocol: Protocol, list: List| {
-        rule.l4proto(protocol.number())
-            .in_set(family, FrontendKind::Address.original_key(), &set(list).name())
-            .masquerade()
+        let key = FrontendKind::Address.original_key();
+        let rule = rule.l4proto(protocol.number());
+        networks.masquerade(family, rule.in_set(family, key, &set(list).name()))
     };
     for net in of_family(&networks.services, family) {
         // The node's own DNS server answers on such an address.
@@ -188,5 +188,5 @@ fn masquerade(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Rule
         let rule = originally(rule(), protocol, List::Masquerade);
         ruleset = ruleset.rule(rule.comment("replies must return through this node"));
     }
-    ruleset
+    networks.source_nat(family, ruleset)
 }

@@ -145,7 +145,7 @@ impl Ipvs {
             networks: Networks {
                 pods: config.pod_networks.clone(),
                 services: config.service_networks.clone(),
-                node_ports: None,
+                ..Networks::default()
             },
             tuning: Tuning::default(),
             node: BTreeSet::new(),
@@ -329,9 +329,7 @@ impl Backend for Ipvs {
 
     fn configure(&mut self, host: &HostSettings) -> bool {
         let node = host.addresses.iter().copied().collect();
-        let changed =
-            self.networks.node_ports != host.node_ports || self.node != node || self.tuning != host.tuning;
-        self.networks.node_ports.clone_from(&host.node_ports);
+        let changed = self.networks.configure(host) || self.node != node || self.tuning != host.tuning;
         (self.node, self.tuning) = (node, host.tuning);
         changed
     }

@@ -21,6 +21,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use svcnet_api::wellknown::{RELAYED_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::nft::DataType::ClassId;
 use svcnet_netlink::nft::{
     Chain, ChainKind, Family, Field, Hook, MapOf, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table,
@@ -29,6 +30,7 @@ use svcnet_netlink::nft::{
 use super::elements::{FrontendKind, List, SetId};
 use super::shared_chain::{Pool, clear, policy_gone, to_endpoint};
 use super::{affinity, loopback};
+use crate::backend::HostSettings;
 use crate::model::Protocol;
 
 pub(crate) const TABLE: &str = "svcnet";
@@ -36,6 +38,9 @@ pub(crate) const TABLE: &str = "svcnet";
 const REFUSE: &str = "refuse";
 /// The chain that rejects connections, depending on the protocol.
 pub(crate) const TURN_AWAY: &str = "turn-away";
+/// The chain that gives a connection an address of this node.
+const SOURCE_NAT: &str = "source-nat";
+
 /// Networks that the tables of both kernel modes depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Networks {
@@ -44,9 +49,19 @@ pub(crate) struct Networks {
     pub(crate) services: Vec<IpNet>,
     /// Networks of the node's addresses that node ports answer on; all addresses if unset.
     pub(crate) node_ports: Option<Vec<IpNet>>,
+    /// This node's pod CIDRs. The links of the overlay have the first address of each.
+    pub(crate) own_pods: Vec<IpNet>,
 }
 
 impl Networks {
+    /// Takes the networks of the host, and returns whether they have changed.
+    pub(crate) fn configure(&mut self, host: &HostSettings) -> bool {
+        let changed = self.node_ports != host.node_ports || self.own_pods != host.pod_cidrs;
+        self.node_ports.clone_from(&host.node_ports);
+        self.own_pods.clone_from(&host.pod_cidrs);
+        changed
+    }
+
     /// Whether node ports answer on `::1`.
     pub(crate) fn answers_on_loopback6(&self) -> bool {
         let loopback = IpAddr::from(Ipv6Addr::LOCALHOST);
@@ -65,6 +80,28 @@ impl Networks {
         }
     }
 
+    /// Ends a rule with masquerading.
+    pub(crate) fn masquerade(&self, family: Family, rule: Rule) -> Rule {
+        match of_family(&self.own_pods, family).next() {
+            Some(_) => rule.goto(SOURCE_NAT),
+            None => rule.masquerade(),
+        }
+    }
+
+    /// Adds the chain for [`Self::masquerade`]. The kernel ends a masqueraded connection when its route moves to another link, as it
+    /// does between VXLAN and WireGuard. With `snat` to the same address it keeps the connection.
+    pub(crate) fn source_nat(&self, family: Family, mut ruleset: Ruleset) -> Ruleset {
+        let Some(pods) = of_family(&self.own_pods, family).next() else {
+            return ruleset;
+        };
+        for link in [VXLAN_NAME, WIREGUARD_NAME, RELAYED_NAME] {
+            let rule = Rule::new(SOURCE_NAT).out_link(link).snat(pods.network());
+            ruleset = ruleset.rule(rule.comment("into the overlay"));
+        }
+        let others = Rule::new(SOURCE_NAT).masquerade().comment("to other links");
+        ruleset.chain(Chain::regular(SOURCE_NAT)).rule(others)
+    }
+
     /// Masquerades connections to cluster IPs, unless they come from pods.
     pub(crate) fn to_cluster_addresses(&self, family: Family, rule: &Rule) -> Vec<Rule> {
         let pods = of_family(&self.pods, family).map(|net| {
@@ -74,7 +111,7 @@ impl Networks {
         let mut rules: Vec<Rule> = pods.collect();
         if !rules.is_empty() {
             rules.extend(of_family(&self.services, family).map(|net| {
-                let rule = rule.clone().original_daddr(net).masquerade();
+                let rule = self.masquerade(family, rule.clone().original_daddr(net));
                 rule.comment("to a cluster IP, not from a pod")
             }));
         }
@@ -247,11 +284,11 @@ fn masquerade(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Rule
                 let rule =
                     rule.l4proto(protocol.number())
                         .in_set(family, kind.original_key(), &kind.set(list));
-                ruleset = ruleset.rule(rule.masquerade().comment(comment));
+                ruleset = ruleset.rule(networks.masquerade(family, rule).comment(comment));
             }
         }
     }
-    ruleset
+    networks.source_nat(family, ruleset)
 }
 
 fn refuse(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset {

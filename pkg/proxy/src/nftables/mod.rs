@@ -92,7 +92,7 @@ impl Nftables {
             networks: Networks {
                 pods: pod_networks.to_vec(),
                 services: service_networks.to_vec(),
-                node_ports: None,
+                ..Networks::default()
             },
             state: State::default(),
             later: StaleConnections::default(),
@@ -213,9 +213,7 @@ impl Backend for Nftables {
     }
 
     fn configure(&mut self, host: &HostSettings) -> bool {
-        let changed = self.networks.node_ports != host.node_ports;
-        self.networks.node_ports.clone_from(&host.node_ports);
-        changed
+        self.networks.configure(host)
     }
 
     fn is_untidy(&self) -> bool {

@@ -47,6 +47,7 @@ pub struct NodeFacts {
     pub zone: Option<Box<str>>,
     /// The internal addresses, one for each family (`InternalIP`).
     pub addresses: Box<[IpAddr]>,
+    pub pod_cidrs: Vec<ipnet::IpNet>,
     /// Ports that its ingress gives to Services, by Service.
     pub forwarded: Box<[(Name, Protocol, u16)]>,
 }
@@ -56,6 +57,7 @@ impl NodeFacts {
         Self {
             zone: node::zone(node).map(Into::into),
             addresses: node::internal_ips(node).collect(),
+            pod_cidrs: node::pod_cidrs(node).iter().map(|cidr| cidr.net()).collect(),
             forwarded: ForwardedPort::of(node)
                 .map(|one| (one.service.to_string().into(), one.protocol, one.port))
                 .collect(),

@@ -120,3 +120,36 @@ pub(crate) fn assert_transfer(lab: &Lab, from: &str, to: &str, address: &str) {
         sent.len()
     );
 }
+
+/// Both ends of a TCP connection that stays open.
+pub(crate) struct Connection {
+    name: String,
+    ends: [TcpStream; 2],
+}
+
+impl Connection {
+    /// Connects to an address that leads to this port of the member `to`.
+    pub(crate) fn open(lab: &Lab, from: &str, through: &str, (to, port): (&str, u16)) -> Self {
+        let name = format!("{from} to {through}");
+        let [from, to] = [from, to].map(|member| NetNs::open(&lab.namespace(member)).unwrap());
+        let listener = to.run(|| TcpListener::bind(("::", port))).unwrap().unwrap();
+        let connect = || TcpStream::connect_timeout(&through.parse().unwrap(), LATE).ok();
+        let client = until(&format!("{name} connects"), || from.run(connect).unwrap());
+        let ends = [client, listener.accept().unwrap().0];
+        Self { name, ends }
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_works(&self) {
+        let [client, server] = &self.ends;
+        for (mut sender, mut receiver) in [(client, server), (server, client)] {
+            // Several packets of the largest size.
+            let mut bytes = [7; 5000];
+            receiver.set_read_timeout(Some(LATE)).unwrap();
+            let result = sender
+                .write_all(&bytes)
+                .and_then(|()| receiver.read_exact(&mut bytes));
+            assert!(result.is_ok(), "from {}: {result:?}", self.name);
+        }
+    }
+}

@@ -2,10 +2,24 @@
 
 use svcnet_e2e::{Lab, until};
 
-use crate::stream::{Stream, assert_transfer};
+use crate::stream::{Connection, Stream, assert_transfer};
 use crate::{path, restart, shell, start_pods, status_says};
 
 const NODES: [&str; 3] = ["n2", "n1", "n3"];
+
+const ECHO: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: echo}\nspec: {type: NodePort, ipFamilyPolicy: RequireDualStack, \
+                    selector: {echo: here}, ports: [{port: 7000, nodePort: 30700}]}\n";
+
+/// Connections whose source n2 translates: through its node port, and from its pod to another node.
+fn translated_connections(lab: &Lab) -> [Connection; 4] {
+    [
+        ("client", "172.30.0.12:30700", "web3"),
+        ("client", "[fd00:172:30::12]:30700", "web3"),
+        ("web2", "172.30.0.13:7000", "n3"),
+        ("web2", "[fd00:172:30::13]:7000", "n3"),
+    ]
+    .map(|(from, through, to)| Connection::open(lab, from, through, (to, 7000)))
+}
 
 fn switch(lab: &Lab, node: &str, mode: &str) {
     let kind = if node == "n1" { "server" } else { "agent" };
@@ -22,12 +36,16 @@ fn wait_until_gone(lab: &Lab, text: &str) {
 
 #[test]
 fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
-    let lab = Lab::up(&[]);
+    let lab = Lab::up(&["--dual-stack"]);
     start_pods(&lab, 3);
     // As on RHEL. While a pair switches, its two directions use different links.
+    let filter = "cd /proc/sys/net/ipv4/conf; echo 1 > all/rp_filter; echo 2 > eth0/rp_filter";
     for node in NODES {
-        shell(&lab, node, "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter");
+        shell(&lab, node, filter);
     }
+    lab.kubectl(&["label", "pod", "web3", "echo=here"]).text();
+    lab.apply(ECHO);
+    let mut connections = Vec::from(translated_connections(&lab));
     let pairs = [("web1", "web2"), ("web2", "web3"), ("web3", "web1")];
     let streams = pairs.map(|(from, to)| Stream::start(&lab, from, to));
     let backend = || {
@@ -43,6 +61,11 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
         "n2",
         "n3: NOT ENCRYPTED; it does not run with --overlay wireguard",
     );
+    status_says(
+        &lab,
+        "n3",
+        "NOT ENCRYPTED: n2 uses WireGuard, and this node does not: start it with --overlay wireguard",
+    );
     switch(&lab, "n1", "wireguard");
     path(&lab, "n2", "n1", "direct");
     switch(&lab, "n3", "wireguard");
@@ -52,10 +75,13 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     });
     // These pods still have the larger MTU of VXLAN.
     assert_transfer(&lab, "web2", "web3", &lab.pod_ip("web3"));
+    connections.extend(translated_connections(&lab));
+    connections.iter().for_each(Connection::assert_works);
 
     for node in NODES {
         switch(&lab, node, "vxlan");
         streams.iter().for_each(Stream::flows);
+        connections.iter().for_each(Connection::assert_works);
     }
     wait_until_gone(&lab, "svcnet-w");
     assert_eq!(backend().as_deref(), Some("vxlan"));
@@ -63,5 +89,6 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
         let nodes = lab.kubectl(&["get", "nodes", "-o", "jsonpath={..annotations}"]);
         (!nodes.text().contains("svcnet.io/wireguard")).then_some(())
     });
+    connections.iter().for_each(Connection::assert_works);
     streams.into_iter().for_each(Stream::assert_no_loss);
 }
