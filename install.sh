@@ -609,12 +609,14 @@ runtimes() {
 
 server() {
   install_role server agent "$@"
+  overlay=$(setting overlay vxlan)
+  if [ "$overlay" = vxlan ]; then overlay=""; fi
   cat <<TEXT
 
 Next:
   export KUBECONFIG=$(setting kubeconfig-out $etc/kubeconfig.yaml)
   kubectl get nodes,svc -o wide
-  svcnet token create --role join --node NAME      # prints a token for ./install.sh agent on the host NAME
+  svcnet token create --role join --node NAME      # prints a token for ./install.sh agent${overlay:+ --overlay $overlay} on the host NAME
 TEXT
   if [ -n "$kubelet" ]; then
     echo "  kubectl create deployment web --image=nginx      # runs a container here"

@@ -7,6 +7,7 @@ use svcnet_controller::Selection;
 use svcnet_ingress::Publisher;
 use svcnet_netlink::Rtnl;
 use svcnet_node::{NodeName, host_address};
+use svcnet_overlay::Mode;
 use svcnet_runtime::{Health, node_of, output};
 
 use super::agent::{self, Agent, AgentFlags};
@@ -148,9 +149,10 @@ async fn start(
         agent.start(process, &ctx)?;
     }
     let (health, url) = (process.health.clone(), args.api.url(ips.primary()));
+    let overlay = args.agent.network.overlay;
     tokio::spawn(async move {
         until_ready(&health).await;
-        print_next_steps(&url, &admin_config);
+        print_next_steps(&url, &admin_config, overlay);
     });
     Ok(())
 }
@@ -161,14 +163,19 @@ async fn until_ready(health: &Health) {
     }
 }
 
-fn print_next_steps(url: &str, kubeconfig: &Path) {
+fn print_next_steps(url: &str, kubeconfig: &Path, overlay: Mode) {
+    let flags = if overlay == Mode::default() {
+        String::new()
+    } else {
+        format!(" --overlay {overlay}")
+    };
     output::say(format!(
         "The cluster is ready. Its API is served at {url}. Try:
   export KUBECONFIG={kubeconfig}
   kubectl get nodes,svc -o wide
 To add a node, create a token for it here and pass it to the node in a file:
   svcnet token create --role join --node NAME
-  svcnet agent --server {url} --token-file FILE      on that node",
+  svcnet agent{flags} --server {url} --token-file FILE      on that node",
         kubeconfig = kubeconfig.display(),
     ));
 }
