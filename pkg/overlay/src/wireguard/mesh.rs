@@ -170,7 +170,8 @@ impl Mesh {
         let rulesets = rules::rulesets(
             &cluster.own.pod_cidrs,
             &cluster.host.cluster_cidr,
-            has_vpn.then_some(&services),
+            &desired.tunnels.clients,
+            &services,
         );
         for ruleset in &rulesets {
             kernel

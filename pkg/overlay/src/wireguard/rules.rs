@@ -2,7 +2,11 @@
 //!
 //! - Connections that the node would masquerade towards a tunnel get the tunnels' address by `snat` instead. The kernel ends a
 //!   masqueraded connection when its route moves to another link, as it does between a direct and a relayed path.
+//! - Other nodes reach this node's ports from addresses of their pod networks, which the proxy leaves alone. If a node port leads away
+//!   from this node, replies must return through it, so such connections are translated here.
 //! - VPN clients reach pods and Services, but neither the node's own ports, nor its networks, nor each other.
+
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use svcnet_api::types::{CidrList, PodCidr};
@@ -14,8 +18,13 @@ use crate::desired::vxlan_address;
 pub const TABLE: &str = "svcnet-wireguard";
 const TUNNEL: &str = "tunnel";
 
-/// The table for the family of each pod CIDR. `services` is `None` on a node without VPN clients.
-pub(super) fn rulesets(pods: &[PodCidr], cluster: &CidrList, services: Option<&[IpNet]>) -> Vec<Ruleset> {
+/// The table for the family of each pod CIDR. VPN clients may reach the `services`.
+pub(super) fn rulesets(
+    pods: &[PodCidr],
+    cluster: &CidrList,
+    clients: &[IpNet],
+    services: &[IpNet],
+) -> Vec<Ruleset> {
     let of = |pods: &PodCidr| {
         let source = vxlan_address(*pods);
         let all = cluster
@@ -32,35 +41,54 @@ pub(super) fn rulesets(pods: &[PodCidr], cluster: &CidrList, services: Option<&[
         let ruleset = Ruleset::new(Table::new(Family::of(source), TABLE), "svcnet overlay")
             .chain(postrouting)
             .chain(Chain::regular(TUNNEL));
-        let links = [WIREGUARD_NAME, RELAYED_NAME, VXLAN_NAME];
-        let jumps = links.map(|link| {
-            Rule::new("postrouting")
-                .out_link(link)
-                .goto(TUNNEL)
-                .comment("to another node")
-        });
-        let tunnel = || Rule::new(TUNNEL);
-        let translations = [
-            tunnel()
-                .saddr(all)
-                .daddr(all)
-                .accept()
-                .comment("within the cluster"),
-            // The proxy's chain, which this rule skips, would clear its scratch value.
-            tunnel()
-                .ct_dnat()
-                .clear_priority()
-                .snat(source)
-                .comment("to an endpoint of a Service"),
-            tunnel().saddr(all).snat(source).comment("from pods to a node"),
-        ];
-        let ruleset = jumps.into_iter().chain(translations).fold(ruleset, Ruleset::rule);
-        match services {
-            Some(services) => restrict_clients(ruleset, all, services),
-            None => ruleset,
+        let own = clients
+            .iter()
+            .filter(|net| net.addr().is_ipv6() == source.is_ipv6());
+        let own = [pods.net()].into_iter().chain(own.copied());
+        let ruleset = translations(own, all, source)
+            .into_iter()
+            .fold(ruleset, Ruleset::rule);
+        if clients.is_empty() {
+            ruleset
+        } else {
+            restrict_clients(ruleset, all, services)
         }
     };
     pods.iter().map(of).collect()
+}
+
+/// `own` are the pods and VPN clients of this node. A rule that translates skips the proxy's chain, which would clear its scratch value.
+fn translations(own: impl Iterator<Item = IpNet> + Clone, all: IpNet, source: IpAddr) -> Vec<Rule> {
+    let (rule, tunnel) = (|| Rule::new("postrouting"), || Rule::new(TUNNEL));
+    let inside = own.clone().map(|own| {
+        rule()
+            .saddr(own)
+            .daddr(all)
+            .accept()
+            .comment("within the cluster")
+    });
+    let links = [WIREGUARD_NAME, RELAYED_NAME, VXLAN_NAME];
+    let jumps = links.map(|link| rule().out_link(link).goto(TUNNEL).comment("to another node"));
+    let local = own.flat_map(|own| [rule().saddr(own), rule().daddr(own)]);
+    let local = local.map(|rule| rule.accept().comment("from or to this node's pods"));
+    let translations = [
+        rule()
+            .saddr(all)
+            .clear_priority()
+            .masquerade()
+            .comment("from another node through a node port"),
+        tunnel()
+            .ct_dnat()
+            .clear_priority()
+            .snat(source)
+            .comment("to an endpoint of a Service"),
+        tunnel()
+            .saddr(all)
+            .clear_priority()
+            .snat(source)
+            .comment("from pods to a node, or through a node port"),
+    ];
+    inside.chain(jumps).chain(local).chain(translations).collect()
 }
 
 fn restrict_clients(ruleset: Ruleset, pods: IpNet, services: &[IpNet]) -> Ruleset {

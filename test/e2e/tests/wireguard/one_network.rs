@@ -4,10 +4,11 @@ use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde_json::Value;
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::stream::{Stream, assert_transfer};
+use crate::stream::{Connection, Stream, assert_transfer};
 use crate::{
     WIREGUARD, assert_matrix, path, reaches, replace_key, restart, shell, start_pods, status, status_says,
     svcnet_on,
@@ -22,6 +23,20 @@ table inet watch {
   }
 }
 EOF";
+
+const ON_HOST: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: host}
+spec: {type: NodePort, ports: [{port: 7000, nodePort: 30700}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: host, labels: {kubernetes.io/service-name: host}}
+addressType: IPv4
+ports: [{name: '', port: 7000}]
+endpoints: [{addresses: [172.30.0.13]}]
+";
 
 /// Sends each kind of message of the protocol from the lab's client, which knows no key.
 fn assert_strangers_get_no_answer(lab: &Lab) {
@@ -54,10 +69,20 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     assert_transfer(&lab, "web2", "n3", "172.30.0.13");
     let counted = shell(&lab, "n2", "nft list table inet watch");
     assert!(counted.contains("counter packets 0 "), "{counted}");
-    reaches(&lab, "client", ("172.30.0.11", 30080), &["web1", "web2", "web3"]);
+    for from in ["client", "web2"] {
+        reaches(&lab, from, ("172.30.0.11", 30080), &pods);
+    }
+    // An endpoint on the network of a third node.
+    lab.apply(ON_HOST);
+    Connection::open(&lab, "web2", "172.30.0.11:30700", ("n3", 7000)).assert_works();
     assert!(!lab.exec("n2", &["ip", "link", "show", "svcnet.1"]).ok);
 
     assert_strangers_get_no_answer(&lab);
+    let greeting = lab.lab(&["logs"], &["n1"]).out;
+    assert!(
+        greeting.contains("svcnet agent --overlay wireguard --server "),
+        "{greeting}"
+    );
 
     let peer = path(&lab, "n2", "n3", "direct");
     assert_eq!(
@@ -108,24 +133,66 @@ fn key_file(lab: &Lab, node: &str) -> PathBuf {
     PathBuf::from(member.unwrap()["dataDir"].as_str().unwrap()).join("wireguard/node.key")
 }
 
+fn block(lab: &Lab, member: &str, family: &str, hook: &str, packets: &str) {
+    let chain = format!("chain in {{ type filter hook {hook} priority 0; {packets} drop; }}");
+    shell(lab, member, &format!("nft 'table {family} wall {{ {chain}; }}'"));
+}
+
+#[track_caller]
+fn why_says(lab: &Lab, cause: &str) {
+    let why = svcnet_on(lab, "n2", &["why", "web2", "web3:80"]);
+    let text = format!("not reached: n2 has no WireGuard path to n3: {cause}");
+    assert!(!why.ok && why.out.contains(&text), "{why:?}");
+}
+
+/// All nodes of a lab have one clock. So n3, which does not answer, seems to have announced a later time, and its agent corrects that.
+fn assert_clock_is_named(lab: &Lab) {
+    let announced = lab.value("node/n3", r"{.metadata.annotations.svcnet\.io/wireguard}");
+    let mut announced: Value = serde_json::from_str(&announced.unwrap()).unwrap();
+    announced["time"] = (announced["time"].as_i64().unwrap() + 3600).into();
+    let later = format!("svcnet.io/wireguard={announced}");
+    let cause = "its clock was set back by 3600 seconds";
+    // n2 may read both changes at once.
+    until("n2 blames the clock of n3", || {
+        lab.kubectl(&["annotate", "--overwrite", "node", "n3", &later])
+            .text();
+        (0..40).find(|_| {
+            std::thread::sleep(Duration::from_millis(50));
+            status(lab, "n2").to_string().contains(cause)
+        })
+    });
+    status_says(lab, "n2", cause);
+    why_says(lab, cause);
+}
+
 #[test]
-fn blocked_ports_and_cloned_keys_are_named() {
+fn blocked_ports_clocks_and_cloned_keys_are_named() {
     let lab = Lab::up(&WIREGUARD);
     let pods = start_pods(&lab, 3);
-    let block = |from: &str| {
-        let chain = "chain in { type filter hook input priority 0; }";
-        shell(
-            &lab,
-            "n3",
-            &format!("nft 'table ip wall {{ {chain}; }}; add rule ip wall in {from} udp dport 51820 drop'"),
-        );
-    };
-    block("ip saddr 172.30.0.12");
+    // On the lab's switch and on the relay, so that n2 and n3 find no fault of their own, and stay ready.
+    block(
+        &lab,
+        "lan",
+        "bridge",
+        "forward",
+        "ip saddr 172.30.0.12 ip daddr 172.30.0.13 udp dport 51820",
+    );
     path(&lab, "n2", "n3", "relayed");
     status_says(&lab, "n2", "no answer from UDP 172.30.0.13:51820");
     assert_transfer(&lab, "web2", "web3", &lab.pod_ip("web3"));
 
-    block("");
+    block(&lab, "n1", "ip", "forward", "udp dport 51821");
+    path(&lab, "n2", "n3", "none");
+    why_says(
+        &lab,
+        "no answer directly or through the relay n1: see svcnet status on n1",
+    );
+    assert_clock_is_named(&lab);
+    shell(&lab, "n1", "nft delete table ip wall");
+    path(&lab, "n2", "n3", "relayed");
+
+    block(&lab, "n3", "ip", "input", "udp dport 51820");
+    shell(&lab, "lan", "nft delete table bridge wall");
     let text = status_says(&lab, "n1", "n3: NO PATH");
     assert!(
         !text.ok && text.out.contains("a firewall or router blocks that port"),

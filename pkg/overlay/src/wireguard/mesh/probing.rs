@@ -42,9 +42,7 @@ impl Mesh {
         };
         let was_failing = state.channel(reply.channel).health() != Health::Answers;
         state.channel_mut(reply.channel).answered(reply.round_trip);
-        if was_failing {
-            state.clock_set_back = None;
-        }
+        state.clock_set_back = None;
         was_failing
     }
 
