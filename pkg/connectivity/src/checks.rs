@@ -51,6 +51,8 @@ impl CheckKind {
 pub(crate) struct Site {
     pub(crate) node: String,
     pub(crate) addresses: Vec<IpAddr>,
+    /// The outer address of the router that it is behind.
+    pub(crate) router: Option<IpAddr>,
     pub(crate) client: Vec<IpAddr>,
     pub(crate) server: Vec<IpAddr>,
 }
@@ -192,6 +194,15 @@ impl Targets {
                 .map(|server| self.dns(&pod, *server))
                 .collect(),
             CheckKind::NodePort => {
+                // Behind another router, a node's address may belong to a different machine here.
+                let ring = self
+                    .sites
+                    .iter()
+                    .skip_while(|other| *other != next)
+                    .chain(&self.sites);
+                let mut reachable =
+                    ring.filter(|other| other.router.is_none() || other.router == site.router);
+                let next = reachable.next().unwrap_or(site);
                 let served = self
                     .cluster_ips
                     .iter()
@@ -257,6 +268,7 @@ mod tests {
         let site = |n: u8| Site {
             node: format!("n{n}"),
             addresses: vec![[192, 0, 2, n].into()],
+            router: None,
             client: vec![[10, 244, n, 2].into()],
             server: vec![[10, 244, n, 3].into()],
         };
@@ -278,6 +290,18 @@ mod tests {
             format!("{} to {}", last.from, last.to),
             "the node n3 to the node port of n1 (192.0.2.1:30080/tcp)"
         );
+    }
+
+    #[test]
+    fn node_ports_behind_other_routers_are_left_out() {
+        let mut targets = targets(4);
+        for (site, router) in targets.sites[1..].iter_mut().zip([1, 1, 2]) {
+            site.router = Some([203, 0, 113, router].into());
+        }
+        let checks = targets.checks(CheckKind::NodePort);
+        for (check, node) in checks.iter().step_by(2).zip(["n1", "n3", "n1", "n1"]) {
+            assert!(check.to.contains(node), "{check:?}");
+        }
     }
 
     #[test]

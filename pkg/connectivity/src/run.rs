@@ -11,6 +11,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use svcnet_api::read::{node, service};
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DOMAIN, NAMESPACE_SYSTEM};
+use svcnet_api::wireguard::Announcement;
 use svcnet_inspect::Agents;
 use svcnet_runtime::Status;
 use svcnet_why::Outcome;
@@ -88,14 +89,15 @@ struct Test<'a> {
 }
 
 impl Test<'_> {
+    async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
+        let all = Api::<Node>::all(self.agents.client().clone());
+        let list = all.list(&ListParams::default()).await;
+        Ok(list.context("list the nodes")?.items)
+    }
+
     /// The nodes whose agents can take part, and the roles of the first one.
     async fn choose_nodes(&mut self) -> anyhow::Result<(Vec<Node>, Status)> {
-        let all = Api::<Node>::all(self.agents.client().clone());
-        let mut nodes = all
-            .list(&ListParams::default())
-            .await
-            .context("list the nodes")?
-            .items;
+        let mut nodes = self.nodes().await?;
         let wanted = &self.options.nodes;
         if let Some(unknown) = wanted
             .iter()
@@ -189,6 +191,7 @@ impl Test<'_> {
                 let name = found.name_any();
                 Some(Site {
                     addresses: node::internal_ips(found).collect(),
+                    router: None,
                     client: fixture.addresses(&pods, &name, PodRole::Client)?,
                     server: fixture.addresses(&pods, &name, PodRole::Server)?,
                     node: name,
@@ -264,6 +267,15 @@ impl Test<'_> {
                 return skip("svcnet does not run the role policy");
             }
             CheckKind::Policy => self.fixture.create_policy().await?,
+            // A relay knows the router of a new node only once their path works.
+            CheckKind::NodePort => {
+                let nodes = self.nodes().await?;
+                let relays = nodes.iter().filter_map(|node| Announcement::of(node)?.relay);
+                let seen: BTreeMap<String, SocketAddr> = relays.flat_map(|relay| relay.seen).collect();
+                for site in &mut targets.sites {
+                    site.router = seen.get(&site.node).map(SocketAddr::ip);
+                }
+            }
             CheckKind::LoadBalancer => match self.fixture.load_balancer().await? {
                 Ok(addresses) => targets.load_balancer_ips = addresses,
                 Err(why) => return skip(&why),
