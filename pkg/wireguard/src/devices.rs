@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::{Change as LinkChange, Kind, Link};
-use svcnet_netlink::wireguard::{Change, Device, KIND, Wireguard};
+use svcnet_netlink::wireguard::{Change, Device, KIND, PeerChange, Wireguard};
 
 use crate::userspace::{control, process};
 
@@ -97,6 +97,8 @@ impl Devices {
     }
 
     fn create(&self, rt: &mut Rtnl, name: &str, port: u16) -> anyhow::Result<Link> {
+        // Fails without a former process, and may fail with one of another release.
+        let former = control::read(&self.socket(name)).unwrap_or_default();
         rt.delete_link_named(name)?;
         match rt.add_wireguard(name) {
             Err(error) if error.is_unsupported() => {
@@ -104,6 +106,16 @@ impl Devices {
                 std::fs::create_dir_all(directory)
                     .with_context(|| format!("create {}", directory.display()))?;
                 process::start(name, port, &self.socket(name))?;
+                // Finding the ways through routers again would take seconds.
+                let endpoints = former.peers.iter().map(|peer| {
+                    Change::Peer(PeerChange {
+                        key: peer.key,
+                        endpoint: peer.endpoint,
+                        keepalive_seconds: 0,
+                        allowed: Vec::new(),
+                    })
+                });
+                control::change(&self.socket(name), &endpoints.collect::<Vec<_>>())?;
             }
             added => added?,
         }

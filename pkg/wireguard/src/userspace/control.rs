@@ -13,7 +13,7 @@ use svcnet_netlink::wireguard::{Change, Device};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Other releases must understand `Identity`. They send the rest only to a process of their own program.
+/// Other releases must understand `Identity`. They try `Read`, and send changes only to a process of their own program.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     Identity,

@@ -117,7 +117,7 @@ impl Table {
 
     pub(super) fn change(&mut self, change: &Change, socket: &Socket) -> Result<(), String> {
         match change {
-            Change::PrivateKey(secret) => self.set_key(StaticSecret::from(*secret)),
+            Change::PrivateKey(secret) => self.set_key(StaticSecret::from(*secret), socket),
             Change::Port(_) => return Err("the port of a device in user space is fixed".to_string()),
             Change::Peer(change) => self.set_peer(change, socket),
             Change::RemovePeer(key) => {
@@ -129,7 +129,7 @@ impl Table {
         Ok(())
     }
 
-    fn set_key(&mut self, secret: StaticSecret) {
+    fn set_key(&mut self, secret: StaticSecret, socket: &Socket) {
         let public = PublicKey::from(&secret);
         self.identity = Some(Identity {
             secret,
@@ -141,6 +141,10 @@ impl Table {
             let tunnel = self.new_tunnel(key);
             let dropped = self.peer(&key).and_then(|mut peer| {
                 let former = std::mem::replace(&mut peer.tunnel, tunnel);
+                // The peer may still send through the sessions of the process that this one replaces.
+                if former.is_none() {
+                    peer.keep_alive(socket);
+                }
                 std::mem::replace(&mut peer.retired, former)
             });
             if let Some(dropped) = dropped {
