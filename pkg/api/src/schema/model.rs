@@ -15,7 +15,7 @@ pub struct SchemaNode {
     slot: &'static SchemaUse,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Type {
     /// With known fields.
     Object,
@@ -40,7 +40,7 @@ pub enum Type {
 }
 
 /// A use of a schema, with the properties that belong to the use rather than the type.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 struct SchemaUse {
     node: usize,
     merge_key: Option<Box<str>>,
@@ -50,15 +50,18 @@ struct SchemaUse {
     atomic_map: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 struct Node {
     type_: Type,
     /// The Go struct, as in `ServicePort`. Empty for other types.
     name: Box<str>,
     package: Box<str>,
-    properties: BTreeMap<Box<str>, SchemaUse>,
+    /// Sorted by name.
+    properties: Box<[(Box<str>, SchemaUse)]>,
     /// The items of a list or the values of a map.
     inner: Option<SchemaUse>,
+    /// `x-kubernetes-map-type` of a definition, which applies to all its uses.
+    atomic_map: bool,
 }
 
 struct Model {
@@ -75,7 +78,9 @@ impl SchemaNode {
     }
 
     pub fn property(self, name: &str) -> Option<Self> {
-        let slot = self.node()?.properties.get(name)?;
+        let properties = &self.node()?.properties;
+        let at = properties.binary_search_by(|(own, _)| (**own).cmp(name)).ok()?;
+        let (_, slot) = properties.get(at)?;
         Some(Self { slot, ..self })
     }
 
@@ -139,7 +144,7 @@ impl SchemaNode {
 
     /// `x-kubernetes-map-type: atomic`: server-side apply replaces the whole map, as for selectors.
     pub fn atomic_map(self) -> bool {
-        self.slot.atomic_map
+        self.slot.atomic_map || self.node().is_some_and(|node| node.atomic_map)
     }
 
     /// The Go struct, as in `ServicePort`. Empty for other types.
@@ -177,12 +182,14 @@ impl SchemaNode {
 fn model() -> &'static Model {
     static MODEL: OnceLock<Model> = OnceLock::new();
     MODEL.get_or_init(|| {
-        let mut definitions: BTreeMap<String, Raw> = BTreeMap::new();
+        let mut builder = Builder::default();
+        // One at a time, so that each reuses the memory of the one before.
         for source in &SOURCES {
-            let own: BTreeMap<String, Raw> = parse(&source.inflate());
-            definitions.extend(own);
+            for (name, raw) in parse(&source.inflate()) {
+                builder.define(&name, raw);
+            }
         }
-        Builder::build(definitions)
+        builder.finish()
     })
 }
 
@@ -228,57 +235,54 @@ struct RawKind {
     kind: String,
 }
 
+#[derive(Default)]
 struct Builder {
+    /// Empty until a node is defined, or until `finish`.
     nodes: Vec<Node>,
-    /// The nodes of the definitions, which come first, in the order of their names.
-    index: HashMap<String, usize>,
-    /// `x-kubernetes-map-type` belongs to the definition, but callers ask for it at its uses.
-    atomic: Vec<bool>,
+    /// The nodes of the definitions, also of those that are only referred to so far.
+    named: HashMap<String, usize>,
+    /// The nodes without a name. Equal ones are stored once: most are just strings.
+    inline: HashMap<Node, usize>,
+    kinds: HashMap<(String, String), SchemaUse>,
 }
 
 impl Builder {
-    fn build(definitions: BTreeMap<String, Raw>) -> Model {
-        let index: HashMap<String, usize> = definitions.keys().cloned().zip(0..).collect();
-        let atomic = definitions
-            .values()
-            .map(|d| d.map_type.as_deref() == Some("atomic"))
-            .collect();
-        let mut builder = Self {
-            nodes: Vec::with_capacity(definitions.len() * 4),
-            index,
-            atomic,
-        };
-        let mut kinds = HashMap::new();
-        // References need the indexes of all definitions.
-        builder.nodes.resize_with(definitions.len(), Node::default);
-        for (at, (name, raw)) in definitions.into_iter().enumerate() {
-            for gvk in &raw.kinds {
-                let version = match gvk.group.as_str() {
-                    "" => gvk.version.clone(),
-                    group => format!("{group}/{}", gvk.version),
-                };
-                kinds.insert(
-                    (version, gvk.kind.clone()),
-                    SchemaUse {
-                        node: at,
-                        ..SchemaUse::default()
-                    },
-                );
-            }
-            let mut parts = name.rsplit('.').map(Box::from);
-            let node = Node {
-                name: parts.next().unwrap_or_default(),
-                package: parts.next().unwrap_or_default(),
-                ..builder.node(raw)
+    fn define(&mut self, name: &str, raw: Raw) {
+        let at = self.named(name);
+        for gvk in &raw.kinds {
+            let version = match gvk.group.as_str() {
+                "" => gvk.version.clone(),
+                group => format!("{group}/{}", gvk.version),
             };
-            if let Some(place) = builder.nodes.get_mut(at) {
-                *place = node;
-            }
+            let root = SchemaUse {
+                node: at,
+                ..SchemaUse::default()
+            };
+            self.kinds.insert((version, gvk.kind.clone()), root);
         }
+        let mut parts = name.rsplit('.').map(Box::from);
+        self.nodes[at] = Node {
+            name: parts.next().unwrap_or_default(),
+            package: parts.next().unwrap_or_default(),
+            atomic_map: raw.map_type.as_deref() == Some("atomic"),
+            ..self.node(raw)
+        };
+    }
+
+    fn finish(mut self) -> Model {
+        for (node, at) in self.inline {
+            self.nodes[at] = node;
+        }
+        self.nodes.shrink_to_fit();
         Model {
-            nodes: builder.nodes,
-            kinds,
+            nodes: self.nodes,
+            kinds: self.kinds,
         }
+    }
+
+    fn named(&mut self, name: &str) -> usize {
+        let entry = self.named.entry(name.to_string());
+        *entry.or_insert_with(|| reserve(&mut self.nodes))
     }
 
     fn node(&mut self, raw: Raw) -> Node {
@@ -310,17 +314,24 @@ impl Builder {
             list_map_keys: std::mem::take(&mut raw.list_map_keys),
             atomic_map: raw.map_type.as_deref() == Some("atomic"),
         };
-        let name = reference.as_deref().and_then(|r| r.rsplit('/').next());
-        if let Some(&at) = name.and_then(|name| self.index.get(name)) {
-            slot.node = at;
-            slot.atomic_map |= self.atomic.get(at).copied().unwrap_or_default();
-        } else {
-            let node = self.node(raw);
-            slot.node = self.nodes.len();
-            self.nodes.push(node);
-        }
+        slot.node = match reference.as_deref().and_then(|r| r.rsplit('/').next()) {
+            Some(name) => self.named(name),
+            None => {
+                let node = self.node(raw);
+                *self
+                    .inline
+                    .entry(node)
+                    .or_insert_with(|| reserve(&mut self.nodes))
+            }
+        };
         slot
     }
+}
+
+/// The index of a new, empty node.
+fn reserve(nodes: &mut Vec<Node>) -> usize {
+    nodes.push(Node::default());
+    nodes.len() - 1
 }
 
 impl Raw {
