@@ -15,33 +15,43 @@ pub fn give_back() {
     }
 }
 
-/// Drops resident program text; the kernel maps it again from the page cache when it is executed.
+/// Drops resident program text and constants; the kernel maps them again from the page cache when they are used.
 pub fn let_go_of_text() {
-    let Ok(maps) = std::fs::read_to_string("/proc/self/maps") else {
+    let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else {
         return;
     };
-    let here = let_go_of_text as fn() as usize;
-    let Some(text) = maps
-        .lines()
-        .filter_map(text_range)
-        .find(|range| range.contains(&here))
-    else {
-        return;
-    };
-    // SAFETY: the range is a private, read-only mapping of a file, in whole pages. A static program has no relocations in its
-    // text, so the pages have the same contents when they are mapped again.
-    unsafe {
-        libc::madvise(text.start as *mut libc::c_void, text.len(), libc::MADV_DONTNEED);
+    let own = [let_go_of_text as fn() as usize, "a constant".as_ptr() as usize];
+    for range in unmodified_ranges(&smaps) {
+        if own.iter().any(|address| range.contains(address)) {
+            // SAFETY: the range is a private, read-only mapping of a file, in whole pages. None of them was ever written, so they
+            // have the same contents when they are mapped again.
+            unsafe {
+                libc::madvise(range.start as *mut libc::c_void, range.len(), libc::MADV_DONTNEED);
+            }
+        }
     }
 }
 
-/// The addresses of a line of proc_pid_maps(5), if it maps a file's text read-only.
-fn text_range(line: &str) -> Option<Range<usize>> {
-    let mut words = line.split_ascii_whitespace();
-    let (start, end) = words.next()?.split_once('-')?;
-    let is_text = words.next()? == "r-xp" && words.nth(3)?.starts_with('/');
-    let number = |hex| usize::from_str_radix(hex, 16).ok();
-    is_text.then_some(number(start)?..number(end)?)
+/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages, such as those with relocations.
+fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
+    let (mut ranges, mut current) = (Vec::new(), None);
+    for line in smaps.lines() {
+        let mut words = line.split_ascii_whitespace();
+        match (words.next(), words.next()) {
+            (Some("Anonymous:" | "Swap:"), size) if size != Some("0") => current = None,
+            // The last line of a mapping.
+            (Some("VmFlags:"), _) => ranges.extend(current.take()),
+            (Some(addresses), Some("r-xp" | "r--p"))
+                if words.nth(3).is_some_and(|path| path.starts_with('/')) =>
+            {
+                let number = |hex| usize::from_str_radix(hex, 16).ok();
+                let range = addresses.split_once('-');
+                current = range.and_then(|(start, end)| Some(number(start)?..number(end)?));
+            }
+            _ => {}
+        }
+    }
+    ranges
 }
 
 /// Anonymous memory of this process, in KiB.
@@ -56,18 +66,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_text_of_files_is_dropped() {
-        let text =
-            "555555555000-555555560000 r-xp 00001000 fe:00 1234                       /usr/local/bin/svcnet";
-        assert_eq!(text_range(text), Some(0x5555_5555_5000..0x5555_5556_0000));
-        for other in [
-            "555555560000-555555570000 r--p 00001000 fe:00 1234                       /usr/local/bin/svcnet",
-            "555555560000-555555570000 rwxp 00001000 fe:00 1234                       /usr/local/bin/svcnet",
-            "7ffff7fc1000-7ffff7fc3000 r-xp 00000000 00:00 0                          [vdso]",
-            "7ffff7fc1000-7ffff7fc3000 r-xp 00000000 00:00 0",
-            "",
+    fn only_unmodified_pages_of_files_are_dropped() {
+        let ranges = |mapping: &str, anonymous: u32, swap: u32| {
+            unmodified_ranges(&format!(
+                "555555555000-555555560000 {mapping}\nRss: 8 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\nVmFlags: rd mr\n"
+            ))
+        };
+        for mapping in [
+            "r-xp 00001000 fe:00 1234  /bin/svcnet",
+            "r--p 00000000 fe:00 1234  /bin/svcnet",
         ] {
-            assert_eq!(text_range(other), None, "{other}");
+            assert_eq!(
+                ranges(mapping, 0, 0).first(),
+                Some(&(0x5555_5555_5000..0x5555_5556_0000))
+            );
+            assert_eq!(ranges(mapping, 4, 0), []);
+            assert_eq!(ranges(mapping, 0, 4), []);
+        }
+        for other in [
+            "rw-p 00001000 fe:00 1234  /bin/svcnet",
+            "rwxp 00001000 fe:00 1234  /bin/svcnet",
+            "r-xp 00000000 00:00 0  [vdso]",
+            "r-xp 00000000 00:00 0",
+        ] {
+            assert_eq!(ranges(other, 0, 0), [], "{other}");
         }
     }
 
@@ -76,12 +98,15 @@ mod tests {
     fn text_comes_back() {
         let resident = || {
             let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-            let mut lines = smaps.lines().skip_while(|line| {
-                !text_range(line).is_some_and(|range| range.contains(&(let_go_of_text as fn() as usize)))
-            });
-            let rss = lines.find_map(|line| line.strip_prefix("Rss:")).unwrap();
-            let kib: u64 = rss.trim().trim_end_matches(" kB").parse().unwrap();
-            kib
+            let here = let_go_of_text as fn() as usize;
+            let mut ranges = unmodified_ranges(&smaps).into_iter();
+            let text = ranges.find(|range| range.contains(&here)).unwrap();
+            let (_, mapping) = smaps.split_once(&format!("{:x}-", text.start)).unwrap();
+            let rss = mapping
+                .lines()
+                .find_map(|line| line.strip_prefix("Rss:"))
+                .unwrap();
+            rss.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
         };
         let before = resident();
         let_go_of_text();
