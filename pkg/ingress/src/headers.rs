@@ -56,18 +56,25 @@ pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
 
 /// Removes hop-by-hop headers. Must run before svcnet adds its own, which `Connection` could name.
 pub fn strip_connection(headers: &mut HeaderMap) {
-    let listed = listed_by_connection(headers);
-    for name in listed.iter().chain(&HOP_BY_HOP) {
+    for name in listed_by_connection(headers) {
+        headers.remove(name);
+    }
+    // Comparing the few names is faster than a lookup for each.
+    while let Some(name) = headers.keys().find(|name| HOP_BY_HOP.contains(name)).cloned() {
         headers.remove(name);
     }
 }
 
+/// Without `Keep-Alive`, which is the usual one, and hop-by-hop anyway.
 fn listed_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let values = headers.get_all(header::CONNECTION).iter();
     let names = values
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','));
-    names.filter_map(|name| name.trim().parse().ok()).collect()
+    let names = names
+        .map(str::trim)
+        .filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    names.filter_map(|name| name.parse().ok()).collect()
 }
 
 /// For a request that is forwarded without its body.
@@ -83,6 +90,8 @@ fn keep_originals(
     request: &Request<'_>,
     defaults: &Defaults,
 ) -> Option<HeaderValue> {
+    // Most requests have none, which saves four lookups.
+    headers.keys().find(|name| name.as_str().starts_with("x-"))?;
     // Always replaced, so that clients cannot forge them.
     headers.remove(&ORIGINAL_FORWARDED_FOR);
     headers.remove(&ORIGINAL_FORWARDED_HOST);
@@ -108,7 +117,10 @@ pub fn to_backend(found: &Found<'_>, request: &Request<'_>, defaults: &Defaults)
         Scheme::Https => ("https", "443"),
     };
     let [scheme, port] = [scheme, port].map(HeaderValue::from_static);
-    let forwarded_port = request.headers.get(&FORWARDED_PORT).filter(|_| request.trusted);
+    let forwarded_port = request
+        .trusted
+        .then(|| request.headers.get(&FORWARDED_PORT))
+        .flatten();
     let of_listener = found.route.gateway.as_ref().map(|entry| entry.port);
     let port = of_listener
         .filter(|port| ![80, 443].contains(port))

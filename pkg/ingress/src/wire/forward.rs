@@ -1,5 +1,6 @@
 //! Sends a request to an endpoint, and retries with others if that fails.
 
+use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -160,12 +161,14 @@ impl Worker {
         })
     }
 
-    async fn addresses(&self, endpoints: &Endpoints) -> Result<Vec<SocketAddr>, Answer> {
+    async fn addresses<'e>(&self, endpoints: &'e Endpoints) -> Result<Cow<'e, [SocketAddr]>, Answer> {
         match endpoints {
-            Endpoints::Addresses(addresses) => Ok(addresses.clone()),
+            Endpoints::Addresses(addresses) => Ok(addresses.into()),
             Endpoints::Name { host, port } => {
                 let found = Box::pin(self.shared.names.lookup(host, *port)).await;
-                found.map_err(|error| failed(StatusCode::BAD_GATEWAY, error.to_string()))
+                found
+                    .map(Cow::Owned)
+                    .map_err(|error| failed(StatusCode::BAD_GATEWAY, error.to_string()))
             }
         }
     }
