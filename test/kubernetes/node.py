@@ -71,6 +71,8 @@ def machine_settings(cgroup: str) -> dict[str, object]:
         "failCgroupV1": False,
         "failSwapOn": False,
         "imageGCHighThresholdPercent": 100,
+        # For large rollouts: nearly all addresses of the node.
+        "maxPods": 250,
     }
 
 

@@ -13,6 +13,7 @@ mod ingress;
 mod kill;
 mod kube_proxy;
 mod load;
+mod rollouts;
 mod upgrade;
 
 /// A repeat count from the environment, or `usual` for everyday runs.

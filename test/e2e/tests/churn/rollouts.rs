@@ -1,0 +1,141 @@
+//! Deployments roll out all at once, and no request through their Services fails.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
+
+use crate::count;
+
+/// Between two requests of a client.
+const PAUSE: Duration = Duration::from_millis(10);
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a deleted pod still serves. All nodes must learn of its deletion meanwhile, also on a busy machine.
+const PRE_STOP_SECONDS: u32 = 10;
+/// A node runs 110 pods at most, and a rollout needs room for old and new ones.
+const PODS_PER_NODE: usize = 50;
+
+fn application(name: &str, replicas: usize) -> [Value; 2] {
+    let container = json!({
+        "name": "web", "image": "nginx",
+        "readinessProbe": {"httpGet": {"port": 80}, "timeoutSeconds": 30},
+        "lifecycle": {"preStop": {"sleep": {"seconds": PRE_STOP_SECONDS}}},
+    });
+    let labels = json!({"app": name});
+    let metadata = json!({"name": name, "labels": {"shop": "yes"}});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+    [
+        json!({
+            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata,
+            "spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template},
+        }),
+        json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": metadata,
+            "spec": {"type": "NodePort", "selector": labels, "ports": [{"port": 80}]},
+        }),
+    ]
+}
+
+fn request(to: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    if response.starts_with("HTTP/1.1 200 ") {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("answered {response:?}")))
+    }
+}
+
+/// Requests each address in turn until `ended`. Returns the number of requests.
+fn request_until(ended: &AtomicBool, addresses: &[SocketAddr]) -> Result<usize, String> {
+    let mut done = 0;
+    while !ended.load(Ordering::SeqCst) {
+        for address in addresses {
+            request(*address).map_err(|error| format!("request {done}, to {address}: {error}"))?;
+            done += 1;
+            std::thread::sleep(PAUSE);
+        }
+    }
+    Ok(done)
+}
+
+/// Ends the clients, also if the test fails.
+struct End<'a>(&'a AtomicBool);
+
+impl Drop for End<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn no_request_fails_while_deployments_roll_out() {
+    let (deployments, replicas) = (count("SVCNET_DEPLOYMENTS", 2), count("SVCNET_REPLICAS", 2));
+    let nodes = (deployments * replicas).div_ceil(PODS_PER_NODE).max(2);
+    let lab = Lab::up(&["--nodes", &nodes.to_string()]);
+    let names: Vec<String> = (0..deployments).map(|n| format!("shop-{n}")).collect();
+    let items: Vec<Value> = names
+        .iter()
+        .flat_map(|name| application(name, replicas))
+        .collect();
+    lab.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string());
+    let rolled_out = || {
+        let status = [
+            "rollout",
+            "status",
+            "deployment",
+            "--selector=shop",
+            "--timeout=20m",
+        ];
+        lab.kubectl(&status).text();
+    };
+    rolled_out();
+
+    let addresses = |template: &str| -> Vec<SocketAddr> {
+        let output = format!("--output=jsonpath={{range .items[*]}}{template} {{end}}");
+        let listed = lab.kubectl(&["get", "services", "--selector=shop", &output]);
+        let words = listed.text().split_whitespace();
+        words.map(|address| address.parse().unwrap()).collect()
+    };
+    let clients = [
+        ("n2", addresses("{.spec.clusterIP}:80")),
+        ("client", addresses("172.30.0.11:{.spec.ports[0].nodePort}")),
+    ]
+    .map(|(member, addresses)| (NetNs::open(&lab.namespace(member)).unwrap(), addresses));
+    for (netns, addresses) in &clients {
+        assert_eq!(addresses.len(), deployments);
+        let answer = || addresses.iter().try_for_each(|address| request(*address));
+        until("all Services answer", || netns.run(answer).unwrap().ok());
+    }
+    let pods = || lab.kubectl(&["get", "pods", "--output=name"]).text().to_string();
+    let old = pods();
+
+    let (ended, begun) = (AtomicBool::new(false), Instant::now());
+    let requests: usize = std::thread::scope(|scope| {
+        let end = End(&ended);
+        let clients = clients.each_ref().map(|(netns, addresses)| {
+            scope.spawn(|| netns.run(|| request_until(&ended, addresses)).unwrap())
+        });
+        lab.kubectl(&["rollout", "restart", "deployment", "--selector=shop"])
+            .text();
+        rolled_out();
+        until("the old pods are gone", || {
+            let now = pods();
+            let is_old = |pod: &str| old.lines().any(|old| old == pod);
+            (!now.lines().any(is_old)).then_some(())
+        });
+        drop(end);
+        let counts = clients.map(|client| client.join().unwrap().unwrap());
+        counts.iter().sum()
+    });
+    assert!(requests >= 2 * deployments);
+    assert_eq!(pods().lines().count(), deployments * replicas);
+    println!("{requests} requests in {:.0?}", begun.elapsed());
+}
