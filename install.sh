@@ -105,7 +105,7 @@ need() {
     fail "cannot install the package $2: install $1 by hand ($3)"
 }
 
-# The profile to build with: `lab`, for a first look, has no link-time optimization.
+# The profile to build with: `lab`, for a first look, builds in a third of the time, but is larger and slower.
 profile=release
 
 # built PROFILE: prints the path of an existing binary.
@@ -128,6 +128,7 @@ stale() {
 build() {
   need cc gcc "to build"
   say "building svcnet (the first build takes some minutes)"
+  [ "$profile" != lab ] || say "this quick build is for labs: \`./install.sh server\` builds a smaller and faster one"
   cargo build --profile "$profile" --locked -p svcnet
   binary=$(built "$profile") || fail "the build produced no binary under $target"
 }
