@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
-use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client as HyperClient;
+use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveServerName};
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt};
 use kube::config::KubeConfigOptions;
 use rustls::client::Resumption;
@@ -25,6 +23,7 @@ use crate::kubeconfig;
 use crate::resolve::Resolver;
 use crate::servers::{self, AnyServer};
 use crate::token_file::TokenFile;
+use crate::transport::Transport;
 
 /// TCP keepalive: a watch has to notice a cut cable or a power failure.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
@@ -110,18 +109,12 @@ fn from_config(
         // A resumed session would keep the old certificate.
         tls.resumption = Resumption::disabled();
     }
-    let mut builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
-    if let Some(name) = config
-        .tls_server_name
-        .as_ref()
-        .and_then(|n| ServerName::try_from(n.clone()).ok())
-    {
-        builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
-    }
-    let connector = builder
-        .enable_http1()
-        .wrap_connector(AnyServer::new(tcp(), servers));
-    let client: HyperClient<_, Body> = HyperClient::builder(TokioExecutor::new()).build(connector);
+    let fixed = config.tls_server_name.clone();
+    let name: Arc<dyn ResolveServerName + Send + Sync> = match fixed.map(ServerName::try_from) {
+        Some(Ok(name)) => Arc::new(FixedServerNameResolver::new(name)),
+        _ => Arc::new(DefaultServerNameResolver::default()),
+    };
+    let transport = Arc::new(Transport::new(AnyServer::new(tcp(), servers), tls, name));
     let service = ServiceBuilder::new()
         .map_request(move |mut request: http::Request<Body>| {
             if let Some(token) = &token {
@@ -137,8 +130,10 @@ fn from_config(
         })
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)
+        // `as` and `as-groups` of the user.
+        .layer(config.extra_headers_layer()?)
         .map_err(tower::BoxError::from)
-        .service(client);
+        .service_fn(move |request| transport.clone().send(request));
     Ok(kube::Client::new(service, config.default_namespace))
 }
 

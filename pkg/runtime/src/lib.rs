@@ -45,6 +45,7 @@ pub mod shared_address;
 pub mod telemetry;
 mod tls_reason;
 mod token_file;
+mod transport;
 mod trim;
 mod watch_failures;
 mod whole_object;

@@ -36,13 +36,13 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         &Spread::new(&ratios(&answered, &by_hand), 1).to_string(),
     );
     for (process, megabytes, bar) in [
-        ("server with agent", &server, "40 MB"),
+        ("server with agent", &server, "45 MB"),
         ("agent", &agent, "20 MB"),
     ] {
         row(
             &format!("resident memory, idle, program text included: {process}"),
             &Spread::new(megabytes, 1).unit(" MB").to_string(),
-            &format!("bar {bar}"),
+            &format!("target {bar}"),
             "",
         );
     }
