@@ -287,6 +287,26 @@ impl Running {
             .collect()
     }
 
+    /// Waits for the line of the only request with this user agent. Parses no other lines: tests make hundreds of requests.
+    pub async fn audited_request(&self, user_agent: &str) -> Value {
+        let (start, field) = (
+            Instant::now(),
+            format!("\"userAgent\":{}", Value::from(user_agent)),
+        );
+        loop {
+            let text = std::fs::read_to_string(self.path(AUDIT_LOG)).unwrap_or_default();
+            let line = text.lines().rfind(|line| line.contains(&field));
+            if let Some(line) = line.and_then(|line| serde_json::from_str(line).ok()) {
+                return line;
+            }
+            assert!(
+                start.elapsed() < SOON,
+                "{user_agent} is not in the audit log: {text}"
+            );
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+
     /// Waits for a line in the audit log, and returns it.
     pub async fn audited_soon(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();

@@ -75,9 +75,7 @@ impl Stranger<'_> {
             serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
         assert_eq!(code, self.code, "{what}: {body}");
         assert_eq!(body["status"], "Failure", "{what}");
-        let line = server
-            .audited_soon(&what, |line| line["userAgent"] == agent.as_str())
-            .await;
+        let line = server.audited_request(&agent).await;
         assert_eq!(line["user"]["username"], self.user, "{what}: {line}");
         assert_eq!(line["responseStatus"]["code"], self.code, "{what}: {line}");
         assert_eq!(
