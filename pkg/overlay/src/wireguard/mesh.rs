@@ -172,6 +172,7 @@ impl Mesh {
             &cluster.host.cluster_cidr,
             &desired.tunnels.clients,
             &services,
+            !desired.tunnels.needs_vxlan,
         );
         for ruleset in &rulesets {
             kernel

@@ -4,6 +4,7 @@
 //!   masqueraded connection when its route moves to another link, as it does between a direct and a relayed path.
 //! - Other nodes reach this node's ports from addresses of their pod networks, which the proxy leaves alone. If a node port leads away
 //!   from this node, replies must return through it, so such connections are translated here.
+//! - Routes end with their link, as when a process in user space is replaced. Packets for pods must then not follow the default route.
 //! - VPN clients reach pods and Services, but neither the node's own ports, nor its networks, nor each other.
 
 use std::net::IpAddr;
@@ -18,12 +19,13 @@ use crate::desired::vxlan_address;
 pub const TABLE: &str = "svcnet-wireguard";
 const TUNNEL: &str = "tunnel";
 
-/// The table for the family of each pod CIDR. VPN clients may reach the `services`.
+/// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive`: no node is reached without WireGuard.
 pub(super) fn rulesets(
     pods: &[PodCidr],
     cluster: &CidrList,
     clients: &[IpNet],
     services: &[IpNet],
+    is_exclusive: bool,
 ) -> Vec<Ruleset> {
     let of = |pods: &PodCidr| {
         let source = vxlan_address(*pods);
@@ -45,9 +47,12 @@ pub(super) fn rulesets(
             .iter()
             .filter(|net| net.addr().is_ipv6() == source.is_ipv6());
         let own = [pods.net()].into_iter().chain(own.copied());
-        let ruleset = translations(own, all, source)
+        let mut ruleset = translations(own, all, source)
             .into_iter()
             .fold(ruleset, Ruleset::rule);
+        if is_exclusive {
+            ruleset = require_encryption(ruleset, pods.net(), all);
+        }
         if clients.is_empty() {
             ruleset
         } else {
@@ -89,6 +94,26 @@ fn translations(own: impl Iterator<Item = IpNet> + Clone, all: IpNet, source: Ip
             .comment("from pods to a node, or through a node port"),
     ];
     inside.chain(jumps).chain(local).chain(translations).collect()
+}
+
+fn require_encryption(ruleset: Ruleset, own: IpNet, all: IpNet) -> Ruleset {
+    const LEAVING: &str = "leaving";
+    const TO_PODS: &str = "to-pods";
+    let rule = || Rule::new(TO_PODS);
+    let tunnel = |link| rule().out_link(link).accept().comment("encrypted");
+    let rules = [
+        Rule::new(LEAVING).daddr(all).goto(TO_PODS).comment("to pods"),
+        rule().daddr(own).accept().comment("on this node"),
+        tunnel(WIREGUARD_NAME),
+        tunnel(RELAYED_NAME),
+        tunnel(VPN_NAME),
+        rule().out_link("lo").accept().comment("to the node itself"),
+        rule().counter().drop().comment("would leave unencrypted"),
+    ];
+    let ruleset = ruleset
+        .chain(Chain::base(LEAVING, ChainKind::Filter, Hook::Postrouting, 0))
+        .chain(Chain::regular(TO_PODS));
+    rules.into_iter().fold(ruleset, Ruleset::rule)
 }
 
 fn restrict_clients(ruleset: Ruleset, pods: IpNet, services: &[IpNet]) -> Ruleset {

@@ -53,6 +53,25 @@ fn assert_strangers_get_no_answer(lab: &Lab) {
     assert!(socket.recv(&mut [0; 200]).is_err());
 }
 
+/// On a node whose agent is stopped, so that nothing repairs the routes.
+fn assert_nothing_leaves_without_the_device(lab: &Lab, node: &str, pod: &str) {
+    shell(lab, node, CLEAR_TEXT);
+    let script = format!(
+        "ip link delete svcnet-wg; ip route replace default via 172.30.0.11
+        echo secret | nc -u -w 1 {pod} 9 || true
+        nft list table inet watch; nft list table ip svcnet-wireguard"
+    );
+    let counted = shell(lab, node, &script);
+    let is_zero = |rule: &str| {
+        let line = counted.lines().find(|line| line.contains(rule));
+        line.unwrap().contains("counter packets 0 ")
+    };
+    assert!(
+        is_zero("51820") && !is_zero("would leave unencrypted"),
+        "{counted}"
+    );
+}
+
 #[test]
 fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--dual-stack"]].concat());
@@ -112,6 +131,7 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     reaches(&lab, "web2", (&lab.pod_ip("web3"), 80), &["web3"]);
 
     lab.lab(&["node", "stop"], &["n3"]).text();
+    assert_nothing_leaves_without_the_device(&lab, "n3", &lab.pod_ip("web2"));
     svcnet_on(&lab, "n3", &["cleanup"]).text();
     until("nothing of WireGuard is left on n3", || {
         let left = shell(
