@@ -80,8 +80,8 @@ mod tests {
                 ranges(mapping, 0, 0).first(),
                 Some(&(0x5555_5555_5000..0x5555_5556_0000))
             );
-            assert_eq!(ranges(mapping, 4, 0), []);
-            assert_eq!(ranges(mapping, 0, 4), []);
+            assert!(ranges(mapping, 4, 0).is_empty());
+            assert!(ranges(mapping, 0, 4).is_empty());
         }
         for other in [
             "rw-p 00001000 fe:00 1234  /bin/svcnet",
@@ -89,7 +89,7 @@ mod tests {
             "r-xp 00000000 00:00 0  [vdso]",
             "r-xp 00000000 00:00 0",
         ] {
-            assert_eq!(ranges(other, 0, 0), [], "{other}");
+            assert!(ranges(other, 0, 0).is_empty(), "{other}");
         }
     }
 
