@@ -183,6 +183,7 @@ fn what_a_fresh_proxy_changes(lab: &Lab, api: &Api) -> (usize, String) {
     }
     let services = all(&api.get("/api/v1/services"));
     let slices = all(&api.get("/apis/discovery.k8s.io/v1/endpointslices"));
+    let node = all(&api.get(&format!("/api/v1/nodes?fieldSelector=metadata.name%3D{VICTIM}")));
     let settings = Settings {
         service_cidrs: ["10.96.0.0/12", "fd00:10:96::/112"]
             .map(|net| net.parse().unwrap())
@@ -199,6 +200,7 @@ fn what_a_fresh_proxy_changes(lab: &Lab, api: &Api) -> (usize, String) {
         .run(|| Nftables::open(&pods, &settings.service_cidrs).unwrap())
         .unwrap();
     let mut fresh = Engine::new(VICTIM, settings, Box::new(backend));
+    fresh.apply_change(Update::Node(Change::Reset(node)));
     fresh.apply_change(Update::Services(Change::Reset(services)));
     fresh.apply_change(Update::Slices(Change::Reset(slices)));
     let report = fresh.sync().unwrap();
