@@ -115,6 +115,15 @@ fn refusal(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
     )
 }
 
+/// Does not wait for the body, which ends only with the watch.
+async fn status_of_read(client: &Client, path: &str, token: &str) -> u16 {
+    let bearer = format!("Bearer {token}");
+    client
+        .ask(Method::GET, path, &[("authorization", &bearer)], "")
+        .await
+        .0
+}
+
 async fn audited_server() -> Running {
     Running::start_as(Arc::new(tempfile::tempdir().unwrap()), auditing).await
 }
@@ -197,8 +206,8 @@ async fn a_viewer_cannot_write_or_read_secrets() {
             let path = path(kind, verb, named);
             let reads = matches!(verb, "get" | "list" | "watch");
             if reads && kind.plural != "secrets" {
-                let (code, body) = client.send(method, &path, &token, &Value::Null).await;
-                assert_eq!(code, if named { 404 } else { 200 }, "{path}: {body}");
+                let code = status_of_read(&client, &path, &token).await;
+                assert_eq!(code, if named { 404 } else { 200 }, "{path}");
                 continue;
             }
             let body = viewer.is_refused(&server, verb, &method, &path).await;
@@ -275,8 +284,8 @@ async fn a_node_cannot_write_objects_of_others() {
             let path = path(kind, verb, named);
             let reads = matches!(verb, "get" | "list" | "watch");
             if reads && kind.plural != "secrets" {
-                let (code, body) = client.send(method, &path, &token, &Value::Null).await;
-                assert!(matches!(code, 200 | 404), "{path}: {code} {body}");
+                let code = status_of_read(&client, &path, &token).await;
+                assert!(matches!(code, 200 | 404), "{path}: {code}");
                 continue;
             }
             // For these kinds the object decides, so that missing objects get another response.
