@@ -105,7 +105,7 @@ need() {
     fail "cannot install the package $2: install $1 by hand ($3)"
 }
 
-# The profile to build with: `lab`, for a first look, builds in a third of the time, but is larger and slower.
+# The profile to build with: `lab`, for a first look, builds faster, but is larger and slower.
 profile=release
 
 # built PROFILE: prints the path of an existing binary.

@@ -32,7 +32,7 @@ pub fn let_go_of_text() {
     }
 }
 
-/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages, such as those with relocations.
+/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages. Relocations, for one, modify pages.
 fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
     let (mut ranges, mut current) = (Vec::new(), None);
     for line in smaps.lines() {
