@@ -1,12 +1,8 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use svcnet_netlink::ip_protocol::{TCP, UDP};
 use svcnet_netlink::nft::{Family, Packet, Rule};
-
-/// `IPPROTO_TCP`
-const TCP: u8 = 6;
-/// `IPPROTO_UDP`
-const UDP: u8 = 17;
 
 /// Which packets to trace, as they arrive at this host or leave it: before any address is translated.
 ///

@@ -8,6 +8,8 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use nix::errno::Errno;
 
 use crate::attr::{Reader, Writer};
+use crate::ip_protocol::TCP;
+pub use crate::ip_protocol::UDP;
 use crate::nft::batch::request;
 use crate::nft::{Error, Family, Socket};
 
@@ -38,9 +40,6 @@ const TCP_LAST_ACK: u8 = 6;
 const TCP_TIME_WAIT: u8 = 7;
 /// `TCP_CONNTRACK_CLOSE`: one side has reset it.
 const TCP_CLOSE: u8 = 8;
-
-const TCP: u8 = 6;
-pub const UDP: u8 = 17;
 
 /// One direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

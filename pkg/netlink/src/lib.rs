@@ -18,6 +18,7 @@ pub mod follow;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod genl;
+pub mod ip_protocol;
 pub mod iptables;
 pub mod ipvs;
 pub mod link;

@@ -16,7 +16,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use svcnet_api::wellknown::{BRIDGE_NAME, HEARTBEAT_PORT};
-use svcnet_netlink::conntrack::{self, Entry, UDP};
+use svcnet_netlink::conntrack::{self, Entry};
+use svcnet_netlink::ip_protocol::{TCP, UDP};
 use svcnet_netlink::nft::{
     self, Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Hook, PRIORITY_SRCNAT, Rule,
     Ruleset, Set, Socket, Table,
@@ -27,8 +28,6 @@ use crate::{Kernel, KernelError};
 
 /// The set of the other nodes' addresses.
 const NODES: &str = "nodes";
-/// `IPPROTO_TCP`
-const TCP: u8 = 6;
 /// `NF_IP_PRI_MANGLE`
 const PRIORITY_MANGLE: i32 = -150;
 

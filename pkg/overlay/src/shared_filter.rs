@@ -5,10 +5,8 @@
 //! of others. `iptables` can print, save and restore the rules.
 
 use ipnet::IpNet;
+use svcnet_netlink::ip_protocol::UDP;
 use svcnet_netlink::nft::{Family, GuestChain, Rule, Table};
-
-/// `IPPROTO_UDP`
-const UDP: u8 = 17;
 
 const FORWARD: &str = "SVCNET-FORWARD";
 const INPUT: &str = "SVCNET-INPUT";

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_firewall::{Flow, Leftover, Obstacle, Settings, Trace, leftovers};
 use svcnet_netlink::Rtnl;
+use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::route::{Packet, RouteFilter, RouteLookup};
 use svcnet_netlink::rt;
@@ -17,8 +18,6 @@ use svcnet_runtime::shared_address::SharedAddress;
 use crate::ask;
 use crate::target::{Peers, ProbeTarget};
 
-/// `IPPROTO_TCP`
-const TCP: u8 = 6;
 const DNS_PORT: u16 = 53;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use super::expr::{CmpOp, REG, REG_VERDICT, ct, header, meta};
 use super::field::Field;
 use super::listing;
 use super::object::{Family, NfFamily, Verdict};
+use crate::ip_protocol::{ICMP, ICMPV6, TCP};
 
 /// `NF_CT_STATE_BIT(IP_CT_NEW)`
 const CT_STATE_NEW: u32 = 8;
@@ -20,9 +21,6 @@ const CT_STATE_NONE: u32 = 1 | 64;
 const CT_STATUS_DNAT: u32 = 1 << 5;
 const NFT_DYNSET_OP_UPDATE: u32 = 1;
 const NFT_DYNSET_OP_DELETE: u32 = 2;
-const TCP: u8 = 6;
-const ICMP: u8 = 1;
-const ICMPV6: u8 = 58;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EtherType {

@@ -8,6 +8,7 @@ mod socket;
 
 use std::net::Ipv6Addr;
 
+use crate::ip_protocol::ICMPV6;
 pub use socket::{Error, LinkSocket, Protocol};
 
 pub type Mac = [u8; 6];
@@ -16,8 +17,6 @@ pub const BROADCAST: Mac = [0xff; 6];
 
 /// Length of an Ethernet header.
 const ETHERNET_LENGTH: usize = 14;
-/// `IPPROTO_ICMPV6`
-const ICMPV6: u8 = 58;
 
 /// N bytes at an offset, if the frame is long enough.
 fn bytes<const N: usize>(frame: &[u8], offset: usize) -> Option<[u8; N]> {

@@ -1,13 +1,14 @@
 //! The work of a network card: checksums, and splitting and joining of TCP segments. Packets of the tun device begin with a
 //! `struct virtio_net_hdr` (`include/uapi/linux/virtio_net.h`).
 
+use svcnet_netlink::ip_protocol::TCP;
+
 pub(super) const HEADER: usize = 10;
 const NEEDS_CHECKSUM: u8 = 1;
 const GSO_NONE: u8 = 0;
 const GSO_TCPV4: u8 = 1;
 const GSO_TCPV6: u8 = 4;
 
-const TCP: u8 = 6;
 const TCP_MIN: usize = 20;
 /// Offsets in the TCP header.
 const SEQUENCE: usize = 4;
