@@ -19,7 +19,7 @@ pub struct NetworkRule {
 }
 
 impl NetworkRule {
-    fn message(&self) -> RuleMessage {
+    pub(crate) fn message(&self) -> RuleMessage {
         let mut message = RuleMessage::default();
         message.header.family = family(self.source.addr());
         message.header.src_len = self.source.prefix_len();
@@ -32,7 +32,7 @@ impl NetworkRule {
         message
     }
 
-    fn from_message(message: &RuleMessage) -> Option<Self> {
+    pub(crate) fn from_message(message: &RuleMessage) -> Option<Self> {
         let (mut priority, mut source, mut table) = (0, None, message.header.table.into());
         for attribute in &message.attributes {
             match attribute {
@@ -59,17 +59,25 @@ impl fmt::Display for NetworkRule {
 impl Rtnl {
     /// The rules that lead to a table, for both families.
     pub fn network_rules(&mut self, table: u32) -> Result<Vec<NetworkRule>, Error> {
+        self.rules(|message| NetworkRule::from_message(message).filter(|rule| rule.table == table))
+    }
+
+    /// The rules of both families that `read` accepts.
+    pub(crate) fn rules<T: Send>(
+        &mut self,
+        read: impl Fn(&RuleMessage) -> Option<T> + Sync,
+    ) -> Result<Vec<T>, Error> {
         let mut found = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut message = RuleMessage::default();
             message.header.family = family;
             let message = RouteNetlinkMessage::GetRule(message);
             let listed = self.dump(("list", "routing rules"), message, |answer| match answer {
-                RouteNetlinkMessage::NewRule(rule) => NetworkRule::from_message(&rule),
+                RouteNetlinkMessage::NewRule(rule) => read(&rule),
                 _ => None,
             });
             match listed {
-                Ok(rules) => found.extend(rules.into_iter().filter(|rule| rule.table == table)),
+                Ok(rules) => found.extend(rules),
                 // A kernel without policy routing or without IPv6.
                 Err(error) if error.is_unsupported() => {}
                 Err(error) => return Err(error),
