@@ -142,13 +142,13 @@ impl ApiServer {
     pub async fn start(mut config: Config) -> Result<Self, Error> {
         let mut listeners = Vec::new();
         for address in &config.listen {
-            listeners.push(listen(*address).await?);
+            listeners.push(listen(*address, &config.listen)?);
         }
         let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).collect();
         config.listen.clone_from(&addresses);
         let plain = match config.listen_plain {
             Some(address) if !address.ip().is_loopback() => return Err(Error::NotLoopback(address)),
-            Some(address) => Some(listen(address).await?),
+            Some(address) => Some(listen(address, &[])?),
             None => None,
         };
         let data_dir = config.data_dir.clone();
@@ -302,8 +302,8 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
     ))
 }
 
-async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let bound = TcpListener::bind(address).await;
+fn listen(address: SocketAddr, others: &[SocketAddr]) -> anyhow::Result<TcpListener> {
+    let bound = svcnet_netlink::tcp::listen_beside(address, others);
     let hint = match &bound {
         Err(error) if error.kind() == ErrorKind::AddrInUse => " (another program has that port)",
         _ => "",

@@ -47,6 +47,7 @@ mod source;
 pub mod syscall_filter;
 pub mod sysctl;
 pub mod sysctls;
+pub mod tcp;
 pub mod tun;
 pub mod udp;
 pub mod underlay;

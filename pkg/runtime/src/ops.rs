@@ -74,9 +74,8 @@ pub struct OpsServer {
 impl OpsServer {
     /// Binds the listener early, so that the process can fail at startup.
     pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
-        let listener = TcpListener::bind(address)
-            .await
-            .map_err(|source| ListenError::of(address, source))?;
+        let listener =
+            svcnet_netlink::tcp::listen(address).map_err(|source| ListenError::of(address, source))?;
         Ok(Self {
             listener,
             more: Router::new(),

@@ -23,7 +23,7 @@ mod streams;
 mod tests;
 mod websocket;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,12 +55,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on the kubelet's port until shutdown. `kubeconfig` is that of the node.
 pub async fn serve(context: &Context, kubeconfig: &Path, pods: Arc<dyn PodAccess>) -> anyhow::Result<()> {
-    let any = [
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)),
-        (Ipv4Addr::UNSPECIFIED, PORT).into(),
-    ];
-    // Without IPv6, the first one fails.
-    let listener = TcpListener::bind(&any[..]).await;
+    let listener = svcnet_netlink::tcp::listen_dual_stack((Ipv4Addr::UNSPECIFIED, PORT).into());
     let listener = listener.with_context(|| format!("cannot listen on port {PORT}, as a kubelet does"))?;
     serve_on(listener, context, kubeconfig, pods).await
 }

@@ -4,8 +4,7 @@
 mod service;
 mod status;
 
-use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::Router;
@@ -15,14 +14,13 @@ use http::{StatusCode, header};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
+use svcnet_netlink::tcp::listen_dual_stack;
 use svcnet_runtime::serve::serve;
-use tokio::net::TcpListener;
 
 pub(crate) use service::{Check, Checks, HealthChecks, keep};
 use status::HealthStatus;
 pub(crate) use status::ProxyHealth;
 
-const BACKLOG: i32 = 128;
 const JSON: [(header::HeaderName, &str); 2] = [
     (header::CONTENT_TYPE, "application/json"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -30,33 +28,11 @@ const JSON: [(header::HeaderName, &str); 2] = [
 /// Delay between attempts to listen.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Listens. An unspecified address stands for all addresses of both families, as in Go.
-fn listen(at: SocketAddr) -> io::Result<TcpListener> {
-    let open = |at: SocketAddr| {
-        let socket = Socket::new(Domain::for_address(at), Type::STREAM.nonblocking(), None)?;
-        if at.is_ipv6() {
-            socket.set_only_v6(false)?;
-        }
-        socket.set_reuse_address(true)?;
-        socket.bind(&at.into())?;
-        socket.listen(BACKLOG)?;
-        TcpListener::from_std(socket.into())
-    };
-    if at.ip().is_unspecified() {
-        match open((Ipv6Addr::UNSPECIFIED, at.port()).into()) {
-            // The kernel may lack IPv6.
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse => {}
-            result => return result,
-        }
-    }
-    open(at)
-}
-
 /// Serves /healthz and /livez forever.
 pub(crate) async fn serve_proxy(at: SocketAddr, proxy_health: ProxyHealth) {
     let mut reported = false;
     let listener = loop {
-        match listen(at) {
+        match listen_dual_stack(at) {
             Ok(listener) => break listener,
             Err(error) => {
                 if !std::mem::replace(&mut reported, true) {

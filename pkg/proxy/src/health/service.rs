@@ -12,11 +12,12 @@ use ipnet::IpNet;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use svcnet_netlink::Rtnl;
+use svcnet_netlink::tcp::listen_dual_stack;
 use svcnet_runtime::serve::serve;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use super::{JSON, ProxyHealth, RETRY, listen};
+use super::{JSON, ProxyHealth, RETRY};
 use crate::nftables::node_addresses;
 use crate::userspace::listen_at;
 use crate::view::Name;
@@ -63,7 +64,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
             if open.contains_key(&at) {
                 continue;
             }
-            match listen(at) {
+            match listen_dual_stack(at) {
                 Ok(listener) => {
                     let (checks, proxy_health) = (checks.clone(), proxy_health.clone());
                     let router = Router::new()
