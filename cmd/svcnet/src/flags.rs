@@ -12,7 +12,7 @@ use svcnet_api::types::{CidrList, NodeIps, ObjectKey, nth_host};
 use svcnet_api::wellknown::{
     DEFAULT_CLUSTER_CIDR, DEFAULT_CLUSTER_DOMAIN, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, DEFAULT_SERVICE_CIDR,
 };
-use svcnet_check::cluster_ranges::{NodeStart, refused_ranges};
+use svcnet_check::cluster_ranges::{NodeStart, api_address, refused_ranges};
 use svcnet_check::range_overlaps::Ranges;
 use svcnet_runtime::join::ClusterFacts;
 use svcnet_runtime::telemetry::LogFormat;
@@ -89,6 +89,11 @@ impl Places {
     /// Where roles keep the last known state of the cluster, from their first start on.
     pub(crate) fn cache(&self) -> PathBuf {
         self.data_dir.join("cache")
+    }
+
+    /// Whether a server has run here before.
+    pub(crate) fn has_served(&self) -> bool {
+        self.data_dir.join("pki").exists()
     }
 }
 
@@ -268,6 +273,21 @@ impl Cluster {
             problems.add(flag, why);
         }
         problems.check()
+    }
+
+    /// Which of its addresses a server advertises.
+    pub(crate) fn api_address(
+        &self,
+        given: &Given,
+        ips: NodeIps,
+        has_run: bool,
+    ) -> Result<IpAddr, ConfigError> {
+        let mut problems = Problems::new(given);
+        let address = api_address(&self.ranges(), ips, has_run).unwrap_or_else(|why| {
+            problems.add("service-cluster-ip-range", why);
+            ips.primary()
+        });
+        problems.check().map(|()| address)
     }
 
     /// Takes the settings that were not given here from what the server reported when this node joined.

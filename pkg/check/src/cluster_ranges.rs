@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use anyhow::anyhow;
+use svcnet_api::types::NodeIps;
 use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
 use svcnet_netlink::route::PROTOCOL_SVCNET;
 use tokio_util::sync::CancellationToken;
@@ -124,6 +125,29 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
     refused
 }
 
+/// The address that a server advertises. The Service `kubernetes` leads to it, and has the family of the first Service range. The
+/// error says why pods could not reach the API; a server that has run before only gets a warning.
+pub fn api_address(ranges: &Ranges, ips: NodeIps, has_run: bool) -> Result<IpAddr, String> {
+    let (services, first) = (ranges.services.primary(), ips.primary());
+    let is_v6 = services.addr().is_ipv6();
+    if first.is_loopback() || ranges.pods.of_family(is_v6).is_none() {
+        return Ok(first);
+    }
+    if let Some(address) = ips.iter().find(|address| address.is_ipv6() == is_v6) {
+        return Ok(address);
+    }
+    let (needed, own) = if is_v6 { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
+    let why = format!(
+        "pods reach the API at an {needed} address of {services}, but this server has only {first}. Add an {needed} address to \
+         --node-ip, or put an {own} range first here"
+    );
+    if !has_run {
+        return Err(why);
+    }
+    tracing::warn!("--service-cluster-ip-range: {why}");
+    Ok(first)
+}
+
 /// The IP addresses in comma-separated URLs. Host names are skipped: overlaps are checked by address.
 fn addresses_in(urls: &str) -> Vec<IpAddr> {
     let hosts = urls.split(',').filter_map(|url| {
@@ -152,6 +176,38 @@ mod tests {
                 .collect();
         assert_eq!(found, ["10.0.0.1", "fd00::1", "10.0.0.2"]);
         assert_eq!(addresses_in(""), Vec::<IpAddr>::new());
+    }
+
+    #[test]
+    fn a_server_advertises_its_address_in_the_family_of_the_first_service_range() {
+        let advertised = |services: &str, ips: &str, has_run| {
+            let ranges = Ranges {
+                pods: "10.244.0.0/16,fd00:44::/56".parse().unwrap(),
+                services: services.parse().unwrap(),
+                dns: Vec::new(),
+            };
+            api_address(&ranges, ips.parse().unwrap(), has_run).map(|address| address.to_string())
+        };
+        let (v4_first, v6_first) = ("10.96.0.0/12,fd00:96::/112", "fd00:96::/112,10.96.0.0/12");
+        assert_eq!(
+            advertised(v4_first, "192.0.2.1,2001:db8::1", false).unwrap(),
+            "192.0.2.1"
+        );
+        assert_eq!(
+            advertised(v4_first, "2001:db8::1,192.0.2.1", false).unwrap(),
+            "192.0.2.1"
+        );
+        assert_eq!(
+            advertised(v6_first, "192.0.2.1,2001:db8::1", false).unwrap(),
+            "2001:db8::1"
+        );
+        assert_eq!(advertised(v6_first, "127.0.0.1", false).unwrap(), "127.0.0.1");
+        assert_eq!(advertised(v6_first, "192.0.2.1", true).unwrap(), "192.0.2.1");
+        assert_eq!(
+            advertised(v6_first, "192.0.2.1", false).unwrap_err(),
+            "pods reach the API at an IPv6 address of fd00:96::/112, but this server has only 192.0.2.1. Add an IPv6 address to \
+             --node-ip, or put an IPv4 range first here"
+        );
     }
 
     #[test]

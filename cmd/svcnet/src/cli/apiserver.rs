@@ -32,7 +32,7 @@ pub(crate) struct ApiFlags {
     /// Port of the API
     #[arg(long, value_name = "PORT", default_value_t = API_PORT)]
     secure_port: u16,
-    /// Addresses to serve the API on, separated by commas [default: 0.0.0.0, or :: if this node's first address is IPv6]
+    /// Addresses to serve the API on, separated by commas [default: 0.0.0.0, or :: if the server advertises an IPv6 address]
     #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = list::<IpAddr>)]
     bind_address: List<IpAddr>,
     /// More names and addresses for the server's certificate, separated by commas
@@ -125,19 +125,22 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
     problems.check()?;
     process::run(&args.process.logging, async |process| {
         let ips = host_address::node_ips(&process.start, args.node.node_ip, &Choice::default()).await;
+        let address = args
+            .cluster
+            .api_address(given, ips, args.process.places.has_served())?;
         let options = ApiServerOptions {
             api: &args.api,
             datastore,
             cluster: &args.cluster,
             node_name: name,
-            node_ip: ips.primary(),
+            node_ip: address,
             data_dir: args.process.places.data_dir.clone(),
             default_certificate: args.default_ssl_certificate.clone(),
         };
         let (server, _) = start(process, options).await?;
         let kubeconfig = server.admin_kubeconfig().display().to_string();
         serve(process, server, args.node.node_ip.is_none().then(Choice::default))?;
-        let url = args.api.url(ips.primary());
+        let url = args.api.url(address);
         output::say(format!(
             "The API is served at {url}. Try:\n  KUBECONFIG={kubeconfig} kubectl get svc"
         ));

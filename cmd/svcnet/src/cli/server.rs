@@ -100,12 +100,13 @@ async fn start(
         has_run: places.cache().exists(),
     };
     args.cluster.check_on_host(given, node_start)?;
+    let address = args.cluster.api_address(given, ips, places.has_served())?;
     let options = ApiServerOptions {
         api: &args.api,
         datastore,
         cluster: &args.cluster,
         node_name: name.clone(),
-        node_ip: ips.primary(),
+        node_ip: address,
         data_dir: places.data_dir.clone(),
         default_certificate: args.agent.serving.default_ssl_certificate.clone(),
     };
@@ -148,7 +149,7 @@ async fn start(
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;
     }
-    let (health, url) = (process.health.clone(), args.api.url(ips.primary()));
+    let (health, url) = (process.health.clone(), args.api.url(address));
     let overlay = args.agent.network.overlay;
     tokio::spawn(async move {
         until_ready(&health).await;
