@@ -1,5 +1,7 @@
 //! Reads the objects for a report or an explanation from the API, once.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -41,11 +43,13 @@ impl Objects {
             self.view.slices.set(key, view::Slice::of(&slice));
         }
         self.read_gateways(client).await?;
-        let needed: Vec<ObjectKey> = self.view.secrets_needed().collect();
+        let needed: BTreeSet<ObjectKey> = self.view.secrets_needed().collect();
         for key in needed {
             let secrets = Api::<Secret>::namespaced(client.clone(), &key.namespace);
-            let secret = secrets.get_opt(&key.name).await?;
-            self.view.secrets.set(key, secret.as_ref().map(view::Secret::of));
+            match secrets.get_opt(&key.name).await {
+                Err(kube::Error::Api(status)) if status.code == 403 => self.forbidden_secrets.push(key),
+                secret => _ = self.view.secrets.set(key, secret?.as_ref().map(view::Secret::of)),
+            }
         }
         let needed: Vec<ObjectKey> = self.view.config_maps_needed().collect();
         for key in needed {

@@ -5,10 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use http::{HeaderMap, Method, StatusCode, Uri};
 
+use crate::assumed_secrets::assume_valid;
 use crate::decide::{Answer, Found, Reason};
 use crate::desired::{Desired, desired};
 use crate::gateway::{self, Entrance};
 use crate::problem::shown;
+use crate::report::Objects;
 use crate::request::{Request, Scheme};
 use crate::table::routes::pick;
 use crate::table::{Backend, Endpoints, Name, Table, Unavailable};
@@ -24,6 +26,29 @@ pub struct Explanation {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a URL like https://shop.test/api")]
 pub struct InvalidUrl(String);
+
+impl Objects {
+    /// Like [`explain`], but takes the Secrets that the user may not read to be valid, and says so if the request depends on one.
+    pub fn explain(
+        &self,
+        url: &str,
+        client: Option<IpAddr>,
+        denied: &dyn Fn(SocketAddr) -> Option<String>,
+    ) -> anyhow::Result<Explanation> {
+        let without = explain(&self.view, url, client, denied)?;
+        if self.forbidden_secrets.is_empty() {
+            return Ok(without);
+        }
+        let view = assume_valid(&self.view, &self.forbidden_secrets)?;
+        let mut explanation = explain(&view, url, client, denied)?;
+        if explanation != without {
+            let unchecked =
+                "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
+            explanation.steps.push(unchecked.to_string());
+        }
+        Ok(explanation)
+    }
+}
 
 /// Without a client, source ranges are shown but not applied. `denied` returns why NetworkPolicies deny connections from
 /// the ingress to an endpoint.

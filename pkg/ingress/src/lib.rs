@@ -11,6 +11,7 @@
 
 pub mod annotations;
 mod api_objects;
+mod assumed_secrets;
 pub mod backend_tls;
 mod backend_urls;
 mod backends;

@@ -46,6 +46,8 @@ pub struct Item {
 pub struct Objects {
     pub view: View,
     unread: Vec<String>,
+    /// Those that the user may not read.
+    pub(crate) forbidden_secrets: Vec<ObjectKey>,
 }
 
 impl Objects {

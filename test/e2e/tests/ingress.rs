@@ -183,6 +183,31 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     );
     assert_eq!(redirect, "308 https://w.test/hostname?y=1");
 
+    // A viewer may not read that Secret.
+    let as_viewer = |url: &str| {
+        let script = r#""$1" token create --role viewer -o kubeconfig > "$2" && "$1" why outside "$3" --kubeconfig "$2""#;
+        lab.exec(
+            "n1",
+            &[
+                "sh",
+                "-c",
+                script,
+                "sh",
+                &binary().to_string_lossy(),
+                &path("viewer"),
+                url,
+            ],
+        )
+    };
+    let unchecked =
+        "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
+    let secure = "https://w.test/hostname";
+    assert_eq!(
+        as_viewer(secure).text(),
+        format!("{}\n{unchecked}", why(secure).text())
+    );
+    assert_eq!(as_viewer("http://wa.test/"), why("http://wa.test/"));
+
     // Of two Ingresses for one path, the newer one gets a message that explains why it is not served.
     assert!(
         lab.kubectl(&["create", "ingress", "late", "--rule=w.test/*=a:80"])

@@ -8,7 +8,7 @@ use kube::Api;
 use kube::api::ListParams;
 use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod};
-use svcnet_ingress::explain::{Explanation, explain};
+use svcnet_ingress::explain::Explanation;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::{CONTROLLER, NAMESPACE};
 use svcnet_policy::verdict::{ConnectionEnd, Verdict};
@@ -32,7 +32,7 @@ pub async fn answer_url(client: &kube::Client, source: &SourceArg, url: &str) ->
     objects.read_backends(client).await?;
     let policies = read_policies(client.clone()).await?;
     let denied = |endpoint| policies.as_ref()?.denied(endpoint);
-    Ok(explain(&objects.view, url, address, &denied)?)
+    objects.explain(url, address, &denied)
 }
 
 /// NetworkPolicies, and the Pod of an ingress as their client.
