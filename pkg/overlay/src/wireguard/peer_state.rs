@@ -84,6 +84,13 @@ impl ChannelState {
         self.has_answered && self.misses == 0 && !self.is_waiting
     }
 
+    /// Whether a channel that has never answered is still in its first turn of all endpoints, and one more of the first. Until then,
+    /// a peer that is busy or learns this node's key late looks like a blocked port.
+    pub(super) fn is_in_first_attempts(&self) -> bool {
+        let turns = u32::try_from(self.candidates.len() + 1).unwrap_or(u32::MAX);
+        !self.has_answered && self.misses < MISSES_PER_ENDPOINT.saturating_mul(turns)
+    }
+
     /// Counts the last probe as lost, unless it was answered.
     pub(super) fn expire_probe(&mut self) {
         if std::mem::take(&mut self.is_waiting) {

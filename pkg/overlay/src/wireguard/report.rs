@@ -39,6 +39,10 @@ pub(super) enum Cause {
         tried: Vec<SocketAddr>,
         has_relay: bool,
     },
+    /// Too early to blame a firewall.
+    FirstAttempts {
+        tried: Vec<SocketAddr>,
+    },
     PortBlocked {
         tried: Vec<SocketAddr>,
     },
@@ -94,6 +98,7 @@ impl fmt::Display for Cause {
                 "no answer from UDP {}, and no relay connects the two: start a node that both reach with --wireguard-relay",
                 list(tried)
             ),
+            Self::FirstAttempts { tried } => write!(f, "no answer yet from UDP {}: still trying", list(tried)),
             Self::OwnPortBlocked { port } => write!(
                 f,
                 "its packets do not arrive at this node's UDP port {port}, although the node is up: a firewall or router blocks that port"
@@ -201,6 +206,10 @@ fn cause(cluster: &Cluster, key: PublicKey, (name, member): (&str, &Member), sta
         Some((relay, node)) => Cause::RelayMisses { relay, node },
         None => match relay {
             Some((relay, _)) => Cause::RelaySilent(relay.to_string()),
+            None if state.direct.is_in_first_attempts() && !state.direct.candidates().is_empty() => {
+                let tried = state.direct.candidates().to_vec();
+                Cause::FirstAttempts { tried }
+            }
             None => blocked(cluster, name, &state.direct),
         },
     }

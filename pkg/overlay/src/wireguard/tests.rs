@@ -268,7 +268,19 @@ fn the_cause_of_a_missing_path_is_named() {
         status.cause.unwrap()
     };
     let of_nodes = |to, edit: &dyn Fn(&mut Members)| cause(to, edit, &|_| ());
-    assert!(of_nodes("n1", &|_| ()).contains("no answer from UDP 203.0.113.1:51820 or 10.0.0.5:51820"));
+    let never_answered = |misses| {
+        move |state: &mut PeerState| {
+            state.direct.rest();
+            miss(&mut state.direct, misses);
+        }
+    };
+    assert_eq!(
+        cause("n1", &|_| (), &never_answered(17)),
+        "no answer yet from UDP 203.0.113.1:51820 or 10.0.0.5:51820: still trying"
+    );
+    let blocked = "no answer from UDP 203.0.113.1:51820 or 10.0.0.5:51820, although the node is up";
+    assert!(cause("n1", &|_| (), &never_answered(18)).starts_with(blocked));
+    assert!(of_nodes("n1", &|_| ()).starts_with(blocked));
     assert!(
         of_nodes("n4", &|all| announced(all, "n4").key = PublicKey([3; 32])).contains("the same key as n3")
     );

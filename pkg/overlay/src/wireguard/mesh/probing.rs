@@ -251,9 +251,14 @@ impl Mesh {
             *counts.entry(kind).or_default() += 1;
             let former = before.and_then(|before| before.peers.get(node));
             match &peer.path {
+                Path::None
+                    if former
+                        .is_none_or(|former| former.path != Path::None || former.cause != peer.cause) =>
+                {
+                    tracing::warn!(node, reason = peer.cause, "no WireGuard path to a node");
+                }
                 path if former.is_some_and(|former| former.path == *path) => {}
-                Path::Connecting => {}
-                Path::None => tracing::warn!(node, reason = peer.cause, "no WireGuard path to a node"),
+                Path::Connecting | Path::None => {}
                 path => tracing::info!(node, %path, "the path to a node changed"),
             }
         }
