@@ -6,6 +6,8 @@ use std::fs;
 use std::io;
 
 use svcnet_api::types::Protocol;
+use svcnet_netlink::listeners;
+use svcnet_netlink::netns::NetNs;
 
 use super::spec::ContainerPort;
 
@@ -14,6 +16,23 @@ const TCP_LISTEN: &str = "0A";
 
 /// The first of the ports without a listener, in the network namespace of a process.
 pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
+    let netns = NetNs::open_path(format!("/proc/{pid}/ns/net"));
+    let Ok(Ok(open)) = netns.and_then(|netns| netns.run(listeners::list)) else {
+        return first_silent_in_proc(pid, ports);
+    };
+    let is_open = |port: &ContainerPort| {
+        let protocol = match port.protocol {
+            Protocol::Udp => listeners::Protocol::Udp,
+            _ => listeners::Protocol::Tcp,
+        };
+        open.iter()
+            .any(|open| (open.protocol, open.port) == (protocol, port.number))
+    };
+    Ok(ports.iter().find(|port| !is_open(port)))
+}
+
+/// For kernels without `sock_diag`. Each read walks the connections of all namespaces, which takes milliseconds even without any.
+fn first_silent_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
     for port in ports {
         let name = port.protocol;
         let v4 = fs::read_to_string(format!("/proc/{pid}/net/{name}"))?;
@@ -67,8 +86,9 @@ mod tests {
                 .unwrap(),
         ];
         let pid = std::process::id();
-        assert_eq!(first_silent(pid, &ports).unwrap(), None);
+        let silent = || [first_silent, first_silent_in_proc].map(|first| first(pid, &ports).unwrap());
+        assert_eq!(silent(), [None; 2]);
         drop(tcp);
-        assert_eq!(first_silent(pid, &ports).unwrap(), Some(&ports[0]));
+        assert_eq!(silent(), [Some(&ports[0]); 2]);
     }
 }
