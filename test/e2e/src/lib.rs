@@ -123,7 +123,10 @@ pub fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
             begun.elapsed() < PATIENCE,
             "timed out after {PATIENCE:?}, waiting until {what}"
         );
-        std::thread::sleep(Duration::from_millis(50));
+        // Most probes start programs, which would slow down what they wait for.
+        std::thread::sleep(
+            (begun.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_millis(500)),
+        );
     }
 }
 
