@@ -134,7 +134,18 @@ pub fn list(
     protocol: u8,
     keep: impl FnMut(&Entry) -> bool,
 ) -> Result<Vec<Entry>, Error> {
-    list_with(socket, family, protocol, |_| {}, keep)
+    list_of(socket, family, &[protocol], keep)
+}
+
+/// Like [`list`], for several protocols in one pass. Each pass walks the table of all namespaces, which takes milliseconds even
+/// without connections.
+pub fn list_of(
+    socket: &mut Socket,
+    family: Family,
+    protocols: &[u8],
+    keep: impl FnMut(&Entry) -> bool,
+) -> Result<Vec<Entry>, Error> {
+    list_with(socket, family, protocols, |_| {}, keep)
 }
 
 /// Lists the unanswered TCP connections of a family that `keep` accepts. From Linux 6.0 on the kernel filters them.
@@ -146,7 +157,7 @@ pub fn list_unanswered(
     let no_reply = |w: &mut Writer<'_>| {
         w.be32(CTA_STATUS, 0).be32(CTA_STATUS_MASK, SEEN_REPLY);
     };
-    list_with(socket, family, TCP, no_reply, |entry| {
+    list_with(socket, family, &[TCP], no_reply, |entry| {
         entry.is_unanswered() && keep(entry)
     })
 }
@@ -154,7 +165,7 @@ pub fn list_unanswered(
 fn list_with(
     socket: &mut Socket,
     family: Family,
-    protocol: u8,
+    protocols: &[u8],
     filter: impl FnOnce(&mut Writer<'_>),
     mut keep: impl FnMut(&Entry) -> bool,
 ) -> Result<Vec<Entry>, Error> {
@@ -164,7 +175,7 @@ fn list_with(
         &mut request,
         "connections",
         || {},
-        |_, body| found.extend(read(body).filter(|e| e.original.protocol == protocol && keep(e))),
+        |_, body| found.extend(read(body).filter(|e| protocols.contains(&e.original.protocol) && keep(e))),
     )?;
     Ok(found)
 }

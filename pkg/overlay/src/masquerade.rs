@@ -141,10 +141,8 @@ pub(crate) fn end_stale_connections(kernel: &mut Kernel, desired: &Desired) -> R
         .into_iter()
         .filter(|family| desired.masquerade.has_table(*family))
     {
-        for protocol in [TCP, UDP] {
-            for entry in conntrack::list(&mut kernel.nft, family, protocol, is_stale)? {
-                conntrack::delete(&mut kernel.nft, &entry)?;
-            }
+        for entry in conntrack::list_of(&mut kernel.nft, family, &[TCP, UDP], is_stale)? {
+            conntrack::delete(&mut kernel.nft, &entry)?;
         }
     }
     Ok(())

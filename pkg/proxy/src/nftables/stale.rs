@@ -36,8 +36,6 @@ struct CheckContext<'a> {
     state: &'a State,
     pods: &'a [IpNet],
     node_addresses: HashSet<IpAddr>,
-    family: Family,
-    protocol: Protocol,
 }
 
 /// The endpoints for clients outside the cluster.
@@ -120,45 +118,49 @@ impl StaleConnections {
     ) -> Result<usize, Error> {
         let mut cleared = 0;
         for family in [Family::Ip, Family::Ip6] {
-            for protocol in Protocol::ALL {
+            let is_changed = |protocol: &Protocol| {
                 let mut keys = self.changed.keys();
-                if self.everything || keys.any(|key| key.family() == family && key.protocol() == protocol) {
-                    let context = CheckContext {
-                        state,
-                        pods,
-                        node_addresses: node_addresses(links).unwrap_or_default(),
-                        family,
-                        protocol,
-                    };
-                    cleared += self.clear_connections(socket, &context)?;
-                }
+                self.everything || keys.any(|key| key.family() == family && key.protocol() == *protocol)
+            };
+            let protocols: Vec<u8> = Protocol::ALL
+                .into_iter()
+                .filter(is_changed)
+                .map(Protocol::number)
+                .collect();
+            if protocols.is_empty() {
+                continue;
+            }
+            let context = CheckContext {
+                state,
+                pods,
+                node_addresses: node_addresses(links).unwrap_or_default(),
+            };
+            let is_stale = |entry: &Entry| self.is_stale(entry, &context);
+            let entries = if protocols == [Protocol::Tcp.number()] {
+                conntrack::list_unanswered(socket, family, is_stale)
+            } else {
+                conntrack::list_of(socket, family, &protocols, is_stale)
+            }?;
+            for entry in entries {
+                cleared += usize::from(conntrack::delete(socket, &entry)?);
             }
         }
         Ok(cleared)
     }
 
-    fn clear_connections(&self, socket: &mut Socket, context: &CheckContext<'_>) -> Result<usize, Error> {
-        let is_stale = |entry: &Entry| self.is_stale(entry, context);
-        let entries = if context.protocol.outlives_endpoints() {
-            conntrack::list(socket, context.family, context.protocol.number(), is_stale)
-        } else {
-            conntrack::list_unanswered(socket, context.family, is_stale)
-        }?;
-        let mut cleared = 0;
-        for entry in entries {
-            cleared += usize::from(conntrack::delete(socket, &entry)?);
-        }
-        Ok(cleared)
-    }
-
     fn is_stale(&self, entry: &Entry, context: &CheckContext<'_>) -> bool {
+        let protocol = Protocol::from_number(entry.original.protocol);
+        let Some(protocol) =
+            protocol.filter(|protocol| protocol.outlives_endpoints() || entry.is_unanswered())
+        else {
+            return false;
+        };
         let client = entry.original.source.ip();
         let is_ours = |ip: IpAddr| ip.is_loopback() || context.node_addresses.contains(&ip);
         let is_known = |key: &FrontendKey| {
             self.changed.contains_key(key) || (self.everything && context.state.frontend(key).is_some())
         };
-        let Some(key) = FrontendKey::find(entry.original.destination, context.protocol, is_known, is_ours)
-        else {
+        let Some(key) = FrontendKey::find(entry.original.destination, protocol, is_known, is_ours) else {
             return false;
         };
         let at = entry.reply.source;
