@@ -1,0 +1,115 @@
+//! Pods of a lab without images: stand-ins, own programs, and what is left of them.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use svcnet_e2e::{Lab, binary, svcnet, until};
+
+/// Waits until a request from the node n1 to a Service is answered with this text.
+fn answers(lab: &Lab, service: &str, text: &str) {
+    until(&format!("{service} answers with {text}"), || {
+        let address = lab.value(&format!("service/{service}"), "{.spec.clusterIP}")?;
+        let port = lab.value(&format!("service/{service}"), "{.spec.ports[0].port}")?;
+        let ran = lab.exec(
+            "n1",
+            &[
+                "curl",
+                "-s",
+                "--max-time",
+                "2",
+                &format!("http://{address}:{port}/"),
+            ],
+        );
+        ran.out.contains(text).then_some(())
+    });
+}
+
+fn control_groups(pids: &[i64]) -> Vec<PathBuf> {
+    let text = |pid: &i64| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    let groups = pids.iter().map(text).collect::<String>();
+    let groups = groups.lines().filter_map(|line| {
+        let (_, rest) = line.split_once(':')?;
+        let (controllers, path) = rest.split_once(':')?;
+        Some(PathBuf::from(format!("/sys/fs/cgroup/{controllers}{path}")))
+    });
+    groups
+        .filter(|path| path.to_string_lossy().contains("/svcnet-"))
+        .collect()
+}
+
+#[test]
+fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    let kubectl = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        lab.kubectl(&words).text().to_string()
+    };
+    kubectl("create deployment web --image=nginx:1.29 --replicas=2");
+    kubectl("expose deployment web --port=80");
+    answers(&lab, "web", "Welcome to nginx!");
+    kubectl("rollout status deployment/web");
+    assert!(
+        kubectl("describe pods")
+            .contains("nginx:1.29 is a stand-in: svcnet serves /usr/share/nginx/html on port 80")
+    );
+    for pod in kubectl("get pods -o name").lines() {
+        let write = "echo written >/usr/share/nginx/html/index.html";
+        assert!(lab.kubectl(&["exec", pod, "--", "sh", "-c", write]).ok);
+    }
+    answers(&lab, "web", "written");
+
+    // An unknown image, until the lab gets a program for it.
+    kubectl("create deployment api --image=shop/api:1.2 --port=8080");
+    kubectl("expose deployment api");
+    answers(&lab, "api", "shop/api:1.2 in pod api-");
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("api");
+    std::fs::copy(binary(), &program).unwrap();
+    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+    let program = program.display().to_string();
+    let own = [
+        &program,
+        "pod",
+        "respond",
+        "--container-port",
+        "8080",
+        "--greeting",
+        "mine",
+    ];
+    let added = lab.lab(
+        &["image", "add"],
+        &[&["shop/api:1.2", "--"], own.as_slice()].concat(),
+    );
+    assert!(
+        added
+            .text()
+            .contains("replacing the pods that asked for it: api-"),
+        "{added:?}"
+    );
+    answers(&lab, "api", "mine api-");
+
+    let state = lab.state();
+    let members = state["members"].as_array().unwrap();
+    let pods: Vec<_> = members.iter().filter(|member| member["kind"] == "pod").collect();
+    assert_eq!(pods.len(), 3, "{state}");
+    let pids = pods.iter().flat_map(|pod| pod["pids"].as_array().unwrap());
+    let groups = control_groups(&pids.filter_map(serde_json::Value::as_i64).collect::<Vec<_>>());
+    let names: Vec<PathBuf> = pods
+        .iter()
+        .map(|pod| PathBuf::from("/run/netns").join(pod["netns"].as_str().unwrap()))
+        .collect();
+    assert!(
+        groups.iter().chain(&names).all(|path| path.exists()),
+        "{groups:?} {names:?}"
+    );
+
+    // A power cut of a node must not keep the lab from going away.
+    assert!(
+        lab.lab(&["node", "stop"], &["n2", "--signal", "KILL", "--keep-pods"])
+            .ok
+    );
+    let down = svcnet(&["lab", "down", lab.name()]);
+    assert!(down.ok, "{down:?}");
+    let left: Vec<_> = groups.iter().chain(&names).filter(|path| path.exists()).collect();
+    assert!(left.is_empty(), "{left:?}");
+}

@@ -1,0 +1,16 @@
+//! The commands of svcnet and kubectl, as users type them.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod commands;
+mod connectivity;
+mod images;
+mod lab;
+mod look;
+mod refusals;
+mod tour;
+mod why;

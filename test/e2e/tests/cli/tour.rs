@@ -1,0 +1,131 @@
+//! The tours in README.md, docs/lab.md and docs/ingress.md: every command runs as written.
+
+use std::path::Path;
+use std::process::Command;
+
+use svcnet_e2e::{Ran, binary, svcnet, until};
+
+/// A command and the output that the page shows for it.
+type Step = (String, Vec<String>);
+
+fn page(name: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
+    std::fs::read_to_string(path).unwrap()
+}
+
+/// Extracts the steps from indented blocks with `$` before each command, and from shell scripts.
+fn steps(section: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    let mut script: Option<String> = None;
+    for line in section.lines() {
+        match (&mut script, line.strip_prefix("    ")) {
+            (None, _) if line == "```sh" => script = Some(String::new()),
+            (Some(text), _) if line == "```" => {
+                steps.push((std::mem::take(text), Vec::new()));
+                script = None;
+            }
+            (Some(text), _) => *text += &format!("{line}\n"),
+            (None, Some(line)) => match (line.strip_prefix("$ "), steps.last_mut()) {
+                (Some(command), _) => steps.push((command.to_string(), Vec::new())),
+                (None, Some((_, output))) => output.push(line.to_string()),
+                (None, None) => panic!("output without a command: {line}"),
+            },
+            (None, None) => {}
+        }
+    }
+    steps
+}
+
+/// Deletes the lab of a tour that failed half-way.
+struct Lab(String);
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        svcnet(&["lab", "--lab", &self.0, "down"]);
+    }
+}
+
+/// Runs the steps in a lab of their own.
+fn run(steps: &[Step]) {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(binary(), dir.path().join("svcnet")).unwrap();
+    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
+    let lab = Lab(format!("tour{}", std::process::id()));
+    let run = |command: &str, node: Option<&str>| {
+        let inside = node.map(|node| format!("svcnet lab exec {node} "));
+        let script = format!("{}bash -c \"$0\"", inside.unwrap_or_default());
+        let in_lab = |text: &str| text.replace("svcnet lab ", &format!("svcnet lab --lab {} ", lab.0));
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-c", &in_lab(&script), &in_lab(command)])
+            .current_dir(dir.path())
+            .env("PATH", &path);
+        Ran::from(shell.output().unwrap())
+    };
+    // Whose shell is open.
+    let mut node = None;
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for (command, expected) in steps {
+        match command.strip_prefix("svcnet lab exec ") {
+            Some(member) if !member.contains(' ') => {
+                node = Some(member);
+                continue;
+            }
+            _ if command == "exit" => {
+                node = None;
+                continue;
+            }
+            _ => {}
+        }
+        // Lines that contain numbers vary between runs.
+        let is_fixed = |line: &&String| !line.contains(|c: char| c.is_ascii_digit() || c == '…');
+        let is_shown = |ran: &Ran| {
+            let shown = words(&ran.out);
+            let mut fixed = expected.iter().filter(is_fixed);
+            // `svcnet why` fails if the connection would.
+            let is_expected = ran.ok || command.starts_with("svcnet why ");
+            is_expected && fixed.all(|line| shown.contains(&words(line)))
+        };
+        // Changes take a moment to be programmed.
+        let ran = if ["curl", "arping", "svcnet why"]
+            .iter()
+            .any(|program| command.contains(program))
+        {
+            until(command, || Some(run(command, node)).filter(is_shown))
+        } else {
+            run(command, node)
+        };
+        assert!(is_shown(&ran), "{command}: {expected:?}, and not {ran:?}");
+    }
+}
+
+#[test]
+fn the_tour_of_the_readme_works() {
+    let page = page("README.md");
+    let commands = page.lines().filter_map(|line| line.strip_prefix("    "));
+    let steps: Vec<Step> = commands
+        .filter(|command| command.starts_with("svcnet lab "))
+        .map(|command| (command.to_string(), Vec::new()))
+        .collect();
+    assert!(steps.len() > 3);
+    run(&steps);
+}
+
+#[test]
+fn the_tour_of_the_lab_works() {
+    let page = page("docs/lab.md");
+    let (_, tour) = page.split_once("## A first tour\n").unwrap();
+    let (tour, _) = tour.split_once("\n## ").unwrap();
+    let steps = steps(tour);
+    assert!(steps.len() > 10);
+    run(&steps);
+}
+
+#[test]
+fn the_tour_of_the_ingress_works() {
+    let page = page("docs/ingress.md");
+    let (tour, _) = page.split_once("\n## ").unwrap();
+    let steps = steps(tour);
+    assert!(steps.len() > 5);
+    run(&steps);
+}

@@ -1,0 +1,151 @@
+//! `install.sh` on a host with systemd: first installation, changed flags, an upgrade, a failed upgrade,
+//! removal. `systemctl` and `journalctl` are stubs that run what the unit says; test/vm/systemd runs the same
+//! steps with the real ones.
+
+use svcnet_e2e::{Lab, Machine, binary};
+
+const SYSTEMD: &str = r#"
+mkdir -p /run/systemd/system /run/bin /run/pids /run/built
+cp $systemctl /run/bin/systemctl
+cat >/run/bin/journalctl <<'JOURNALCTL'
+#!/bin/sh
+tail -n 20 /run/svcnet-*.log
+JOURNALCTL
+chmod +x /run/bin/*
+"#;
+
+/// A shell on a host without any svcnet process. `svcnet` is a copy of the binary without debug information.
+fn host(lab: &Lab) -> Machine {
+    let mut host = Machine::of(lab, "client");
+    let script = std::path::absolute("../../install.sh").unwrap();
+    let systemctl = std::path::absolute("systemctl").unwrap();
+    host.run(&format!(
+        "systemctl={}
+        for dir in /var/lib /var/log /opt /usr/local/share; do mount -t tmpfs tmpfs $dir || exit 1; done
+        {SYSTEMD}
+        strip -o /run/built/svcnet {} && ln -s {} /run/built/install.sh
+        export PATH=/run/bin:$PATH SVCNET_BIN_DIR=/run/bin SVCNET_BIN=/run/built/svcnet SVCNET_NODE_NAME=box
+        cd /run/built",
+        systemctl.display(),
+        binary().display(),
+        script.display()
+    ));
+    host
+}
+
+fn has(host: &mut Machine, setting: &str) -> bool {
+    let config = host.run("cat /etc/svcnet/config.yaml");
+    config.lines().any(|line| line == setting)
+}
+
+#[test]
+fn a_server_is_installed_changed_upgraded_and_removed() {
+    let lab = Lab::up(&[]);
+    let mut host = host(&lab);
+    host.run("ip -o link >links; nft list ruleset >rules; find /etc /opt /var/lib /usr/local/share >files");
+    let main = |host: &mut Machine| host.run("cat /run/pids/main");
+    let completion = "/usr/local/share/bash-completion/completions/svcnet";
+
+    let said = host.run("./install.sh server --service-node-port-range 30000-31000 --node-ip 172.30.0.100");
+    assert!(said.contains("svcnet-server is ready"), "{said}");
+    host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
+    host.run(&format!("bash -c '. {completion}; complete -p svcnet'"));
+    let first = main(&mut host);
+
+    let said = host.run("./install.sh server");
+    assert!(!said.contains("restarting"), "{said}");
+    assert_eq!(main(&mut host), first);
+
+    host.run("./install.sh server --cluster-domain home.arpa");
+    assert_ne!(main(&mut host), first, "it runs with the new flag");
+    for setting in [
+        "cluster-domain: \"home.arpa\"",
+        "service-node-port-range: \"30000-31000\"",
+        "node-name: \"box\"",
+        "cni-conf-dir: \"/etc/cni/net.d\"",
+    ] {
+        assert!(has(&mut host, setting), "{setting}");
+    }
+
+    host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl create service clusterip kept --tcp 80");
+    host.run(
+        "cp svcnet next && echo >>next && SVCNET_BIN=$PWD/next ./install.sh server && cmp next /run/bin/svcnet",
+    );
+    host.run("cmp svcnet /run/bin/svcnet.old && ls /var/lib/svcnet/before-upgrade-svcnet-*.snapshot");
+    host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get service kept");
+
+    refusals(&mut host);
+
+    let said = host.run("./install.sh uninstall");
+    assert!(said.contains("no traces of it remain"), "{said}");
+    host.run("ip -o link | diff links - && nft list ruleset | diff rules - && find /etc /opt /var/lib /usr/local/share | diff files -");
+}
+
+/// Invalid requests change nothing.
+fn refusals(host: &mut Machine) {
+    host.run("cp /etc/svcnet/config.yaml kept.yaml");
+    for (command, reason) in [
+        ("server --cluster-cidr 10.0.0.0/99", "--cluster-cidr"),
+        ("server --no-such-flag", "--no-such-flag"),
+        ("agent", "this host runs svcnet-server already"),
+        ("start", "unknown command start"),
+        ("uninstall --all", "unknown flag --all"),
+        (
+            "server --cluster-domain home.arpa --with-kubelet",
+            "nothing was changed: do what is marked MISSING",
+        ),
+    ] {
+        let (good, said) = host.try_run(&format!("./install.sh {command}"));
+        assert!(!good && said.contains(reason), "{command}: {said}");
+    }
+    // A program that reads all settings, but fails to start.
+    host.run(
+        r#"printf '#!/bin/sh\ncase $1 in server) exit 1;; esac\nexec /run/built/next "$@"\n' >broken && chmod +x broken"#,
+    );
+    let (good, said) =
+        host.try_run("SVCNET_BIN=$PWD/broken SVCNET_READY_TIMEOUT=3s ./install.sh server --disable dns");
+    assert!(
+        !good && said.contains("the previous version and settings run again"),
+        "{said}"
+    );
+    host.run("cmp next /run/bin/svcnet && cmp kept.yaml /etc/svcnet/config.yaml");
+}
+
+/// The Debian package on the same host, with copies of /usr and of dpkg's database.
+#[test]
+fn a_package_starts_nothing_unasked_and_is_removed() {
+    let lab = Lab::up(&[]);
+    let mut host = host(&lab);
+    let build = std::path::absolute("../../release/build").unwrap();
+    // Compressing it would take most of the time.
+    host.run(&format!(
+        "DPKG_DEB_COMPRESSOR_TYPE=none {} deb --output /run/built",
+        build.display()
+    ));
+    host.run(
+        "mkdir -p /run/usr /run/work /var/lib/dpkg/info /var/lib/dpkg/updates && touch /var/lib/dpkg/status
+        mount -t overlay overlay -o lowerdir=/usr,upperdir=/run/usr,workdir=/run/work /usr
+        rm -f /usr/local/bin/svcnet && unset SVCNET_BIN_DIR SVCNET_BIN SVCNET_NODE_NAME
+        ip -o link >links; nft list ruleset >rules; find /etc /opt /usr/bin /usr/lib/systemd >files",
+    );
+    host.run("dpkg -i svcnet_*.deb");
+    let (is_running, said) = host.try_run("systemctl is-active svcnet-server");
+    assert!(!is_running, "{said}");
+
+    host.run(
+        "svcnet config set server --node-name box --node-ip 172.30.0.100 && systemctl start svcnet-server",
+    );
+    host.run("svcnet wait --timeout 60s && KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
+    let (good, said) = host.try_run("./install.sh server");
+    assert!(!good && said.contains("installed as a package"), "{said}");
+
+    // An upgrade keeps the settings and restarts the server.
+    let main = host.run("cat /run/pids/main");
+    host.run("dpkg -i svcnet_*.deb && svcnet wait --timeout 60s");
+    assert_ne!(host.run("cat /run/pids/main"), main);
+    assert!(has(&mut host, "node-name: \"box\""));
+
+    host.run("dpkg --remove svcnet && ls /var/lib/svcnet /etc/svcnet/config.yaml");
+    host.run("ip -o link | diff links - && nft list ruleset | diff rules -");
+    host.run("dpkg --purge svcnet && find /etc /opt /usr/bin /usr/lib/systemd | diff files - && [ ! -e /var/lib/svcnet ]");
+}

@@ -1,0 +1,409 @@
+//! Access control in a whole cluster: tokens from the command line with the audit log, short-lived
+//! certificates renewed under running agents, how a node joins and is revoked, and whose heartbeats are
+//! accepted.
+
+use std::fs::{self, File};
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use sha2::{Digest as _, Sha256};
+use svcnet_e2e::{Lab, binary, until};
+use svcnet_netlink::netns::NetNs;
+
+fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+}
+
+/// `svcnet token …` on the server's node.
+fn token(lab: &Lab, args: &[&str]) -> svcnet_e2e::Ran {
+    let binary = binary();
+    lab.exec("n1", &[&[binary.to_str().unwrap(), "token"], args].concat())
+}
+
+#[test]
+fn tokens_are_created_and_revoked_on_the_command_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = dir.path().join("audit.log");
+    let lab = Lab::up(&[
+        "--nodes",
+        "1",
+        &format!("--server-arg=--audit-log-path={}", audit.display()),
+    ]);
+    let config = dir.path().join("alice.yaml");
+    let made = token(
+        &lab,
+        &[
+            "create",
+            "--role",
+            "viewer",
+            "--user",
+            "alice",
+            "-o",
+            "kubeconfig",
+        ],
+    );
+    std::fs::write(&config, made.text()).unwrap();
+    let alice = |args: &[&str]| lab.kubectl(&[&["--kubeconfig", config.to_str().unwrap()], args].concat());
+    assert!(alice(&["get", "nodes", "-o", "name"]).text().contains("node/"));
+    assert_eq!(alice(&["auth", "can-i", "get", "secrets"]).out.trim(), "no");
+    assert!(alice(&["auth", "whoami"]).text().contains("alice"));
+    let refused = alice(&["create", "configmap", "m"]).err;
+    assert!(
+        refused.contains("User \"alice\" cannot create resource \"configmaps\" in API group \"\" in the namespace \"default\""),
+        "{refused}"
+    );
+    let log = until("the refusal is in the audit log", || {
+        let log = std::fs::read_to_string(&audit).ok()?;
+        log.lines()
+            .any(|l| l.contains("\"alice\"") && l.contains("configmaps") && l.contains("403"))
+            .then_some(log)
+    });
+    assert!(
+        log.lines()
+            .any(|l| l.contains("tokens") && l.contains("svcnet-admin")),
+        "{log}"
+    );
+
+    // Every node would route that network to this one, although it belongs to others.
+    let node = "{apiVersion: v1, kind: Node, metadata: {name: other}, spec: {podCIDR: 198.51.100.0/24}}";
+    let refused = lab.try_apply(node).err;
+    assert!(
+        refused.contains("198.51.100.0/24") && refused.contains("10.244.0.0/16 (--cluster-cidr)"),
+        "{refused}"
+    );
+
+    let listed = token(&lab, &["list"]);
+    let line = listed
+        .text()
+        .lines()
+        .find(|l| l.contains("alice"))
+        .unwrap()
+        .to_string();
+    let id = line.split_whitespace().next().unwrap();
+    assert_eq!(token(&lab, &["revoke", id]).text(), format!("token/{id} revoked"));
+    let refused = alice(&["get", "nodes"]).err;
+    assert!(
+        refused.contains("You must be logged in to the server"),
+        "{refused}"
+    );
+    let wrong = token(&lab, &["create", "--role", "node"]).err;
+    assert!(
+        wrong.contains("node: Required value") && wrong.contains("--node NAME"),
+        "{wrong}"
+    );
+}
+
+#[test]
+fn agents_outlive_their_certificates() {
+    let lab = Lab::up(&["--nodes", "2", "--server-arg=--cluster-signing-duration=20s"]);
+    lab.pod("web1", "n2", "app=nginx");
+    let begun = now();
+    // By then everything signed when the lab came up has expired, and much of what was signed later.
+    until("two certificate lifetimes have passed", || {
+        (now() > begun + 42).then_some(())
+    });
+    let renewed = || {
+        let time = lab.kubectl(&[
+            "get",
+            "lease",
+            "-n",
+            "kube-node-lease",
+            "n2",
+            "-o",
+            "jsonpath={.spec.renewTime}",
+        ]);
+        time.ok.then(|| time.out.trim().to_string())
+    };
+    // The server's own agent, n2's agent and the controllers all keep working.
+    let before = until("n2 has a Lease", renewed);
+    until("n2 refreshes its Lease", || {
+        renewed().filter(|time| *time != before)
+    });
+    for node in ["n1", "n2"] {
+        let ready = "{.status.conditions[?(@.type=='Ready')].status}";
+        until("the node is ready", || {
+            lab.value(&format!("node/{node}"), ready).filter(|s| s == "True")
+        });
+    }
+    lab.apply(
+        "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\nspec: {selector: {app: nginx}, ports: [{port: 80}]}\n",
+    );
+    let address = lab.cluster_ip("nginx");
+    lab.reaches("n1", &format!("http://{address}/"), &["web1"]);
+    lab.reaches("n2", &format!("http://{address}/"), &["web1"]);
+}
+
+/// An agent on the lab's client, set up as by `install.sh`: all of its settings are in a file.
+struct Agent<'a> {
+    lab: &'a Lab,
+    dir: &'a Path,
+    child: Option<Child>,
+}
+
+impl<'a> Agent<'a> {
+    const COMMENT: &'static str = "# Rack 3, upper shelf\n";
+
+    fn new(lab: &'a Lab, dir: &'a Path) -> Self {
+        let agent = Self {
+            lab,
+            dir,
+            child: None,
+        };
+        let at = dir.display();
+        let settings = format!(
+            "{}node-name: extra\nnode-ip: 172.30.0.100\nserver: \"https://172.30.0.11:6443\"\ndata-dir: {at}/data\n\
+             run-dir: {at}/run\ndisable: [overlay, policy, cni, proxy, dns, announcer]\n",
+            Self::COMMENT
+        );
+        fs::write(agent.config(), settings).unwrap();
+        agent
+    }
+
+    fn config(&self) -> PathBuf {
+        self.dir.join("config.yaml")
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.dir.join("log")).unwrap()
+    }
+
+    /// Stores a token as `install.sh agent` does with SVCNET_TOKEN.
+    fn give(&self, token: &str) {
+        let settings = fs::read_to_string(self.config()).unwrap();
+        fs::write(self.config(), format!("{settings}token: \"{token}\"\n")).unwrap();
+    }
+
+    fn start(&mut self, variables: &[(&str, &str)]) {
+        let binary = binary();
+        let config = self.config();
+        let command = [
+            binary.to_str().unwrap(),
+            "agent",
+            "--config",
+            config.to_str().unwrap(),
+        ];
+        let log = File::create(self.dir.join("log")).unwrap();
+        let mut command = self.lab.exec_command("client", &command);
+        command
+            .envs(variables.iter().copied())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log);
+        self.child = Some(command.spawn().unwrap());
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            _ = kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGTERM);
+            _ = child.wait();
+        }
+    }
+
+    /// Waits until the agent renews its Lease: the server has accepted its certificate.
+    fn until_member(&self) {
+        let renewed = || {
+            let lease = [
+                "get",
+                "lease",
+                "-n",
+                "kube-node-lease",
+                "extra",
+                "-o",
+                "jsonpath={.spec.renewTime}",
+            ];
+            let time = self.lab.kubectl(&lease);
+            time.ok
+                .then(|| time.out.trim().to_string())
+                .filter(|time| !time.is_empty())
+        };
+        let before = renewed();
+        until("the node renews its Lease", || {
+            renewed().filter(|time| Some(time) != before.as_ref())
+        });
+    }
+}
+
+impl Drop for Agent<'_> {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[test]
+#[expect(clippy::too_many_lines, reason = "one scenario, step by step")]
+fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
+    let lab = Lab::up(&["--nodes", "1"]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut agent = Agent::new(&lab, dir.path());
+    let data = lab.state()["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|m| m["name"] == "n1")
+        .unwrap()["dataDir"]
+        .as_str()
+        .unwrap()
+        .to_string();
+    let of_server = fs::read_to_string(format!("{data}/token"))
+        .unwrap()
+        .trim()
+        .to_string();
+    let binary = binary();
+    let status = |member: &str| lab.exec(member, &[binary.to_str().unwrap(), "status"]);
+
+    // As in clusters of earlier releases, with the token in the environment, which the agent cannot change.
+    agent.start(&[("SVCNET_TOKEN", &of_server)]);
+    agent.until_member();
+    let note = "Note: SVCNET_TOKEN (--token) still contains the server's own token";
+    until("status names the token", || {
+        status("client").out.contains(note).then_some(())
+    });
+    let noted = status("n1");
+    assert!(
+        noted
+            .out
+            .contains("the server's own token, which admits any node: extra"),
+        "{noted:?}"
+    );
+    until("a note is no failure", || status("n1").ok.then_some(()));
+    agent.stop();
+
+    let revoked = token(&lab, &["revoke", "--node", "extra"]);
+    let command = "svcnet token create --role join --node extra";
+    assert!(
+        revoked.text().contains(command) && revoked.out.contains("token revoke server"),
+        "{revoked:?}"
+    );
+    // A new host of that name, with the token that admits any other node.
+    fs::remove_dir_all(dir.path().join("data")).unwrap();
+    agent.give(&of_server);
+    agent.start(&[]);
+    assert!(!agent.child.as_mut().unwrap().wait().unwrap().success());
+    assert!(
+        agent.log().contains("was revoked") && agent.log().contains(command),
+        "{}",
+        agent.log()
+    );
+
+    let create = [
+        "create",
+        "--role",
+        "join",
+        "--node",
+        "extra",
+        "--description",
+        "a\u{1b}[2Jb",
+    ];
+    let own = token(&lab, &create).text().to_string();
+    let listed = token(&lab, &["list"]);
+    assert!(listed.text().contains("a\\u{1b}[2Jb"), "{listed:?}");
+    let settings = fs::read_to_string(agent.config())
+        .unwrap()
+        .replace(&of_server, &own);
+    fs::write(agent.config(), settings).unwrap();
+    agent.start(&[]);
+    agent.until_member();
+    let settings = fs::read_to_string(agent.config()).unwrap();
+    assert!(
+        settings.starts_with(Agent::COMMENT) && settings.contains("server: "),
+        "{settings}"
+    );
+    assert!(!settings.contains("token"), "{settings}");
+    assert!(agent.log().contains("removed the token from"), "{}", agent.log());
+    assert!(!status("client").out.contains("Note:"));
+    agent.stop();
+    agent.start(&[]);
+    agent.until_member();
+    agent.stop();
+
+    // Revoked again: a new token yields a new certificate, although the old one still exists.
+    assert!(token(&lab, &["revoke", "--node", "extra"]).ok);
+    agent.give(token(&lab, &create).text());
+    agent.start(&[]);
+    agent.until_member();
+}
+
+/// A heartbeat as any node could have sent it before heartbeats were authenticated: "this node has just
+/// started, and announces nothing".
+fn unsigned_heartbeat(node: &str) -> Vec<u8> {
+    let mut data = b"svca\x01\x00".to_vec();
+    data.push(u8::try_from(node.len()).unwrap());
+    data.extend(node.as_bytes());
+    // Incarnation and number exceed all others, so the node's own messages would look outdated.
+    data.extend([0xff; 16]);
+    data.extend([0; 18]);
+    let inner = Sha256::new()
+        .chain_update([0x36; 64])
+        .chain_update(&data)
+        .finalize();
+    let outer = Sha256::new()
+        .chain_update([0x5c; 64])
+        .chain_update(inner)
+        .finalize();
+    data.extend(&outer[..16]);
+    data
+}
+
+#[test]
+fn forged_heartbeats_take_no_address_from_a_node() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    lab.pod("web1", "n2", "app=nginx");
+    lab.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: nginx}, spec: {type: LoadBalancer, selector: {app: nginx}, ports: [{port: 80}]}}\n\
+         ---\n{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: p, namespace: metallb-system}, \
+         spec: {addresses: [172.30.0.240-172.30.0.250]}}\n\
+         ---\n{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: p, namespace: metallb-system}}\n",
+    );
+    for node in ["n1", "n2"] {
+        until("the node signs its heartbeats", || {
+            lab.value(
+                &format!("node/{node}"),
+                "{.metadata.annotations.svcnet\\.io/heartbeats}",
+            )
+        });
+    }
+    let announcer = || {
+        let path = "jsonpath={.items[*].status.node}";
+        let shown = lab.kubectl(&["get", "servicel2statuses", "-n", "metallb-system", "-o", path]);
+        Some(shown.out.trim().to_string()).filter(|node| ["n1", "n2"].contains(&node.as_str()))
+    };
+    let owner = until("a node announces the Service", announcer);
+    let (other, from, to) = match owner.as_str() {
+        "n1" => ("n2", "172.30.0.11", "172.30.0.12"),
+        _ => ("n1", "172.30.0.12", "172.30.0.11"),
+    };
+    let metric = |name: &str| -> u64 {
+        let metrics = lab.curl(other, "http://127.0.0.1:10249/metrics").out;
+        let line = metrics.lines().find(|line| line.starts_with(name));
+        line.and_then(|line| line.rsplit(' ').next()?.parse().ok())
+            .unwrap_or_default()
+    };
+    let silences = || {
+        lab.lab(&["logs"], &[other])
+            .text()
+            .matches("peer is down")
+            .count()
+    };
+    let before = silences();
+    // A pod's datagrams reach other nodes with the source address of the pod's node.
+    let socket = NetNs::open(&lab.namespace(&owner)).unwrap();
+    let socket = socket.run(|| UdpSocket::bind((from, 0)).unwrap()).unwrap();
+    let rejected = "svcnet_announcer_heartbeats_rejected_total{reason=\"authentication\"}";
+    until("the other node has dropped some forged heartbeats", || {
+        for _ in 0..50 {
+            socket.send_to(&unsigned_heartbeat(&owner), (to, 7946)).unwrap();
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        (metric(rejected) > 50).then_some(())
+    });
+    assert_eq!(
+        silences(),
+        before,
+        "the node that spoke for itself was heard all the time"
+    );
+    assert_eq!(announcer(), Some(owner));
+}

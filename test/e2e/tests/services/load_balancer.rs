@@ -1,0 +1,304 @@
+//! Scenarios 15 to 18: LoadBalancer addresses on layer 2.
+
+use std::time::Instant;
+
+use svcnet_e2e::{Lab, Ran, binary, until};
+
+const SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: nginx}
+spec: {type: LoadBalancer, selector: {app: nginx}, ports: [{port: 80}]}
+";
+
+const POOL: &str = "
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: first, namespace: metallb-system}
+spec: {addresses: [172.30.0.240-172.30.0.250]}
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: first, namespace: metallb-system}
+";
+
+const CONFIG_MAP: &str = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: config, namespace: metallb-system}
+data:
+  config: |
+    address-pools:
+    - name: old
+      protocol: layer2
+      addresses: [172.30.0.230-172.30.0.235]
+";
+
+fn external_ip(lab: &Lab) -> String {
+    until("the Service has an external address", || {
+        lab.value("svc/nginx", "{.status.loadBalancer.ingress[0].ip}")
+    })
+}
+
+/// The MAC addresses that answer one ARP request from the client.
+fn owners(lab: &Lab, ip: &str) -> Vec<String> {
+    let asked = lab.exec("client", &["arping", "-c", "3", "-w", "3", "-I", "eth0", ip]);
+    let mut owners: Vec<String> = asked
+        .out
+        .lines()
+        .filter_map(|line| {
+            line.split_whitespace()
+                .find(|word| word.matches(':').count() == 5)
+        })
+        .map(str::to_string)
+        .collect();
+    owners.sort();
+    owners.dedup();
+    owners
+}
+
+/// The node whose link has this MAC address.
+fn node_of(lab: &Lab, mac: &str) -> String {
+    let node = ["n1", "n2", "n3"]
+        .into_iter()
+        .find(|node| lab.exec(node, &["ip", "link"]).out.contains(mac));
+    node.unwrap_or_else(|| panic!("no node has {mac}")).to_string()
+}
+
+/// The nodes that report that they announce the Service.
+fn announcers(lab: &Lab) -> Vec<String> {
+    let shown = lab.kubectl(&[
+        "get",
+        "servicel2statuses",
+        "-n",
+        "metallb-system",
+        "-l",
+        "metallb.io/service-name=nginx",
+        "-o",
+        "jsonpath={.items[*].status.node}",
+    ]);
+    shown.out.split_whitespace().map(str::to_string).collect()
+}
+
+fn with_pool() -> Lab {
+    let lab = Lab::up(&[]);
+    lab.web();
+    lab.apply(SERVICE);
+    lab.apply(POOL);
+    lab
+}
+
+/// Scenarios 15 and 16.
+#[test]
+fn an_address_from_the_pool_is_answered_by_one_node() {
+    let lab = Lab::up(&[]);
+    lab.web();
+    lab.apply(SERVICE);
+    let pending = lab.kubectl(&["get", "svc", "nginx"]);
+    assert!(pending.text().contains("<pending>"), "{pending:?}");
+    lab.apply(POOL);
+    let ip = external_ip(&lab);
+    assert!(ip.starts_with("172.30.0.24"), "{ip}");
+    lab.reaches("client", &format!("http://{ip}/"), &["web1", "web2"]);
+    let found = owners(&lab, &ip);
+    assert_eq!(found.len(), 1, "exactly one node answers");
+    let owner = node_of(&lab, &found[0]);
+    until("the answering node reports that it announces", || {
+        (announcers(&lab) == [owner.as_str()]).then_some(())
+    });
+    lab.reaches("n1", &format!("http://{ip}/"), &["web1", "web2"]);
+    lab.reaches("web1", &format!("http://{ip}/"), &["web1", "web2"]);
+    let events = lab.kubectl(&["describe", "svc", "nginx"]);
+    assert!(events.text().contains("Assigned IP"), "{events:?}");
+    // The node still answers for the address, but does not reach the endpoints on other nodes.
+    let firewall = "table inet e2e { chain in { type filter hook input priority 0; udp dport 8472 drop; }; }";
+    assert!(lab.exec(&owner, &["nft", firewall]).ok);
+    until("a node that is cut off leaves the address to another one", || {
+        let now = owners(&lab, &ip);
+        (now.len() == 1 && now != found).then_some(())
+    });
+    assert!(lab.exec(&owner, &["nft", "delete table inet e2e"]).ok);
+    lab.reaches("client", &format!("http://{ip}/"), &["web1", "web2"]);
+    assert!(lab.kubectl(&["delete", "svc", "nginx"]).ok);
+    until("no node answers for a released address", || {
+        owners(&lab, &ip).is_empty().then_some(())
+    });
+    until("no node reports that it announces", || {
+        announcers(&lab).is_empty().then_some(())
+    });
+}
+
+/// Scenario 17, with the agent killed.
+#[test]
+fn another_node_takes_over_when_the_owner_dies() {
+    let lab = with_pool();
+    let ip = external_ip(&lab);
+    let url = format!("http://{ip}/");
+    lab.reaches("client", &url, &["web1", "web2"]);
+    let mac = until("one node answers", || owners(&lab, &ip).pop());
+    let owner = node_of(&lab, &mac);
+    // The Service keeps an endpoint: the owner's pods die with it, those on other nodes do not.
+    assert!(lab.lab(&["node", "stop"], &[&owner, "--signal", "KILL"]).ok);
+    assert!(lab.lab(&["node", "cut"], &[&owner]).ok);
+    let died = Instant::now();
+    until("the client is answered again", || {
+        let answer = lab.exec(
+            "client",
+            &["curl", "-sS", "--max-time", "0.3", "--noproxy", "*", &url],
+        );
+        answer.ok.then_some(())
+    });
+    eprintln!("answered again {:?} after the owner's death", died.elapsed());
+    let mac = until("another node answers", || {
+        owners(&lab, &ip).into_iter().find(|other| *other != mac)
+    });
+    let heir = node_of(&lab, &mac);
+    assert_ne!(heir, owner);
+    if owner != "n1" {
+        until("the dead node is no longer reported as announcing", || {
+            (announcers(&lab) == [heir.as_str()]).then_some(())
+        });
+    }
+    assert!(lab.lab(&["node", "heal"], &[&owner]).ok);
+    assert!(lab.lab(&["node", "start"], &[&owner]).ok);
+    until("one node answers after the return", || {
+        (owners(&lab, &ip).len() == 1).then_some(())
+    });
+    lab.reaches("client", &url, &["web1", "web2"]);
+}
+
+/// Scenario 18.
+#[test]
+fn the_older_config_map_is_understood() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    lab.pod("web1", "n2", "app=nginx");
+    lab.apply(SERVICE);
+    lab.apply(CONFIG_MAP);
+    let ip = external_ip(&lab);
+    assert!(ip.starts_with("172.30.0.23"), "{ip}");
+    let url = format!("http://{ip}/");
+    lab.reaches("client", &url, &["web1"]);
+    assert_eq!(owners(&lab, &ip).len(), 1);
+    // One space too many: the ConfigMap itself shows the error, and Services keep their addresses.
+    lab.apply(&CONFIG_MAP.replace("      protocol", "       protocol"));
+    until("the ConfigMap reports its error", || {
+        let described = lab.kubectl(&["-n", "metallb-system", "describe", "configmap", "config"]);
+        described.out.contains("InvalidConfig").then_some(())
+    });
+    lab.reaches("client", &url, &["web1"]);
+}
+
+const BY_CHOICE: &str = "
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: first, namespace: metallb-system}
+spec: {addresses: [172.30.0.240-172.30.0.250]}
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: first, namespace: metallb-system}
+spec:
+  serviceSelectors: [{matchLabels: {exposure: public}}]
+  preferredNodeSelectors: [{weight: 100, preference: {matchLabels: {role: edge}}}]
+";
+
+fn on_n1(lab: &Lab, arguments: &[&str]) -> Ran {
+    let binary = binary().to_string_lossy().into_owned();
+    lab.exec("n1", &[&[binary.as_str()], arguments].concat())
+}
+
+fn pool(name: &str, namespace: &str, range: &str) -> String {
+    format!(
+        "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\nmetadata: {{name: {name}, namespace: {namespace}}}\n\
+         spec: {{addresses: [{range}]}}\n"
+    )
+}
+
+/// A Service is announced only if an advertisement selects it, and from the preferred node.
+#[test]
+fn services_are_announced_by_choice() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    lab.pod("web1", "n2", "app=nginx");
+    lab.apply(SERVICE);
+    lab.apply(BY_CHOICE);
+    let ip = external_ip(&lab);
+    let url = format!("http://{ip}/");
+    let why = format!("{ip}): the serviceSelectors of its pool's L2Advertisements do not select the Service");
+    until("the status explains why the Service is not announced", || {
+        let status = on_n1(&lab, &["status"]);
+        status.out.contains(&why).then_some(())
+    });
+    assert!(
+        owners(&lab, &ip).is_empty(),
+        "no node answers for a private Service"
+    );
+    assert!(!lab.curl("client", &url).ok, "a private Service is unreachable");
+    let asked = on_n1(&lab, &["why", "172.30.0.9", "nginx:80"]);
+    assert!(asked.out.contains("the serviceSelectors of"), "{asked:?}");
+    assert!(lab.kubectl(&["label", "svc", "nginx", "exposure=public"]).ok);
+    lab.reaches("client", &url, &["web1"]);
+    for (preferred, other) in [("n1", "n2"), ("n2", "n1")] {
+        assert!(lab.kubectl(&["label", "node", other, "role-"]).ok);
+        assert!(lab.kubectl(&["label", "node", preferred, "role=edge"]).ok);
+        until("only the preferred node answers", || {
+            let found = owners(&lab, &ip);
+            (found.len() == 1 && node_of(&lab, &found[0]) == preferred).then_some(())
+        });
+    }
+    lab.reaches("client", &url, &["web1"]);
+}
+
+/// Invalid pools are rejected and do not affect the others.
+#[test]
+fn invalid_pools_are_refused() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    lab.pod("web1", "n2", "app=nginx");
+    let refused = |range: &str, words: &str| {
+        let applied = lab.try_apply(&pool("second", "metallb-system", range));
+        assert!(!applied.ok && applied.err.contains(words), "{applied:?}");
+    };
+    refused(
+        "172.30.0.11-172.30.0.20",
+        "contains nodeIp \"172.30.0.11\" of node \"n1\"",
+    );
+    let elsewhere = lab.try_apply(&pool("lan", "default", "172.30.0.200/30"));
+    assert!(
+        elsewhere.ok && elsewhere.err.contains("metallb-system"),
+        "{elsewhere:?}"
+    );
+    lab.apply(SERVICE);
+    until("status reports the pool's wrong namespace", || {
+        let status = on_n1(&lab, &["status"]);
+        let why =
+            "default/nginx has no LoadBalancer address: no pool can be used: IPAddressPool default/lan: ";
+        status.out.contains(why).then_some(())
+    });
+    lab.apply(POOL);
+    refused("172.30.0.250-172.30.0.253", "of pool \"first\"");
+    let ip = external_ip(&lab);
+    assert!(ip.starts_with("172.30.0.24"), "{ip}");
+    lab.reaches("client", &format!("http://{ip}/"), &["web1"]);
+    let used = "{.status.assignedIPv4} {.status.availableIPv4}";
+    until("the pool reports what is in use", || {
+        let path = format!("jsonpath={used}");
+        let shown = lab.kubectl(&[
+            "-n",
+            "metallb-system",
+            "get",
+            "ipaddresspool",
+            "first",
+            "-o",
+            &path,
+        ]);
+        (shown.out == "1 10").then_some(())
+    });
+    let from = "{.metadata.annotations.metallb\\.io/ip-allocated-from-pool}";
+    assert_eq!(lab.value("svc/nginx", from).as_deref(), Some("first"));
+    let metrics = lab.curl("n1", "http://127.0.0.1:10249/metrics");
+    for line in [
+        "metallb_allocator_addresses_in_use_total{pool=\"first\"} 1",
+        "metallb_allocator_addresses_total{pool=\"first\"} 11",
+    ] {
+        assert!(metrics.out.lines().any(|there| there == line), "{line}");
+    }
+}
