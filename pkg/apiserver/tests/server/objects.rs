@@ -513,11 +513,11 @@ async fn an_idle_server_is_small() {
     }
     server.get("/openapi/v3/api/v1").await;
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|l| l.starts_with("VmRSS:")).unwrap();
+    let line = status.lines().find(|l| l.starts_with("RssAnon:")).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
-    println!("resident: {kib} KiB");
-    // The test binary is larger than the released one: this only detects gross errors, the benchmark measures.
-    assert!(kib < 40 << 10, "{kib} KiB");
+    println!("resident without files: {kib} KiB");
+    // Resident program text depends on the profile and the page cache. This only detects gross errors, the benchmark measures.
+    assert!(kib < 20 << 10, "{kib} KiB");
     server.stop().await;
 }
 
