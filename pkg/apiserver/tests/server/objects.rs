@@ -517,7 +517,7 @@ async fn an_idle_server_is_small() {
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     println!("resident without files: {kib} KiB");
     // Resident program text depends on the profile and the page cache. This only detects gross errors, the benchmark measures.
-    assert!(kib < 20 << 10, "{kib} KiB");
+    assert!(kib < 12 << 10, "{kib} KiB");
     server.stop().await;
 }
 
