@@ -11,7 +11,7 @@ use netlink_packet_route::address::{
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use crate::rt::{Error, Rtnl, Socket};
+use crate::rt::{Answer, Rtnl, Socket};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
@@ -80,7 +80,7 @@ pub(crate) fn family(address: IpAddr) -> AddressFamily {
 
 impl<S: Socket> Rtnl<S> {
     /// The addresses of a link, or of all links.
-    pub fn addresses(&mut self, link: Option<u32>) -> S::Answer<'_, Vec<Address>> {
+    pub fn addresses(&mut self, link: Option<u32>) -> Answer<'_, S, Vec<Address>> {
         let mut message = AddressMessage::default();
         message.header.index = link.unwrap_or(0);
         let what = link.map_or("all links".to_string(), |link| format!("dev #{link}"));
@@ -92,33 +92,30 @@ impl<S: Socket> Rtnl<S> {
     }
 
     /// Adds an address to a link, which may have it already.
-    pub fn replace_address(&mut self, address: Address) -> S::Answer<'_, ()> {
+    pub fn replace_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewAddress(address.message());
         self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
     }
-}
 
-impl Rtnl {
     /// The links with a global IPv6 address that expires unless a router or DHCP server renews it.
-    pub fn autoconfigured(&mut self) -> Result<BTreeSet<u32>, Error> {
+    pub fn autoconfigured(&mut self) -> Answer<'_, S, BTreeSet<u32>> {
         let mut message = AddressMessage::default();
         message.header.family = AddressFamily::Inet6;
         let message = RouteNetlinkMessage::GetAddress(message);
-        let links = self.dump(
-            ("list addresses of", "all links"),
-            message,
-            |answer| match answer {
-                RouteNetlinkMessage::NewAddress(m) => (m.header.scope == AddressScope::Universe
-                    && !m.header.flags.contains(AddressHeaderFlags::Permanent))
-                .then_some(m.header.index),
-                _ => None,
-            },
-        )?;
-        Ok(links.into_iter().collect())
+        let read = |answer| match answer {
+            RouteNetlinkMessage::NewAddress(m) => (m.header.scope == AddressScope::Universe
+                && !m.header.flags.contains(AddressHeaderFlags::Permanent))
+            .then_some(m.header.index),
+            _ => None,
+        };
+        self.run(|mut rt| async move {
+            let links = rt.dump(("list addresses of", "all links"), message, read).await?;
+            Ok(links.into_iter().collect())
+        })
     }
 
     /// Adds an IPv4 address of scope `link`, which the kernel never chooses for masquerading.
-    pub fn replace_link_scoped_address(&mut self, address: Address) -> Result<(), Error> {
+    pub fn replace_link_scoped_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         let mut message = address.message();
         message.header.scope = AddressScope::Link;
         let message = RouteNetlinkMessage::NewAddress(message);
@@ -126,7 +123,7 @@ impl Rtnl {
     }
 
     /// Deletes an address from a link, if the link has it.
-    pub fn delete_address(&mut self, address: Address) -> Result<(), Error> {
+    pub fn delete_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         self.delete(
             ("delete address", address),
             RouteNetlinkMessage::DelAddress(address.message()),

@@ -7,7 +7,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 
 use crate::nft::Family;
-use crate::rt::{Error, Rtnl};
+use crate::rt::{Answer, Rtnl, Socket};
 
 /// The settings of a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,8 +52,8 @@ impl BridgeFilter {
     }
 }
 
-impl Rtnl {
-    pub fn bridge_filters(&mut self) -> Result<Vec<BridgeFilter>, Error> {
+impl<S: Socket> Rtnl<S> {
+    pub fn bridge_filters(&mut self) -> Answer<'_, S, Vec<BridgeFilter>> {
         let message = RouteNetlinkMessage::GetLink(LinkMessage::default());
         self.dump(("list", "bridges"), message, |answer| match answer {
             RouteNetlinkMessage::NewLink(m) => BridgeFilter::from_message(&m),
@@ -61,7 +61,7 @@ impl Rtnl {
         })
     }
 
-    pub fn set_bridge_filter(&mut self, index: u32, family: Family, on: bool) -> Result<(), Error> {
+    pub fn set_bridge_filter(&mut self, index: u32, family: Family, on: bool) -> Answer<'_, S, ()> {
         let setting = match family {
             Family::Ip => InfoBridge::NfCallIpTables(on),
             Family::Ip6 => InfoBridge::NfCallIp6Tables(on),

@@ -16,7 +16,7 @@ use rtnetlink::{LinkBridge, LinkBridgePort, LinkDummy, LinkMessageBuilder, LinkU
 
 use crate::local::LOOPBACK;
 use crate::netns::NetNs;
-use crate::rt::{Error, Rtnl, Socket};
+use crate::rt::{Answer, Rtnl, Socket};
 
 pub type Mac = [u8; 6];
 
@@ -266,16 +266,16 @@ fn read_link(answer: RouteNetlinkMessage) -> Option<Link> {
 }
 
 impl<S: Socket> Rtnl<S> {
-    pub fn links(&mut self) -> S::Answer<'_, Vec<Link>> {
+    pub fn links(&mut self) -> Answer<'_, S, Vec<Link>> {
         let message = RouteNetlinkMessage::GetLink(LinkMessage::default());
         self.dump(("list", "links"), message, read_link)
     }
 
-    pub fn link(&mut self, name: &str) -> S::Answer<'_, Option<Link>> {
+    pub fn link(&mut self, name: &str) -> Answer<'_, S, Option<Link>> {
         self.find_link(LinkUnspec::new_with_name(name), format_args!("link {name}"))
     }
 
-    pub fn link_at(&mut self, index: u32) -> S::Answer<'_, Option<Link>> {
+    pub fn link_at(&mut self, index: u32) -> Answer<'_, S, Option<Link>> {
         self.find_link(LinkUnspec::new_with_index(index), format_args!("link #{index}"))
     }
 
@@ -283,13 +283,13 @@ impl<S: Socket> Rtnl<S> {
         &mut self,
         link: LinkMessageBuilder<LinkUnspec>,
         what: fmt::Arguments<'_>,
-    ) -> S::Answer<'_, Option<Link>> {
+    ) -> Answer<'_, S, Option<Link>> {
         let message = RouteNetlinkMessage::GetLink(link.build());
         let found = self.get(("look up", what), message, read_link);
-        S::answer(found.or_else(|error| ready(error.unless_gone())).boxed())
+        S::output(found.or_else(|error| ready(error.unless_gone())).boxed())
     }
 
-    pub fn change_link(&mut self, index: u32, change: &Change) -> S::Answer<'_, ()> {
+    pub fn change_link(&mut self, index: u32, change: &Change) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_index(index)
             .with(change.up, |link, up| if up { link.up() } else { link.down() })
             .with(change.name.as_ref(), LinkMessageBuilder::name)
@@ -299,21 +299,19 @@ impl<S: Socket> Rtnl<S> {
         let message = RouteNetlinkMessage::SetLink(link.build());
         self.request(("change link", format_args!("#{index}:{change}")), message, 0)
     }
-}
 
-impl Rtnl {
     pub(crate) fn add_link<T>(
         &mut self,
         about: (&'static str, impl fmt::Display),
         link: LinkMessageBuilder<T>,
-    ) -> Result<(), Error> {
+    ) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewLink(link.build());
         self.request(about, message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Adds a bridge without spanning tree and multicast snooping, up. A fixed Ethernet address keeps it from taking over that
     /// of a port.
-    pub fn add_bridge(&mut self, name: &str, mac: Option<Mac>, mtu: Option<u32>) -> Result<(), Error> {
+    pub fn add_bridge(&mut self, name: &str, mac: Option<Mac>, mtu: Option<u32>) -> Answer<'_, S, ()> {
         let bridge = LinkBridge::new(name)
             .stp_state(BridgeStpState::Disabled)
             .forward_delay(0)
@@ -324,12 +322,12 @@ impl Rtnl {
     }
 
     /// Adds a dummy link, down: it holds addresses and has no traffic. The kernel loads the module.
-    pub fn add_dummy(&mut self, name: &str) -> Result<(), Error> {
+    pub fn add_dummy(&mut self, name: &str) -> Answer<'_, S, ()> {
         self.add_link(("add dummy", name), LinkDummy::new(name))
     }
 
     /// Adds a VXLAN link, up. It counts as existing ([`Error::is_exists`]) also when another link has its VNI on that port.
-    pub fn add_vxlan(&mut self, name: &str, vxlan: &Vxlan, mac: Option<Mac>, mtu: u32) -> Result<(), Error> {
+    pub fn add_vxlan(&mut self, name: &str, vxlan: &Vxlan, mac: Option<Mac>, mtu: u32) -> Answer<'_, S, ()> {
         let link = LinkVxlan::new(name, vxlan.vni)
             .port(vxlan.port)
             .learning(vxlan.learning)
@@ -346,7 +344,7 @@ impl Rtnl {
 
     /// Adds a veth pair, the near end up. The far end is created down in its own namespace, where the caller sets it up: the
     /// kernel opens no end before both are paired. The name of the far end may be taken here.
-    pub fn add_veth(&mut self, near: VethEnd<'_>, far: VethEnd<'_>, mtu: Option<u32>) -> Result<(), Error> {
+    pub fn add_veth(&mut self, near: VethEnd<'_>, far: VethEnd<'_>, mtu: Option<u32>) -> Answer<'_, S, ()> {
         self.add_veth_pair(near, far, mtu, true)
     }
 
@@ -356,7 +354,7 @@ impl Rtnl {
         near: VethEnd<'_>,
         far: VethEnd<'_>,
         mtu: Option<u32>,
-    ) -> Result<(), Error> {
+    ) -> Answer<'_, S, ()> {
         self.add_veth_pair(near, far, mtu, false)
     }
 
@@ -366,7 +364,7 @@ impl Rtnl {
         far: VethEnd<'_>,
         mtu: Option<u32>,
         up: bool,
-    ) -> Result<(), Error> {
+    ) -> Answer<'_, S, ()> {
         fn end<T>(link: LinkMessageBuilder<T>, end: VethEnd<'_>, mtu: Option<u32>) -> LinkMessageBuilder<T> {
             link.name(end.name)
                 .with(end.mac, |link, mac| link.address(mac.to_vec()))
@@ -382,14 +380,14 @@ impl Rtnl {
     }
 
     /// Moves a link into another namespace, where it keeps its name.
-    pub fn move_link(&mut self, index: u32, netns: &NetNs) -> Result<(), Error> {
+    pub fn move_link(&mut self, index: u32, netns: &NetNs) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_index(index).setns_by_fd(netns.as_raw_fd());
         let what = format_args!("#{index} to {}", netns.path().display());
         self.request(("move link", what), RouteNetlinkMessage::SetLink(link.build()), 0)
     }
 
     /// Changes the settings of a bridge port.
-    pub fn set_port(&mut self, index: u32, port: Port) -> Result<(), Error> {
+    pub fn set_port(&mut self, index: u32, port: Port) -> Answer<'_, S, ()> {
         let link = with_port(LinkBridgePort::new(index), port);
         let what = format_args!("#{index}: {port}");
         self.request(
@@ -401,28 +399,25 @@ impl Rtnl {
 
     /// Changes the settings of a bridge port and sets it up in one step, so that it is never up with other settings. It gets
     /// no link-local address, which a bridge port does not need.
-    pub fn open_port(&mut self, name: &str, port: Port) -> Result<(), Error> {
+    pub fn open_port<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
         let no_address = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
         let no_address = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(no_address)]);
         // With index 0 the kernel finds the link by name.
-        let link = || with_port(LinkBridgePort::new(0).name(name), port).up();
-        let mut open = |link: LinkMessageBuilder<LinkBridgePort>| {
-            let what = format_args!("{name}: {port}");
-            self.request(
-                ("open bridge port", what),
-                RouteNetlinkMessage::NewLink(link.build()),
-                0,
-            )
-        };
-        match open(link().append_extra_attribute(no_address)) {
-            // There is no IPv6, or the link's MTU is too small for it.
-            Err(error) if error.is_unsupported() => open(link()),
-            other => other,
-        }
+        let link = move || with_port(LinkBridgePort::new(0).name(name), port).up();
+        let about = ("open bridge port", format!("{name}: {port}"));
+        let message = |link: LinkMessageBuilder<LinkBridgePort>| RouteNetlinkMessage::NewLink(link.build());
+        self.run(|mut rt| async move {
+            let without_address = message(link().append_extra_attribute(no_address));
+            match rt.request(about.clone(), without_address, 0).await {
+                // There is no IPv6, or the link's MTU is too small for it.
+                Err(error) if error.is_unsupported() => rt.request(about, message(link()), 0).await,
+                other => other,
+            }
+        })
     }
 
     /// Deletes a link, and with it the peer of a veth; it may be gone already.
-    pub fn delete_link(&mut self, index: u32) -> Result<(), Error> {
+    pub fn delete_link(&mut self, index: u32) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_index(index).build();
         self.delete(
             ("delete link", format_args!("#{index}")),
@@ -431,12 +426,12 @@ impl Rtnl {
     }
 
     /// Deletes the link of that name, if it exists.
-    pub fn delete_link_named(&mut self, name: &str) -> Result<(), Error> {
+    pub fn delete_link_named(&mut self, name: &str) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_name(name).build();
         self.delete(("delete link", name), RouteNetlinkMessage::DelLink(link))
     }
 
-    pub fn set_loopback_up(&mut self) -> Result<(), Error> {
+    pub fn set_loopback_up(&mut self) -> Answer<'_, S, ()> {
         self.change_link(LOOPBACK, &Change::up())
     }
 }

@@ -11,7 +11,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::addr::family;
 use crate::link::{Mac, mac_text};
-use crate::rt::{Error, Rtnl};
+use crate::rt::{Answer, Rtnl, Socket};
 
 /// A permanent neighbour, which the kernel neither updates nor removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -149,13 +149,13 @@ fn mac(message: &NeighbourMessage) -> Option<Mac> {
     })
 }
 
-impl Rtnl {
-    fn list_neighbours<T: Send>(
-        &mut self,
+impl<S: Socket> Rtnl<S> {
+    fn list_neighbours<'a, T: Send + 'a>(
+        &'a mut self,
         about: (&'static str, impl fmt::Display),
         message: NeighbourMessage,
-        read: impl Fn(&NeighbourMessage) -> Option<T> + Send,
-    ) -> Result<Vec<T>, Error> {
+        read: impl Fn(&NeighbourMessage) -> Option<T> + Send + 'a,
+    ) -> Answer<'a, S, Vec<T>> {
         let message = RouteNetlinkMessage::GetNeighbour(message);
         self.dump(about, message, move |answer| match answer {
             RouteNetlinkMessage::NewNeighbour(m) => read(&m),
@@ -164,29 +164,32 @@ impl Rtnl {
     }
 
     /// The permanent neighbours of a link.
-    pub fn neighbours(&mut self, link: u32) -> Result<Vec<Neighbour>, Error> {
+    pub fn neighbours(&mut self, link: u32) -> Answer<'_, S, Vec<Neighbour>> {
         let mut message = NeighbourMessage::default();
         message.attributes.push(NeighbourAttribute::IfIndex(link));
         let about = ("list neighbours of", format_args!("dev #{link}"));
-        self.list_neighbours(about, message, |m| {
+        self.list_neighbours(about, message, move |m| {
             Neighbour::from_message(m).filter(|n| n.link == link)
         })
     }
 
     /// The state of an address on a link; none if the kernel has not asked for it recently.
-    pub fn resolution(&mut self, link: u32, address: IpAddr) -> Result<Option<Resolution>, Error> {
+    pub fn resolution(&mut self, link: u32, address: IpAddr) -> Answer<'_, S, Option<Resolution>> {
         let mut message = NeighbourMessage::default();
         message.header.family = family(address);
         message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let about = ("find neighbour", format_args!("{address} dev #{link}"));
-        let found = self.list_neighbours(about, message, |m| {
+        let about = ("find neighbour", format!("{address} dev #{link}"));
+        let read = move |m: &NeighbourMessage| {
             let matches = m.header.ifindex == link && destination(m) == Some(address);
             matches.then(|| Resolution::of(m)).flatten()
-        })?;
-        Ok(found.into_iter().next())
+        };
+        self.run(|mut rt| async move {
+            let found = rt.list_neighbours(about, message, read).await?;
+            Ok(found.into_iter().next())
+        })
     }
 
-    pub fn replace_neighbour(&mut self, neighbour: Neighbour) -> Result<(), Error> {
+    pub fn replace_neighbour(&mut self, neighbour: Neighbour) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewNeighbour(neighbour.message());
         self.request(
             ("set neighbour", neighbour),
@@ -196,24 +199,24 @@ impl Rtnl {
     }
 
     /// Deletes a neighbour, if it exists.
-    pub fn delete_neighbour(&mut self, neighbour: Neighbour) -> Result<(), Error> {
+    pub fn delete_neighbour(&mut self, neighbour: Neighbour) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelNeighbour(neighbour.message());
         self.delete(("delete neighbour", neighbour), message)
     }
 
     /// The entries of a VXLAN link's forwarding database that have a tunnel endpoint.
-    pub fn fdb(&mut self, link: u32) -> Result<Vec<FdbEntry>, Error> {
+    pub fn fdb(&mut self, link: u32) -> Answer<'_, S, Vec<FdbEntry>> {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;
         message.header.ifindex = link;
         let about = ("list forwarding entries of", format_args!("dev #{link}"));
-        self.list_neighbours(about, message, |m| {
+        self.list_neighbours(about, message, move |m| {
             FdbEntry::from_message(m).filter(|e| e.link == link)
         })
     }
 
     /// Sets the tunnel endpoint of an Ethernet address.
-    pub fn replace_fdb(&mut self, entry: FdbEntry) -> Result<(), Error> {
+    pub fn replace_fdb(&mut self, entry: FdbEntry) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewNeighbour(entry.message());
         self.request(
             ("set forwarding entry", entry),
@@ -223,7 +226,7 @@ impl Rtnl {
     }
 
     /// Deletes a forwarding entry, if it exists.
-    pub fn delete_fdb(&mut self, entry: FdbEntry) -> Result<(), Error> {
+    pub fn delete_fdb(&mut self, entry: FdbEntry) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelNeighbour(entry.message());
         self.delete(("delete forwarding entry", entry), message)
     }

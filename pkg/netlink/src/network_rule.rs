@@ -8,7 +8,7 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::addr::family;
-use crate::rt::{Error, Rtnl};
+use crate::rt::{Answer, Rtnl, Socket};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NetworkRule {
@@ -56,43 +56,45 @@ impl fmt::Display for NetworkRule {
     }
 }
 
-impl Rtnl {
+impl<S: Socket> Rtnl<S> {
     /// The rules that lead to a table, for both families.
-    pub fn network_rules(&mut self, table: u32) -> Result<Vec<NetworkRule>, Error> {
-        self.rules(|message| NetworkRule::from_message(message).filter(|rule| rule.table == table))
+    pub fn network_rules(&mut self, table: u32) -> Answer<'_, S, Vec<NetworkRule>> {
+        self.rules(move |message| NetworkRule::from_message(message).filter(|rule| rule.table == table))
     }
 
     /// The rules of both families that `read` accepts.
-    pub(crate) fn rules<T: Send>(
-        &mut self,
-        read: impl Fn(&RuleMessage) -> Option<T> + Sync,
-    ) -> Result<Vec<T>, Error> {
-        let mut found = Vec::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut message = RuleMessage::default();
-            message.header.family = family;
-            let message = RouteNetlinkMessage::GetRule(message);
-            let listed = self.dump(("list", "routing rules"), message, |answer| match answer {
-                RouteNetlinkMessage::NewRule(rule) => read(&rule),
-                _ => None,
-            });
-            match listed {
-                Ok(rules) => found.extend(rules),
-                // A kernel without policy routing or without IPv6.
-                Err(error) if error.is_unsupported() => {}
-                Err(error) => return Err(error),
+    pub(crate) fn rules<'a, T: Send + 'a>(
+        &'a mut self,
+        read: impl Fn(&RuleMessage) -> Option<T> + Send + Sync + 'a,
+    ) -> Answer<'a, S, Vec<T>> {
+        self.run(|mut rt| async move {
+            let mut found = Vec::new();
+            for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+                let mut message = RuleMessage::default();
+                message.header.family = family;
+                let message = RouteNetlinkMessage::GetRule(message);
+                let listed = rt.dump(("list", "routing rules"), message, |answer| match answer {
+                    RouteNetlinkMessage::NewRule(rule) => read(&rule),
+                    _ => None,
+                });
+                match listed.await {
+                    Ok(rules) => found.extend(rules),
+                    // A kernel without policy routing or without IPv6.
+                    Err(error) if error.is_unsupported() => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 
-    pub fn add_network_rule(&mut self, rule: NetworkRule) -> Result<(), Error> {
+    pub fn add_network_rule(&mut self, rule: NetworkRule) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewRule(rule.message());
         self.request(("add routing rule", rule), message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
     /// Deletes a rule, if it exists.
-    pub fn delete_network_rule(&mut self, rule: NetworkRule) -> Result<(), Error> {
+    pub fn delete_network_rule(&mut self, rule: NetworkRule) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelRule(rule.message());
         self.delete(("delete routing rule", rule), message)
     }

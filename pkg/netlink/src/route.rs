@@ -14,7 +14,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
 
 use crate::addr::family;
-use crate::rt::{Error, Operation, Rtnl, Socket};
+use crate::rt::{Answer, Rtnl, Shared, Socket};
 
 /// The protocol of svcnet's routes, which identifies their owner. It is not registered (`/etc/iproute2/rt_protos`); `ip route`
 /// prints `proto 115`.
@@ -262,8 +262,8 @@ pub struct RouteFilter {
 
 impl<S: Socket> Rtnl<S> {
     /// The unicast routes of the main table, for both families. Those with several next hops have link 0.
-    pub fn routes(&mut self, filter: RouteFilter) -> S::Answer<'_, Vec<Route>> {
-        S::answer(Box::pin(async move {
+    pub fn routes(&mut self, filter: RouteFilter) -> Answer<'_, S, Vec<Route>> {
+        self.run(|mut rt| async move {
             let mut found = Vec::new();
             for family in [AddressFamily::Inet, AddressFamily::Inet6] {
                 let mut message = RouteMessage::default();
@@ -273,7 +273,7 @@ impl<S: Socket> Rtnl<S> {
                 message.header.protocol = filter.protocol.unwrap_or(0).into();
                 message.attributes.extend(filter.link.map(RouteAttribute::Oif));
                 let message = RouteNetlinkMessage::GetRoute(message);
-                let routes = self.dump(
+                let routes = rt.dump(
                     ("list routes of", "the main table"),
                     message,
                     |answer| match answer {
@@ -281,7 +281,7 @@ impl<S: Socket> Rtnl<S> {
                         _ => None,
                     },
                 );
-                match S::step(routes).await {
+                match routes.await {
                     Ok(routes) => found.extend(routes),
                     // The kernel creates the table of IPv4 with its first route, which a host with IPv6 alone never has.
                     Err(error) if error.is_gone() => {}
@@ -292,11 +292,11 @@ impl<S: Socket> Rtnl<S> {
                 filter.link.is_none_or(|l| r.link == l) && filter.protocol.is_none_or(|p| r.protocol == p)
             });
             Ok(found)
-        }))
+        })
     }
 
     /// The route of a packet that this host sends, with the source address that it would get; none if there is no route.
-    pub fn route_to(&mut self, destination: IpAddr) -> S::Answer<'_, Option<Route>> {
+    pub fn route_to(&mut self, destination: IpAddr) -> Answer<'_, S, Option<Route>> {
         let found = self.look_up(Packet::to(destination), |mut message| {
             message.header.kind = RouteType::Unicast;
             Route::from_lookup(message)
@@ -305,11 +305,11 @@ impl<S: Socket> Rtnl<S> {
             Err(error) if matches!(error.errno(), Errno::ENETUNREACH | Errno::EHOSTUNREACH) => Ok(None),
             other => other,
         });
-        S::answer(found.boxed())
+        S::output(found.boxed())
     }
 
     /// Looks up what happens to a packet, by the kernel's routing rules and all tables.
-    pub fn way_of(&mut self, packet: Packet) -> S::Answer<'_, RouteLookup> {
+    pub fn way_of(&mut self, packet: Packet) -> Answer<'_, S, RouteLookup> {
         let found = self.look_up(packet, |message| match message.header.kind {
             RouteType::Unicast => Route::from_lookup(message).map(RouteLookup::Along),
             RouteType::Local => Some(RouteLookup::Here),
@@ -324,14 +324,14 @@ impl<S: Socket> Rtnl<S> {
                 _ => Err(error),
             },
         });
-        S::answer(found.boxed())
+        S::output(found.boxed())
     }
 
     fn look_up<'a, T: Send + 'a>(
         &'a mut self,
         packet: Packet,
         read: impl Fn(RouteMessage) -> Option<T> + Send + 'a,
-    ) -> Operation<'a, Option<T>> {
+    ) -> Answer<'a, Shared, Option<T>> {
         let bits = |address: IpAddr| if address.is_ipv4() { 32 } else { 128 };
         let mut message = RouteMessage::default();
         message.header.address_family = family(packet.destination);
@@ -354,70 +354,73 @@ impl<S: Socket> Rtnl<S> {
             },
         )
     }
-}
 
-impl Rtnl {
     /// Sets a route, and replaces one to the same destination with the same metric.
-    pub fn replace_route(&mut self, route: Route) -> Result<(), Error> {
+    pub fn replace_route(&mut self, route: Route) -> Answer<'_, S, ()> {
         self.replace_route_in(MAIN, route)
     }
 
     /// Deletes a route, if it exists.
-    pub fn delete_route(&mut self, route: Route) -> Result<(), Error> {
+    pub fn delete_route(&mut self, route: Route) -> Answer<'_, S, ()> {
         self.delete_route_in(MAIN, route)
     }
 
     /// [`Self::replace_route`] in another table.
-    pub fn replace_route_in(&mut self, table: u32, route: Route) -> Result<(), Error> {
+    pub fn replace_route_in(&mut self, table: u32, route: Route) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewRoute(route.message(table));
         self.request(("set route", route), message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
     /// [`Self::delete_route`] in another table.
-    pub fn delete_route_in(&mut self, table: u32, route: Route) -> Result<(), Error> {
+    pub fn delete_route_in(&mut self, table: u32, route: Route) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelRoute(route.message(table));
         self.delete(("delete route", route), message)
     }
 
     /// The unicast routes of another table than the main one.
-    pub fn routes_in(&mut self, table: u32) -> Result<Vec<Route>, Error> {
-        let mut found = Vec::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut message = RouteMessage::default();
-            message.header.address_family = family;
-            message.attributes.push(RouteAttribute::Table(table));
-            let message = RouteNetlinkMessage::GetRoute(message);
-            let routes = self.dump(("list routes of table", table), message, |answer| match answer {
-                RouteNetlinkMessage::NewRoute(m) if table_of(&m) == table => Route::of_any_table(&m),
-                _ => None,
-            });
-            match routes {
-                Ok(routes) => found.extend(routes),
-                // The kernel creates a table with its first route.
-                Err(error) if error.is_gone() => {}
-                Err(error) => return Err(error),
+    pub fn routes_in(&mut self, table: u32) -> Answer<'_, S, Vec<Route>> {
+        self.run(|mut rt| async move {
+            let mut found = Vec::new();
+            for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+                let mut message = RouteMessage::default();
+                message.header.address_family = family;
+                message.attributes.push(RouteAttribute::Table(table));
+                let message = RouteNetlinkMessage::GetRoute(message);
+                let routes = rt.dump(("list routes of table", table), message, |answer| match answer {
+                    RouteNetlinkMessage::NewRoute(m) if table_of(&m) == table => Route::of_any_table(&m),
+                    _ => None,
+                });
+                match routes.await {
+                    Ok(routes) => found.extend(routes),
+                    // The kernel creates a table with its first route.
+                    Err(error) if error.is_gone() => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        Ok(found)
+            Ok(found)
+        })
     }
 
     /// The default routes of all tables, each with the number of its table.
-    pub fn default_routes(&mut self) -> Result<Vec<(u32, Route)>, Error> {
-        let mut found = Vec::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut message = RouteMessage::default();
-            message.header.address_family = family;
-            message.header.kind = RouteType::Unicast;
-            let message = RouteNetlinkMessage::GetRoute(message);
-            found.extend(
-                self.dump(("list", "default routes"), message, |answer| match answer {
-                    RouteNetlinkMessage::NewRoute(m) if m.header.destination_prefix_length == 0 => {
-                        Some((table_of(&m), Route::of_any_table(&m)?))
-                    }
-                    _ => None,
-                })?,
-            );
-        }
-        Ok(found)
+    pub fn default_routes(&mut self) -> Answer<'_, S, Vec<(u32, Route)>> {
+        self.run(|mut rt| async move {
+            let mut found = Vec::new();
+            for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+                let mut message = RouteMessage::default();
+                message.header.address_family = family;
+                message.header.kind = RouteType::Unicast;
+                let message = RouteNetlinkMessage::GetRoute(message);
+                found.extend(
+                    rt.dump(("list", "default routes"), message, |answer| match answer {
+                        RouteNetlinkMessage::NewRoute(m) if m.header.destination_prefix_length == 0 => {
+                            Some((table_of(&m), Route::of_any_table(&m)?))
+                        }
+                        _ => None,
+                    })
+                    .await?,
+                );
+            }
+            Ok(found)
+        })
     }
 }

@@ -1,19 +1,24 @@
 //! Requests to rtnetlink, and the kernel's errors.
 //!
-//! In a task, [`Rtnl::shared`] opens a connection of the crate `rtnetlink`, which runs as a task itself and which clones share;
-//! operations are futures. Elsewhere, [`Rtnl::open`] opens a socket that blocks; operations return their result. That is for
-//! threads, for other network namespaces, for the short-lived CNI plugin, and for steps of a role that must not be interrupted.
-//! It also is the faster way, which counts for the CNI daemon: the kernel answers before the sending call returns, whereas a
-//! connection in a task costs two switches of threads for each request.
+//! Roles use [`Rtnl::shared`]: a connection of the crate `rtnetlink`, which runs as a task and which clones share. Its operations
+//! are futures.
+//!
+//! [`Rtnl::open`] opens a socket that blocks, whose operations return their result. That is for code outside tasks: commands, the
+//! CNI plugin, the proxy's thread, and work in other network namespaces. It is also for calls that a client waits for (CNI ADD and
+//! DEL, a DNS query, a new connection): the kernel answers before the sending call returns, whereas a connection costs two
+//! switches of tasks for each request.
 //!
 //! A socket belongs to the network namespace of the thread that opened it, wherever it is used afterwards. One visit to a
 //! namespace ([`Rtnl::open_in`]) is enough to work in it from anywhere.
 
 use std::fmt::Display;
 use std::io;
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use futures::future::{BoxFuture, ready};
-use futures::{FutureExt, StreamExt, TryFutureExt};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader,
     NetlinkMessage, NetlinkPayload,
@@ -98,108 +103,106 @@ impl Error {
 /// A socket to rtnetlink in one network namespace.
 ///
 /// The operations are in the modules of their objects: [`crate::link`], [`crate::addr`], [`crate::route`],
-/// [`crate::neigh`]. Those that tasks need work with either kind of socket.
+/// [`crate::neigh`]. Those that roles need work with either kind of socket.
 #[derive(Debug, Clone)]
 pub struct Rtnl<S = Blocking> {
-    socket: S,
-    requests: u32,
+    transport: Transport,
+    requests: Arc<AtomicU32>,
+    kind: PhantomData<S>,
 }
 
 /// See [`Rtnl::open`].
 #[derive(Debug)]
-pub struct Blocking(Exchange);
+pub enum Blocking {}
 
 /// See [`Rtnl::shared`].
 #[derive(Debug, Clone)]
-pub struct Shared(Handle);
+pub enum Shared {}
+
+/// The kind of a socket, which decides what operations return.
+pub trait Socket: Send {
+    /// A value, or a future of it.
+    type Output<'a, T: Send + 'a>: Send;
+
+    fn output<'a, T: Send + 'a>(work: BoxFuture<'a, T>) -> Self::Output<'a, T>;
+}
+
+/// The result of an operation, or a future of it.
+pub type Answer<'a, S, T> = <S as Socket>::Output<'a, Result<T, Error>>;
+
+impl Socket for Blocking {
+    type Output<'a, T: Send + 'a> = T;
+
+    #[expect(clippy::expect_used, reason = "the work awaits only this socket")]
+    fn output<'a, T: Send + 'a>(work: BoxFuture<'a, T>) -> T {
+        work.now_or_never().expect("a blocking socket answers at once")
+    }
+}
+
+impl Socket for Shared {
+    type Output<'a, T: Send + 'a> = BoxFuture<'a, T>;
+
+    fn output<'a, T: Send + 'a>(work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+        work
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Transport {
+    Socket(Arc<Mutex<Exchange>>),
+    Connection(Handle),
+}
 
 /// The kernel's error and its explanation.
 type Refusal = (io::Error, Option<String>);
 type Request = NetlinkMessage<RouteNetlinkMessage>;
 type Each<'e> = &'e mut (dyn FnMut(RouteNetlinkMessage) + Send);
-pub(crate) type Operation<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-/// Sends requests, and decides what operations return.
-pub trait Socket: Send {
-    /// The result of an operation, or a future of it.
-    type Answer<'a, T: Send + 'a>: Send;
-
-    fn answer<'a, T: Send + 'a>(operation: Operation<'a, T>) -> Self::Answer<'a, T>;
-
-    /// Makes an operation a step of another one.
-    fn step<'a, T: Send + 'a>(answer: Self::Answer<'a, T>) -> Operation<'a, T>;
-
+impl Transport {
     /// Passes the objects in the answer to `each`. False when a change interrupted the answer.
-    fn exchange(
-        &mut self,
-        request: Request,
-        each: Each<'_>,
-    ) -> impl Future<Output = Result<bool, Refusal>> + Send;
-}
-
-impl Socket for Blocking {
-    type Answer<'a, T: Send + 'a> = Result<T, Error>;
-
-    fn answer<'a, T: Send + 'a>(operation: Operation<'a, T>) -> Result<T, Error> {
-        operation.now_or_never().unwrap_or_else(|| {
-            let error = io::ErrorKind::WouldBlock.into();
-            Err(Error::new("wait for", "rtnetlink", error))
-        })
-    }
-
-    fn step<'a, T: Send + 'a>(answer: Result<T, Error>) -> Operation<'a, T> {
-        ready(answer).boxed()
-    }
-
     async fn exchange(&mut self, mut request: Request, each: Each<'_>) -> Result<bool, Refusal> {
-        request.finalize();
-        let mut bytes = vec![0; request.buffer_len()];
-        request.serialize(&mut bytes);
-        let each = |message: &Received<'_>| parse(message).into_iter().for_each(&mut *each);
-        self.0.dump_once(&mut bytes, each).map_err(Failure::into_parts)
-    }
-}
-
-impl Socket for Shared {
-    type Answer<'a, T: Send + 'a> = Operation<'a, T>;
-
-    fn answer<'a, T: Send + 'a>(operation: Operation<'a, T>) -> Operation<'a, T> {
-        operation
-    }
-
-    fn step<'a, T: Send + 'a>(answer: Operation<'a, T>) -> Operation<'a, T> {
-        answer
-    }
-
-    /// The crate's own requests hide that an answer was interrupted, and the kernel's explanation.
-    async fn exchange(&mut self, request: Request, each: Each<'_>) -> Result<bool, Refusal> {
-        let refused = |code: i32, attributes| {
-            let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
-            let error = io::Error::from_raw_os_error(code.saturating_neg());
-            Err((error, hint.map(str::to_string)))
-        };
-        let answers = self.0.request(request);
-        let mut answers = answers.map_err(|error| (io::Error::other(error), None))?;
-        let mut is_consistent = true;
-        while let Some(answer) = answers.next().await {
-            is_consistent &= answer.header.flags & NLM_F_DUMP_INTR == 0;
-            match answer.payload {
-                NetlinkPayload::InnerMessage(message) => each(message),
-                NetlinkPayload::Error(error) if error.code.is_none() => return Ok(is_consistent),
-                // Behind the header of the request, which the kernel repeats.
-                NetlinkPayload::Error(error) => {
-                    return refused(
-                        error.raw_code(),
-                        error.header.get(NLMSG_HEADER..).unwrap_or_default(),
-                    );
-                }
-                NetlinkPayload::Done(done) if done.code == 0 => return Ok(is_consistent),
-                NetlinkPayload::Done(done) => return refused(done.code, &done.extended_ack),
-                _ => {}
+        match self {
+            Self::Connection(handle) => exchange_over(handle, request, each).await,
+            Self::Socket(socket) => {
+                request.finalize();
+                let mut bytes = vec![0; request.buffer_len()];
+                request.serialize(&mut bytes);
+                let each = |message: &Received<'_>| parse(message).into_iter().for_each(&mut *each);
+                let mut socket = socket.lock().unwrap_or_else(PoisonError::into_inner);
+                socket.dump_once(&mut bytes, each).map_err(Failure::into_parts)
             }
         }
-        Err((io::ErrorKind::ConnectionAborted.into(), None))
     }
+}
+
+/// The crate's own requests hide that an answer was interrupted, and the kernel's explanation.
+async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) -> Result<bool, Refusal> {
+    let refused = |code: i32, attributes| {
+        let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
+        let error = io::Error::from_raw_os_error(code.saturating_neg());
+        Err((error, hint.map(str::to_string)))
+    };
+    let answers = handle.request(request);
+    let mut answers = answers.map_err(|error| (io::Error::other(error), None))?;
+    let mut is_consistent = true;
+    while let Some(answer) = answers.next().await {
+        is_consistent &= answer.header.flags & NLM_F_DUMP_INTR == 0;
+        match answer.payload {
+            NetlinkPayload::InnerMessage(message) => each(message),
+            NetlinkPayload::Error(error) if error.code.is_none() => return Ok(is_consistent),
+            // Behind the header of the request, which the kernel repeats.
+            NetlinkPayload::Error(error) => {
+                return refused(
+                    error.raw_code(),
+                    error.header.get(NLMSG_HEADER..).unwrap_or_default(),
+                );
+            }
+            NetlinkPayload::Done(done) if done.code == 0 => return Ok(is_consistent),
+            NetlinkPayload::Done(done) => return refused(done.code, &done.extended_ack),
+            _ => {}
+        }
+    }
+    Err((io::ErrorKind::ConnectionAborted.into(), None))
 }
 
 /// The object in a message; none if the crate does not know it.
@@ -216,7 +219,7 @@ impl Rtnl {
             let exchange = Exchange::open(NETLINK_ROUTE)?;
             // Makes the kernel filter dumps.
             exchange.socket.set_netlink_get_strict_chk(true)?;
-            Ok(Self::over(Blocking(exchange)))
+            Ok(Self::over(Transport::Socket(Arc::new(Mutex::new(exchange)))))
         };
         open().map_err(|error| Error::new("open", "the rtnetlink socket", error))
     }
@@ -227,15 +230,6 @@ impl Rtnl {
         netns
             .run(Self::open)
             .map_err(|error| Error::new("open rtnetlink in", path, io::Error::other(error)))?
-    }
-
-    /// Sends a request to delete an object, which may be gone already.
-    pub(crate) fn delete(
-        &mut self,
-        about: (&'static str, impl Display),
-        message: RouteNetlinkMessage,
-    ) -> Result<(), Error> {
-        self.request(about, message, 0).or_else(Error::unless_gone)
     }
 }
 
@@ -253,20 +247,40 @@ impl Rtnl<Shared> {
             socket.set_ext_ack(true)?;
             socket.set_cap_ack(true)?;
             tokio::spawn(connection);
-            Ok(Self::over(Shared(handle)))
+            Ok(Self::over(Transport::Connection(handle)))
         };
         open().map_err(|error| Error::new("open", "the rtnetlink connection", error))
     }
 }
 
 impl<S: Socket> Rtnl<S> {
-    fn over(socket: S) -> Self {
-        Self { socket, requests: 0 }
+    fn over(transport: Transport) -> Self {
+        Self {
+            transport,
+            requests: Arc::default(),
+            kind: PhantomData,
+        }
     }
 
     /// The number of requests so far. A dump counts once, unless it had to be read again.
     pub fn requests_sent(&self) -> u32 {
-        self.requests
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Runs several requests as one operation, written once for both kinds of socket.
+    ///
+    /// # Panics
+    /// With a blocking socket, if `work` waits for anything but the socket that it gets.
+    pub fn run<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
+        &'a mut self,
+        work: impl FnOnce(Rtnl<Shared>) -> F,
+    ) -> S::Output<'a, T> {
+        let same = Rtnl {
+            transport: self.transport.clone(),
+            requests: Arc::clone(&self.requests),
+            kind: PhantomData,
+        };
+        S::output(work(same).boxed())
     }
 
     /// Sends a request and waits for its acknowledgement.
@@ -275,9 +289,20 @@ impl<S: Socket> Rtnl<S> {
         about: (&'static str, impl Display),
         message: RouteNetlinkMessage,
         flags: u16,
-    ) -> S::Answer<'_, ()> {
-        let listed = self.list(about, message, NLM_F_ACK | flags, |_| None::<()>);
-        S::answer(listed.map_ok(drop).boxed())
+    ) -> Answer<'_, S, ()> {
+        let acknowledged = self.list(about, message, NLM_F_ACK | flags, nothing);
+        S::output(acknowledged.map(|found| found.map(drop)).boxed())
+    }
+
+    /// Sends a request to delete an object, which may be gone already.
+    pub(crate) fn delete(
+        &mut self,
+        about: (&'static str, impl Display),
+        message: RouteNetlinkMessage,
+    ) -> Answer<'_, S, ()> {
+        let acknowledged = self.list(about, message, NLM_F_ACK, nothing);
+        let deleted = acknowledged.map(|found| found.map(drop).or_else(Error::unless_gone));
+        S::output(deleted.boxed())
     }
 
     /// Sends a request and returns what comes before its acknowledgement.
@@ -286,9 +311,9 @@ impl<S: Socket> Rtnl<S> {
         about: (&'static str, impl Display),
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
-    ) -> Operation<'a, Option<T>> {
+    ) -> Answer<'a, Shared, Option<T>> {
         let listed = self.list(about, message, NLM_F_ACK, read);
-        listed.map_ok(|found| found.into_iter().next()).boxed()
+        listed.map(|found| Ok(found?.into_iter().next())).boxed()
     }
 
     /// Lists the objects that `read` accepts.
@@ -297,8 +322,8 @@ impl<S: Socket> Rtnl<S> {
         about: (&'static str, impl Display),
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
-    ) -> S::Answer<'a, Vec<T>> {
-        S::answer(self.list(about, message, NLM_F_DUMP, read))
+    ) -> Answer<'a, S, Vec<T>> {
+        S::output(self.list(about, message, NLM_F_DUMP, read))
     }
 
     /// Sends a request and reads the answer. An answer that a change interrupted is read again.
@@ -308,7 +333,7 @@ impl<S: Socket> Rtnl<S> {
         message: RouteNetlinkMessage,
         flags: u16,
         mut read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
-    ) -> Operation<'a, Vec<T>> {
+    ) -> Answer<'a, Shared, Vec<T>> {
         let object = object.to_string();
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
@@ -316,10 +341,10 @@ impl<S: Socket> Rtnl<S> {
             let mut attempt = 0;
             loop {
                 attempt += 1;
-                self.requests = self.requests.wrapping_add(1);
+                self.requests.fetch_add(1, Ordering::Relaxed);
                 let mut found = Vec::new();
                 let each = &mut |answer| found.extend(read(answer));
-                match self.socket.exchange(request.clone(), each).await {
+                match self.transport.exchange(request.clone(), each).await {
                     Ok(is_consistent) if is_consistent || attempt == DUMP_ATTEMPTS_MAX => return Ok(found),
                     Ok(_) => {}
                     Err((source, hint)) => {
@@ -335,4 +360,8 @@ impl<S: Socket> Rtnl<S> {
         };
         list.boxed()
     }
+}
+
+fn nothing(_: RouteNetlinkMessage) -> Option<()> {
+    None
 }

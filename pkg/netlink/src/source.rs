@@ -3,13 +3,12 @@
 
 use std::net::IpAddr;
 
-use futures::{FutureExt, TryFutureExt};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressHeaderFlags, AddressMessage};
 
 use crate::addr::Address;
 use crate::route::{PROTOCOL_SVCNET, Route};
-use crate::rt::{Rtnl, Socket};
+use crate::rt::{Error, Rtnl, Shared};
 
 /// What speaks against an IPv6 address, the most important first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,22 +35,21 @@ impl Flaws {
     }
 }
 
-impl<S: Socket> Rtnl<S> {
+impl Rtnl<Shared> {
     /// The addresses of all links. Of those on one link, the one that this host sends from comes first in its family.
-    pub(crate) fn addresses_by_use<'a>(&'a mut self, routes: &'a [Route]) -> S::Answer<'a, Vec<Address>> {
+    pub(crate) async fn addresses_by_use(&mut self, routes: &[Route]) -> Result<Vec<Address>, Error> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let found = self.dump(
-            ("list addresses of", "all links"),
-            message,
-            |answer| match answer {
-                RouteNetlinkMessage::NewAddress(m) => {
-                    let address = Address::from_message(&m)?;
-                    Some((address, Flaws::of(m.header.flags, address)))
-                }
-                _ => None,
-            },
-        );
-        S::answer(S::step(found).map_ok(|found| by_use(found, routes)).boxed())
+        let read = |answer| match answer {
+            RouteNetlinkMessage::NewAddress(m) => {
+                let address = Address::from_message(&m)?;
+                Some((address, Flaws::of(m.header.flags, address)))
+            }
+            _ => None,
+        };
+        let found = self
+            .dump(("list addresses of", "all links"), message, read)
+            .await?;
+        Ok(by_use(found, routes))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::addr::Address;
 use crate::link::{Kind, Link};
 pub use crate::pod_mtu::{IPV6_MTU_MIN, TooSmallForIpv6, WIREGUARD_OVERHEAD, vxlan_overhead};
 use crate::route::{Route, RouteFilter};
-use crate::rt::{Rtnl, Socket};
+use crate::rt::{Answer, Rtnl, Socket};
 
 /// Limits the memory of compiling a regular expression.
 const DFA_BYTES_MAX: usize = 1 << 20;
@@ -192,14 +192,14 @@ pub fn find<'a, S: Socket>(
     rt: &'a mut Rtnl<S>,
     choice: &'a Choice,
     ours: &'a [&'a str],
-) -> S::Answer<'a, Result<Underlay, NoUnderlay>> {
-    S::answer(Box::pin(async move {
-        let mut links = S::step(rt.links()).await?;
+) -> Answer<'a, S, Result<Underlay, NoUnderlay>> {
+    rt.run(|mut rt| async move {
+        let mut links = rt.links().await?;
         links.retain(|l| !ours.contains(&l.name.as_str()));
-        let mut routes = S::step(rt.routes(RouteFilter::default())).await?;
-        let mut addresses = S::step(rt.addresses_by_use(&routes)).await?;
+        let mut routes = rt.routes(RouteFilter::default()).await?;
+        let mut addresses = rt.addresses_by_use(&routes).await?;
         let reaching = match choice.reach {
-            Some(to) => S::step(rt.route_to(to)).await?,
+            Some(to) => rt.route_to(to).await?,
             None => None,
         };
         if let Some(source) = reaching.and_then(|route| route.source) {
@@ -216,7 +216,7 @@ pub fn find<'a, S: Socket>(
             reaching.map(|route| route.link)
         };
         Ok(candidates.choose(choice, routed))
-    }))
+    })
 }
 
 struct Candidates<'a> {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attr::{Reader, Writer};
 use crate::genl::{self, Socket};
-use crate::rt::{self, Rtnl};
+use crate::rt::{self, Answer, Rtnl};
 
 /// The name of the kind of link, and of the family of generic netlink.
 pub const KIND: &str = "wireguard";
@@ -86,9 +86,9 @@ pub struct PeerChange {
     pub allowed: Vec<IpNet>,
 }
 
-impl Rtnl {
+impl<S: rt::Socket> Rtnl<S> {
     /// Adds a WireGuard link, down. The kernel loads the module; without it, the error [`is_unsupported`](rt::Error::is_unsupported).
-    pub fn add_wireguard(&mut self, name: &str) -> Result<(), rt::Error> {
+    pub fn add_wireguard(&mut self, name: &str) -> Answer<'_, S, ()> {
         let link = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Wireguard);
         self.add_link(("add wireguard", name), link.name(name))
     }
