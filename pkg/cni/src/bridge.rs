@@ -9,6 +9,7 @@ use svcnet_api::types::{MacAddr, PodCidr};
 use svcnet_api::wellknown::{BRIDGE_NAME, PROBE_NAME};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::{Change, Kind, Link, Port};
+use svcnet_netlink::rt::{Answer, Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, rt, sysctl};
 
@@ -145,118 +146,132 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Operation> {
     ops
 }
 
-pub fn observe(rt: &mut Rtnl, desired: &Desired) -> Result<Observed, rt::Error> {
-    let is_on = |name: &&str| sysctl::read(name).is_ok_and(|value| value != "0");
-    let mut observed = Observed {
-        filters: BRIDGE_FILTERS.into_iter().filter(is_on).collect(),
-        ..Observed::default()
-    };
-    let links = rt.links()?;
-    let bridge = links.iter().find(|l| l.name == BRIDGE_NAME);
-    for link in links.iter().filter(|l| desired.ports.contains(&l.name)) {
-        observed.present.insert(link.name.clone());
-        let isolated = link.port.is_some_and(|p| p.isolated);
-        if link.up && isolated && link.master.is_some() && link.master == bridge.map(|b| b.index) {
-            observed.plugged.insert(link.name.clone());
+pub fn observe<'a, S: Socket>(rt: &'a mut Rtnl<S>, desired: &'a Desired) -> Answer<'a, S, Observed> {
+    rt.run(|mut rt| async move {
+        let is_on = |name: &&str| sysctl::read(name).is_ok_and(|value| value != "0");
+        let mut observed = Observed {
+            filters: BRIDGE_FILTERS.into_iter().filter(is_on).collect(),
+            ..Observed::default()
+        };
+        let links = rt.links().await?;
+        let bridge = links.iter().find(|l| l.name == BRIDGE_NAME);
+        for link in links.iter().filter(|l| desired.ports.contains(&l.name)) {
+            observed.present.insert(link.name.clone());
+            let isolated = link.port.is_some_and(|p| p.isolated);
+            if link.up && isolated && link.master.is_some() && link.master == bridge.map(|b| b.index) {
+                observed.plugged.insert(link.name.clone());
+            }
         }
-    }
-    if let Some(bridge) = bridge {
-        observed.addresses = addresses(rt, bridge)?.collect();
-        observed.link = Some(ObservedLink {
-            is_bridge: bridge.kind == Kind::Bridge,
-            mac: bridge.mac.map(MacAddr::new),
-            mtu: bridge.mtu,
-            up: bridge.up,
-        });
-    }
-    Ok(observed)
+        if let Some(bridge) = bridge {
+            observed.addresses = addresses(&mut rt, bridge).await?.collect();
+            observed.link = Some(ObservedLink {
+                is_bridge: bridge.kind == Kind::Bridge,
+                mac: bridge.mac.map(MacAddr::new),
+                mtu: bridge.mtu,
+                up: bridge.up,
+            });
+        }
+        Ok(observed)
+    })
 }
 
 /// The pod networks in use: those of the bridge, while it has a pod's port.
-pub fn networks_in_use(rt: &mut Rtnl) -> Result<Vec<IpNet>, rt::Error> {
-    let links = rt.links()?;
-    let Some(bridge) = links
-        .iter()
-        .find(|l| l.name == BRIDGE_NAME && l.kind == Kind::Bridge)
-    else {
-        return Ok(Vec::new());
-    };
-    let is_pod = |link: &Link| link.master == Some(bridge.index) && link.name != PROBE_NAME;
-    if !links.iter().any(is_pod) {
-        return Ok(Vec::new());
-    }
-    Ok(addresses(rt, bridge)?.map(|net| net.trunc()).collect())
+pub fn networks_in_use<S: Socket>(rt: &mut Rtnl<S>) -> Answer<'_, S, Vec<IpNet>> {
+    rt.run(|mut rt| async move {
+        let links = rt.links().await?;
+        let Some(bridge) = links
+            .iter()
+            .find(|l| l.name == BRIDGE_NAME && l.kind == Kind::Bridge)
+        else {
+            return Ok(Vec::new());
+        };
+        let is_pod = |link: &Link| link.master == Some(bridge.index) && link.name != PROBE_NAME;
+        if !links.iter().any(is_pod) {
+            return Ok(Vec::new());
+        }
+        Ok(addresses(&mut rt, bridge).await?.map(|net| net.trunc()).collect())
+    })
 }
 
 /// The addresses of a link without link-local ones, which the kernel assigns.
-fn addresses(rt: &mut Rtnl, link: &Link) -> Result<impl Iterator<Item = IpNet> + use<>, rt::Error> {
+async fn addresses(
+    rt: &mut Rtnl<Shared>,
+    link: &Link,
+) -> Result<impl Iterator<Item = IpNet> + use<>, rt::Error> {
     let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     let addresses = rt
-        .addresses(Some(link.index))?
+        .addresses(Some(link.index))
+        .await?
         .into_iter()
         .map(|address| address.net);
     Ok(addresses.filter(move |net| !is_link_local(net.addr())))
 }
 
 /// Applies the operations. `sysctls` records the host's original parameters.
-pub fn apply(rt: &mut Rtnl, ops: &[Operation], sysctls: &Sysctls) -> Result<(), rt::Error> {
-    for op in ops {
-        match op {
-            Operation::DeleteLink => rt.delete_link_named(BRIDGE_NAME)?,
-            Operation::AddLink { mac } => rt.add_bridge(BRIDGE_NAME, Some(mac.octets()), None)?,
-            Operation::ChangeLink { mac, mtu } => {
-                let change = Change {
-                    mac: Some(mac.octets()),
-                    mtu: Some(*mtu),
-                    ..Change::up()
-                };
-                with(rt, BRIDGE_NAME, |rt, link| rt.change_link(link, &change))?;
+pub fn apply<'a, S: Socket>(
+    rt: &'a mut Rtnl<S>,
+    ops: &'a [Operation],
+    sysctls: &'a Sysctls,
+) -> Answer<'a, S, ()> {
+    rt.run(|mut rt| async move {
+        for op in ops {
+            apply_op(&mut rt, op, sysctls).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Operations on a link that no longer exists do nothing.
+async fn apply_op(rt: &mut Rtnl<Shared>, op: &Operation, sysctls: &Sysctls) -> Result<(), rt::Error> {
+    match op {
+        Operation::DeleteLink => rt.delete_link_named(BRIDGE_NAME).await?,
+        Operation::AddLink { mac } => rt.add_bridge(BRIDGE_NAME, Some(mac.octets()), None).await?,
+        Operation::ChangeLink { mac, mtu } => {
+            let change = Change {
+                mac: Some(mac.octets()),
+                mtu: Some(*mtu),
+                ..Change::up()
+            };
+            if let Some(link) = index_of(rt, BRIDGE_NAME).await? {
+                rt.change_link(link, &change).await?;
             }
-            Operation::DeleteAddress(net) => {
-                with(rt, BRIDGE_NAME, |rt, link| {
-                    rt.delete_address(Address { link, net: *net })
-                })?;
+        }
+        Operation::DeleteAddress(net) => {
+            if let Some(link) = index_of(rt, BRIDGE_NAME).await? {
+                rt.delete_address(Address { link, net: *net }).await?;
             }
-            Operation::SetAddress(net) => {
-                with(rt, BRIDGE_NAME, |rt, link| {
-                    rt.replace_address(Address { link, net: *net })
-                })?;
+        }
+        Operation::SetAddress(net) => {
+            if let Some(link) = index_of(rt, BRIDGE_NAME).await? {
+                rt.replace_address(Address { link, net: *net }).await?;
             }
-            Operation::StopFilter(name) => sysctls.set(name, "0").map_err(|error| rt::Error {
-                operation: "set sysctl",
-                object: (*name).to_string(),
-                source: std::io::Error::other(error),
-                hint: None,
-            })?,
-            Operation::Plug(port) => {
-                let change = Change {
-                    master: rt.link(BRIDGE_NAME)?.map(|bridge| bridge.index),
-                    ..Change::up()
-                };
-                with(rt, port, |rt, link| {
-                    rt.change_link(link, &change)?;
-                    let isolated = Port {
-                        isolated: true,
-                        hairpin: false,
-                    };
-                    rt.set_port(link, isolated)
-                })?;
+        }
+        Operation::StopFilter(name) => sysctls.set(name, "0").map_err(|error| rt::Error {
+            operation: "set sysctl",
+            object: (*name).to_string(),
+            source: std::io::Error::other(error),
+            hint: None,
+        })?,
+        Operation::Plug(port) => {
+            let change = Change {
+                master: index_of(rt, BRIDGE_NAME).await?,
+                ..Change::up()
+            };
+            let isolated = Port {
+                isolated: true,
+                hairpin: false,
+            };
+            if let Some(link) = index_of(rt, port).await? {
+                rt.change_link(link, &change).await?;
+                rt.set_port(link, isolated).await?;
             }
         }
     }
     Ok(())
 }
 
-/// Operates on a link, if it still exists.
-fn with(
-    rt: &mut Rtnl,
-    name: &str,
-    work: impl FnOnce(&mut Rtnl, u32) -> Result<(), rt::Error>,
-) -> Result<(), rt::Error> {
-    match rt.link(name)? {
-        Some(link) => work(rt, link.index),
-        None => Ok(()),
-    }
+async fn index_of(rt: &mut Rtnl<Shared>, name: &str) -> Result<Option<u32>, rt::Error> {
+    Ok(rt.link(name).await?.map(|link| link.index))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::fmt;
 use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_netlink::bridge_filter::{self, BridgeFilter};
 use svcnet_netlink::nft::Family;
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, sysctl};
 
@@ -42,17 +43,17 @@ fn is_on(name: &str) -> bool {
 }
 
 /// Enables on other bridges the filters that are enabled host-wide, or were before svcnet turned them off.
-pub(crate) fn keep_filters(rt: &mut Rtnl, sysctls: &Sysctls) -> anyhow::Result<Vec<Operation>> {
+pub(crate) async fn keep_filters(rt: &mut Rtnl<Shared>, sysctls: &Sysctls) -> anyhow::Result<Vec<Operation>> {
     let families = families(&sysctls.former(), is_on);
     if families.is_empty() {
         return Ok(Vec::new());
     }
-    let ops = plan(&families, &rt.bridge_filters()?);
+    let ops = plan(&families, &rt.bridge_filters().await?);
     for op in &ops {
         sysctls.note(&bridge_filter::note(&op.bridge, op.family), "0")?;
-        match rt.set_bridge_filter(op.index, op.family, true) {
+        match rt.set_bridge_filter(op.index, op.family, true).await {
             // The bridge has been deleted.
-            Err(_) if rt.link_at(op.index)?.is_none() => {}
+            Err(_) if rt.link_at(op.index).await?.is_none() => {}
             other => other?,
         }
     }

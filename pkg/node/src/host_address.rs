@@ -12,6 +12,7 @@ use svcnet_api::read::endpoint_slice;
 use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::{LABEL_SERVICE_NAME, OWN_LINKS};
 use svcnet_netlink::link::Link;
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::underlay::{self, Choice};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::Component;
@@ -27,8 +28,8 @@ pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice
         return ips;
     }
     let find = async || {
-        let found = Rtnl::open().and_then(|mut rtnl| underlay::find(&mut rtnl, choice, &OWN_LINKS));
-        match found {
+        let mut rt = Rtnl::shared().map_err(|error| error.to_string())?;
+        match underlay::find(&mut rt, choice, &OWN_LINKS).await {
             Ok(Ok(underlay)) => Ok(underlay.address.into()),
             Ok(Err(none)) => Err(none.to_string()),
             Err(error) => Err(error.to_string()),
@@ -53,20 +54,25 @@ pub async fn server_on_another_link(client: &kube::Client, own: IpAddr) -> Optio
     let slices = tokio::time::timeout(API_TIMEOUT, slices.list(&servers)).await;
     let slices = slices.ok()?.ok()?.items;
     let endpoints = slices.iter().flat_map(endpoint_slice::endpoints);
-    let mut servers = endpoints.flat_map(|endpoint| endpoint.addresses());
-    let mut rt = Rtnl::open().ok()?;
-    servers.find(|server| is_on_another_link(&mut rt, *server, own).unwrap_or(false))
+    let servers: Vec<IpAddr> = endpoints.flat_map(|endpoint| endpoint.addresses()).collect();
+    let mut rt = Rtnl::shared().ok()?;
+    for server in servers {
+        if is_on_another_link(&mut rt, server, own).await.unwrap_or(false) {
+            return Some(server);
+        }
+    }
+    None
 }
 
-fn is_on_another_link(rt: &mut Rtnl, server: IpAddr, own: IpAddr) -> Result<bool, rt::Error> {
-    let Some(route) = rt.route_to(server)?.filter(|route| route.gateway.is_none()) else {
+async fn is_on_another_link(rt: &mut Rtnl<Shared>, server: IpAddr, own: IpAddr) -> Result<bool, rt::Error> {
+    let Some(route) = rt.route_to(server).await?.filter(|route| route.gateway.is_none()) else {
         return Ok(false);
     };
-    let addresses = rt.addresses(None)?;
+    let addresses = rt.addresses(None).await?;
     let is_elsewhere = !addresses
         .iter()
         .any(|address| address.net.addr() == own && address.link == route.link);
-    let link = rt.link_at(route.link)?;
+    let link = rt.link_at(route.link).await?;
     let leads_out = |link: Link| !link.loopback && !OWN_LINKS.contains(&link.name.as_str());
     Ok(is_elsewhere && link.is_some_and(leads_out))
 }
@@ -104,7 +110,8 @@ mod tests {
         assert!(made.unwrap().unwrap().success());
         let mut rt = Rtnl::open_in(&netns).unwrap();
         let mut is_beside = |server: &str, own: &str| {
-            is_on_another_link(&mut rt, server.parse().unwrap(), own.parse().unwrap()).unwrap()
+            let (server, own) = (server.parse().unwrap(), own.parse().unwrap());
+            rt.run(|mut rt| async move { is_on_another_link(&mut rt, server, own).await.unwrap() })
         };
         assert!(is_beside("192.168.56.11", "10.0.2.15"));
         assert!(!is_beside("192.168.56.11", "192.168.56.12"));

@@ -6,10 +6,12 @@ use anyhow::anyhow;
 use svcnet_api::types::MacAddr;
 use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::addr::Address;
+use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::link::{Change, Kind, Link};
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_netlink::neigh::{FdbEntry, Neighbour};
 use svcnet_netlink::route::Route;
+use svcnet_netlink::rt::{Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, nft, rt, solicit, sysctl};
 
@@ -27,18 +29,30 @@ fn removal(link: &str) -> String {
 
 /// Applies all operations in order and returns the errors of those that failed. `underlay` is the index of the link
 /// towards the peers; `sysctls` records the host's original kernel parameters.
-pub fn apply(plan: &Plan, kernel: &mut Kernel, underlay: u32, sysctls: &Sysctls) -> Vec<anyhow::Error> {
+pub fn apply<'a, S: Socket>(
+    plan: &'a Plan,
+    kernel: &'a mut Kernel<S>,
+    underlay: u32,
+    sysctls: &'a Sysctls,
+) -> S::Output<'a, Vec<anyhow::Error>> {
+    let Kernel { rt, nft, ethtool } = kernel;
     let mut links = Links {
         vxlan: None,
         underlay,
         bridge: None,
         wireguard: [None; 3],
     };
-    let results = plan
-        .ops
-        .iter()
-        .map(|op| apply_op(op, kernel, &mut links, sysctls));
-    results.filter_map(Result::err).collect()
+    rt.run(|mut rt| async move {
+        let mut errors = Vec::new();
+        for op in &plan.ops {
+            errors.extend(
+                apply_op(op, (&mut rt, nft, ethtool), &mut links, sysctls)
+                    .await
+                    .err(),
+            );
+        }
+        errors
+    })
 }
 
 /// The route that the overlay sets for an entry; `None` for other entries.
@@ -69,7 +83,7 @@ struct Links {
 }
 
 impl Links {
-    fn index(&mut self, over: RouteLink, rt: &mut Rtnl) -> Result<Option<u32>, rt::Error> {
+    async fn index(&mut self, over: RouteLink, rt: &mut Rtnl<Shared>) -> Result<Option<u32>, rt::Error> {
         let (index, name) = match over {
             RouteLink::Vxlan => (&mut self.vxlan, VXLAN_NAME),
             RouteLink::Bridge => (&mut self.bridge, BRIDGE_NAME),
@@ -77,33 +91,37 @@ impl Links {
             RouteLink::Underlay => return Ok(Some(self.underlay)),
         };
         if index.is_none() {
-            *index = rt.link(name)?.map(|link| link.index);
+            *index = rt.link(name).await?.map(|link| link.index);
         }
         Ok(*index)
     }
 }
 
-fn apply_op(op: &Operation, kernel: &mut Kernel, links: &mut Links, sysctls: &Sysctls) -> anyhow::Result<()> {
-    let Kernel { rt, nft, ethtool } = kernel;
+async fn apply_op(
+    op: &Operation,
+    (rt, nft, ethtool): (&mut Rtnl<Shared>, &mut nft::Socket, &mut Ethtool),
+    links: &mut Links,
+    sysctls: &Sysctls,
+) -> anyhow::Result<()> {
     let of_tables = |error: nft::Error| anyhow!("nftables rules of the overlay: {error}");
     match op {
         Operation::DeleteLink => {
             links.vxlan = None;
-            rt.delete_link_named(VXLAN_NAME)?;
+            rt.delete_link_named(VXLAN_NAME).await?;
         }
         Operation::AddLink(link) => {
             links.vxlan = None;
-            add_link(link, rt)?;
+            add_link(link, rt).await?;
         }
         Operation::ChangeLink { mac, mtu } => {
-            if let Some(index) = links.index(RouteLink::Vxlan, rt)? {
+            if let Some(index) = links.index(RouteLink::Vxlan, rt).await? {
                 let change = Change {
                     up: Some(true),
                     mtu: Some(*mtu),
                     mac: Some(mac.octets()),
                     ..Change::default()
                 };
-                rt.change_link(index, &change)?;
+                rt.change_link(index, &change).await?;
             }
         }
         Operation::DisableChecksumOffload => {
@@ -111,18 +129,18 @@ fn apply_op(op: &Operation, kernel: &mut Kernel, links: &mut Links, sysctls: &Sy
                 .set_tx_checksum(VXLAN_NAME, false)
                 .map_err(|error| anyhow!("turn off tx-checksumming of {VXLAN_NAME}: {error}"))?;
         }
-        Operation::DeleteUnexpectedRoute(route) => rt.delete_route(*route)?,
+        Operation::DeleteUnexpectedRoute(route) => rt.delete_route(*route).await?,
         Operation::Delete(entry) => {
             // Without its link, the entry is gone too.
-            if let Some(link) = links.index(entry.over(), rt)? {
-                delete(*entry, link, rt)?;
+            if let Some(link) = links.index(entry.over(), rt).await? {
+                delete(*entry, link, rt).await?;
             }
         }
         Operation::Set(entry) => {
             let (entry, over) = (*entry, entry.over());
-            let link = links.index(over, rt)?;
+            let link = links.index(over, rt).await?;
             let link = link.ok_or_else(|| anyhow!("{entry}: there is no link {over} yet"))?;
-            set(entry, link, rt)?;
+            set(entry, link, rt).await?;
         }
         // Parameters of the overlay's own links need no record: they disappear with the link.
         Operation::Sysctl { name, value } if name.split('/').any(|part| OWN_LINKS.contains(&part)) => {
@@ -130,7 +148,7 @@ fn apply_op(op: &Operation, kernel: &mut Kernel, links: &mut Links, sysctls: &Sy
         }
         Operation::Sysctl { name, value } => sysctls.set(name, value)?,
         Operation::SolicitRouters(name) => {
-            if let Some(link) = rt.link(name)? {
+            if let Some(link) = rt.link(name).await? {
                 solicit::routers(link.index).map_err(|error| {
                     anyhow!("solicit routers on {name}: {error}; the IPv6 default route returns with their next advertisement")
                 })?;
@@ -153,14 +171,14 @@ fn apply_op(op: &Operation, kernel: &mut Kernel, links: &mut Links, sysctls: &Sy
     Ok(())
 }
 
-fn add_link(link: &VxlanLink, rt: &mut Rtnl) -> anyhow::Result<()> {
+async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()> {
     let VxlanLink { vxlan, mac, mtu, .. } = link;
-    let Err(error) = rt.add_vxlan(VXLAN_NAME, vxlan, Some(mac.octets()), *mtu) else {
+    let Err(error) = rt.add_vxlan(VXLAN_NAME, vxlan, Some(mac.octets()), *mtu).await else {
         return Ok(());
     };
     let is_same = |other: &Link| matches!(&other.kind, Kind::Vxlan(other) if (other.vni, other.port) == (vxlan.vni, vxlan.port));
     let links = if error.is_exists() {
-        rt.links()?
+        rt.links().await?
     } else {
         Vec::new()
     };
@@ -194,21 +212,27 @@ fn port_taken(port: u16, error: rt::Error) -> anyhow::Error {
     anyhow!("UDP port {port} is in use{by}: stop that program, or choose another --vxlan-port on all nodes")
 }
 
-fn set(entry: Entry, link: u32, rt: &mut Rtnl) -> Result<(), rt::Error> {
+async fn set(entry: Entry, link: u32, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {
     match entry {
-        Entry::Address(net) => rt.replace_address(Address { link, net }),
-        Entry::Fdb { mac, destination } => rt.replace_fdb(fdb_entry(link, mac, destination)),
-        Entry::Neighbour { address, mac } => rt.replace_neighbour(neighbour(link, address, mac)),
-        Entry::Route { .. } => route(&entry, link).map_or(Ok(()), |route| rt.replace_route(route)),
+        Entry::Address(net) => rt.replace_address(Address { link, net }).await,
+        Entry::Fdb { mac, destination } => rt.replace_fdb(fdb_entry(link, mac, destination)).await,
+        Entry::Neighbour { address, mac } => rt.replace_neighbour(neighbour(link, address, mac)).await,
+        Entry::Route { .. } => match route(&entry, link) {
+            Some(route) => rt.replace_route(route).await,
+            None => Ok(()),
+        },
     }
 }
 
-fn delete(entry: Entry, link: u32, rt: &mut Rtnl) -> Result<(), rt::Error> {
+async fn delete(entry: Entry, link: u32, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {
     match entry {
-        Entry::Address(net) => rt.delete_address(Address { link, net }),
-        Entry::Fdb { mac, destination } => rt.delete_fdb(fdb_entry(link, mac, destination)),
-        Entry::Neighbour { address, mac } => rt.delete_neighbour(neighbour(link, address, mac)),
-        Entry::Route { .. } => route(&entry, link).map_or(Ok(()), |route| rt.delete_route(route)),
+        Entry::Address(net) => rt.delete_address(Address { link, net }).await,
+        Entry::Fdb { mac, destination } => rt.delete_fdb(fdb_entry(link, mac, destination)).await,
+        Entry::Neighbour { address, mac } => rt.delete_neighbour(neighbour(link, address, mac)).await,
+        Entry::Route { .. } => match route(&entry, link) {
+            Some(route) => rt.delete_route(route).await,
+            None => Ok(()),
+        },
     }
 }
 

@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use svcnet_api::types::{CidrList, Vni};
 use svcnet_netlink::ethtool::Ethtool;
+use svcnet_netlink::rt::{Blocking, Shared};
 use svcnet_netlink::underlay::Choice;
 use svcnet_netlink::{Rtnl, nft};
 
@@ -118,17 +119,30 @@ impl fmt::Display for Mode {
 }
 
 /// Sockets to the kernel of one network namespace.
-pub struct Kernel {
-    pub rt: Rtnl,
+pub struct Kernel<S = Blocking> {
+    pub rt: Rtnl<S>,
     pub nft: nft::Socket,
     pub ethtool: Ethtool,
 }
 
 impl Kernel {
-    /// In the namespace of the calling thread.
+    /// In the namespace of the calling thread. [`observe`] and [`apply`] return their results.
     pub fn open() -> Result<Self, KernelError> {
+        Self::with(Rtnl::open()?)
+    }
+}
+
+impl Kernel<Shared> {
+    /// The same for a task: [`observe`] and [`apply`] return futures.
+    pub fn shared() -> Result<Self, KernelError> {
+        Self::with(Rtnl::shared()?)
+    }
+}
+
+impl<S> Kernel<S> {
+    fn with(rt: Rtnl<S>) -> Result<Self, KernelError> {
         Ok(Self {
-            rt: Rtnl::open()?,
+            rt,
             nft: nft::Socket::open()?,
             ethtool: Ethtool::open().map_err(KernelError::Ethtool)?,
         })

@@ -22,6 +22,7 @@ use svcnet_netlink::nft::{
     self, Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Hook, PRIORITY_SRCNAT, Rule,
     Ruleset, Set, Socket, Table,
 };
+use svcnet_netlink::rt::Shared;
 
 use crate::desired::{Desired, Masquerade};
 use crate::{Kernel, KernelError};
@@ -128,8 +129,11 @@ fn guards(family: Family, masquerade: &Masquerade, pods: &[IpNet]) -> Vec<Rule> 
 }
 
 /// Ends the connections from pods to other nodes whose source this host has lost. The kernel does that only for masqueraded ones.
-pub(crate) fn end_stale_connections(kernel: &mut Kernel, desired: &Desired) -> Result<(), KernelError> {
-    let (own, pods) = (kernel.rt.addresses(None)?, &desired.masquerade.sources);
+pub(crate) async fn end_stale_connections(
+    kernel: &mut Kernel<Shared>,
+    desired: &Desired,
+) -> Result<(), KernelError> {
+    let (own, pods) = (kernel.rt.addresses(None).await?, &desired.masquerade.sources);
     let is_stale = |entry: &Entry| {
         let (pod, source) = (entry.original.source.ip(), entry.reply.destination.ip());
         source != pod

@@ -7,6 +7,7 @@ use svcnet_api::types::MacAddr;
 use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
+use svcnet_netlink::rt::{Answer, Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::{self, NoUnderlay};
 use svcnet_netlink::{Rtnl, nft, rt, sysctl};
@@ -28,30 +29,41 @@ pub fn is_router(sysctls: &Sysctls) -> bool {
 }
 
 /// Reads the state that the overlay depends on, on a host that is not a router itself.
-pub fn facts(config: &Config, rt: &mut Rtnl) -> Result<Result<Facts, NoUnderlay>, rt::Error> {
+pub fn facts<'a, S: Socket>(
+    config: &'a Config,
+    rt: &'a mut Rtnl<S>,
+) -> Answer<'a, S, Result<Facts, NoUnderlay>> {
     facts_of(config, false, rt)
 }
 
 /// Reads the state that the overlay depends on. For `is_router`, see [`is_router`].
-pub fn facts_of(
+pub fn facts_of<'a, S: Socket>(
+    config: &'a Config,
+    is_router: bool,
+    rt: &'a mut Rtnl<S>,
+) -> Answer<'a, S, Result<Facts, NoUnderlay>> {
+    rt.run(|mut rt| async move { read_facts(config, is_router, &mut rt).await })
+}
+
+async fn read_facts(
     config: &Config,
     is_router: bool,
-    rt: &mut Rtnl,
+    rt: &mut Rtnl<Shared>,
 ) -> Result<Result<Facts, NoUnderlay>, rt::Error> {
-    let underlay = match underlay::find(rt, &config.underlay, &OWN_LINKS)? {
+    let underlay = match underlay::find(rt, &config.underlay, &OWN_LINKS).await? {
         Ok(underlay) => underlay,
         Err(none) => return Ok(Err(none)),
     };
-    let gateways = match rt.link(BRIDGE_NAME)?.filter(|bridge| bridge.up) {
-        Some(bridge) => rt.addresses(Some(bridge.index))?,
+    let gateways = match rt.link(BRIDGE_NAME).await?.filter(|bridge| bridge.up) {
+        Some(bridge) => rt.addresses(Some(bridge.index)).await?,
         None => Vec::new(),
     };
-    let routes = routes(rt, None, None)?;
+    let routes = routes(rt, None, None).await?;
     let on_link = routes
         .iter()
         .filter(|route| matches!(config.mode, Mode::Direct | Mode::Auto) && route.link == underlay.link);
-    let links = rt.links()?;
-    let addresses = rt.addresses(Some(underlay.link))?;
+    let links = rt.links().await?;
+    let addresses = rt.addresses(Some(underlay.link)).await?;
     Ok(Ok(Facts {
         addresses: addresses.iter().map(|address| address.net.addr()).collect(),
         on_link: on_link.filter_map(on_link_net).collect(),
@@ -65,14 +77,18 @@ pub fn facts_of(
                 (!is_own).then(|| (route.destination, link.name.clone()))
             })
             .collect(),
-        advertised: advertised(underlay.link, is_router, links, &routes, rt)?,
+        advertised: advertised(underlay.link, is_router, links, &routes, rt).await?,
         corrupts: false,
         underlay,
     }))
 }
 
-fn routes(rt: &mut Rtnl, protocol: Option<u8>, link: Option<u32>) -> Result<Vec<Route>, rt::Error> {
-    rt.routes(RouteFilter { protocol, link })
+async fn routes(
+    rt: &mut Rtnl<Shared>,
+    protocol: Option<u8>,
+    link: Option<u32>,
+) -> Result<Vec<Route>, rt::Error> {
+    rt.routes(RouteFilter { protocol, link }).await
 }
 
 /// Whether another program has set a route into the pod networks.
@@ -84,14 +100,14 @@ pub(crate) fn is_foreign(config: &Config, route: &Route) -> bool {
 /// The links whose router advertisements the kernel ignores once it forwards: the underlay and physical links, whose
 /// router may still be down, and links with an autoconfigured address or route. Other links, such as those to containers,
 /// must not add routes to the node.
-fn advertised(
+async fn advertised(
     underlay: u32,
     is_router: bool,
     links: Vec<Link>,
     routes: &[Route],
-    rt: &mut Rtnl,
+    rt: &mut Rtnl<Shared>,
 ) -> Result<Vec<String>, rt::Error> {
-    let autoconfigured = rt.autoconfigured()?;
+    let autoconfigured = rt.autoconfigured().await?;
     let links = links.into_iter().filter(|link| {
         let mut routes = routes.iter().filter(|route| route.link == link.index);
         let is_physical = link.kind == Kind::Device && !link.loopback && link.master.is_none();
@@ -126,16 +142,18 @@ pub struct Links {
 }
 
 impl Links {
-    pub fn read(rt: &mut Rtnl, facts: &Facts) -> Result<Self, rt::Error> {
-        let mut wireguard = [None; 3];
-        for (index, channel) in wireguard.iter_mut().zip(Channel::ALL) {
-            *index = rt.link(channel.link())?.map(|link| link.index);
-        }
-        Ok(Self {
-            wireguard,
-            vxlan: rt.link(VXLAN_NAME)?.map(|link| link.index),
-            underlay: facts.underlay.link,
-            bridge: rt.link(BRIDGE_NAME)?.map(|link| link.index),
+    pub fn read<'a, S: Socket>(rt: &'a mut Rtnl<S>, facts: &'a Facts) -> Answer<'a, S, Self> {
+        rt.run(|mut rt| async move {
+            let mut wireguard = [None; 3];
+            for (index, channel) in wireguard.iter_mut().zip(Channel::ALL) {
+                *index = rt.link(channel.link()).await?.map(|link| link.index);
+            }
+            Ok(Self {
+                wireguard,
+                vxlan: rt.link(VXLAN_NAME).await?.map(|link| link.index),
+                underlay: facts.underlay.link,
+                bridge: rt.link(BRIDGE_NAME).await?.map(|link| link.index),
+            })
         })
     }
 
@@ -159,52 +177,55 @@ impl Links {
 }
 
 /// Reads the objects that the overlay owns.
-pub fn observe(
-    kernel: &mut Kernel,
-    facts: &Facts,
-    desired: &Desired,
-) -> Result<(Observed, Links), KernelError> {
+pub fn observe<'a, S: Socket>(
+    kernel: &'a mut Kernel<S>,
+    facts: &'a Facts,
+    desired: &'a Desired,
+) -> S::Output<'a, Result<(Observed, Links), KernelError>> {
     let Kernel { rt, nft, ethtool } = kernel;
-    let mut observed = Observed::default();
-    let links = Links::read(rt, facts)?;
-    let mut routes_found = routes(rt, Some(PROTOCOL_SVCNET), None)?;
-    if let Some(index) = links.vxlan {
-        let foreign = |route: &Route| ![PROTOCOL_SVCNET, PROTOCOL_KERNEL].contains(&route.protocol);
-        routes_found.extend(routes(rt, None, Some(index))?.into_iter().filter(foreign));
-        read_entries(rt, index, &mut observed)?;
-        observed.link = rt.link_at(index)?.map(|link| ObservedLink {
-            mac: link.mac.map(MacAddr::new),
-            mtu: link.mtu,
-            up: link.up,
-            // Links of other kinds may not support the request; they are replaced anyway.
-            has_checksum_offload: ethtool.tx_checksum(VXLAN_NAME).unwrap_or(true),
-            vxlan: match link.kind {
-                Kind::Vxlan(vxlan) => Some(vxlan),
-                _ => None,
-            },
-        });
-    }
-    for route in routes_found {
-        match links.entry(&route) {
-            Some(entry) => _ = observed.entries.insert(entry),
-            None => observed.unexpected_routes.push(UnexpectedRoute {
-                route,
-                over_vxlan: Some(route.link) == links.vxlan,
-            }),
+    rt.run(|mut rt| async move {
+        let rt = &mut rt;
+        let mut observed = Observed::default();
+        let links = Links::read(rt, facts).await?;
+        let mut routes_found = routes(rt, Some(PROTOCOL_SVCNET), None).await?;
+        if let Some(index) = links.vxlan {
+            let foreign = |route: &Route| ![PROTOCOL_SVCNET, PROTOCOL_KERNEL].contains(&route.protocol);
+            routes_found.extend(routes(rt, None, Some(index)).await?.into_iter().filter(foreign));
+            read_entries(rt, index, &mut observed).await?;
+            observed.link = rt.link_at(index).await?.map(|link| ObservedLink {
+                mac: link.mac.map(MacAddr::new),
+                mtu: link.mtu,
+                up: link.up,
+                // Links of other kinds may not support the request; they are replaced anyway.
+                has_checksum_offload: ethtool.tx_checksum(VXLAN_NAME).unwrap_or(true),
+                vxlan: match link.kind {
+                    Kind::Vxlan(vxlan) => Some(vxlan),
+                    _ => None,
+                },
+            });
         }
-    }
-    if holds_masquerade(nft, desired)? {
-        observed
-            .nodes
-            .extend(masquerade::read_nodes(nft, &desired.masquerade)?);
-        observed.masquerade = Some(desired.masquerade.clone());
-    }
-    observed.shared_filter = holds_shared_filter(nft, desired)?.then(|| desired.shared_filter.clone());
-    let sysctls = desired.sysctls.keys();
-    observed.sysctls = sysctls
-        .filter_map(|name| Some((name.clone(), sysctl::read(name).ok()?)))
-        .collect();
-    Ok((observed, links))
+        for route in routes_found {
+            match links.entry(&route) {
+                Some(entry) => _ = observed.entries.insert(entry),
+                None => observed.unexpected_routes.push(UnexpectedRoute {
+                    route,
+                    over_vxlan: Some(route.link) == links.vxlan,
+                }),
+            }
+        }
+        if holds_masquerade(nft, desired)? {
+            observed
+                .nodes
+                .extend(masquerade::read_nodes(nft, &desired.masquerade)?);
+            observed.masquerade = Some(desired.masquerade.clone());
+        }
+        observed.shared_filter = holds_shared_filter(nft, desired)?.then(|| desired.shared_filter.clone());
+        let sysctls = desired.sysctls.keys();
+        observed.sysctls = sysctls
+            .filter_map(|name| Some((name.clone(), sysctl::read(name).ok()?)))
+            .collect();
+        Ok((observed, links))
+    })
 }
 
 /// Whether the nftables table is as desired.
@@ -228,19 +249,24 @@ pub fn holds_shared_filter(nft: &mut nft::Socket, desired: &Desired) -> Result<b
 }
 
 /// Reads the addresses, neighbours and forwarding entries of the VXLAN link.
-fn read_entries(rt: &mut Rtnl, link: u32, observed: &mut Observed) -> Result<(), rt::Error> {
-    let addresses = rt.addresses(Some(link))?.into_iter().map(|address| address.net);
+async fn read_entries(rt: &mut Rtnl<Shared>, link: u32, observed: &mut Observed) -> Result<(), rt::Error> {
+    let addresses = rt
+        .addresses(Some(link))
+        .await?
+        .into_iter()
+        .map(|address| address.net);
     let entries = &mut observed.entries;
     entries.extend(addresses.filter(|net| !is_link_local(*net)).map(Entry::Address));
     entries.extend(
-        rt.neighbours(link)?
+        rt.neighbours(link)
+            .await?
             .into_iter()
             .map(|neighbour| Entry::Neighbour {
                 address: neighbour.address,
                 mac: MacAddr::new(neighbour.mac),
             }),
     );
-    entries.extend(rt.fdb(link)?.into_iter().map(|entry| Entry::Fdb {
+    entries.extend(rt.fdb(link).await?.into_iter().map(|entry| Entry::Fdb {
         mac: MacAddr::new(entry.mac),
         destination: entry.destination,
     }));

@@ -16,6 +16,7 @@ use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::VXLAN_NAME;
 use svcnet_api::wireguard::{ANNOTATION, Announcement};
 use svcnet_netlink::monitor::{Group, Monitor};
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::vxlan_overhead;
 use svcnet_runtime::{
@@ -58,10 +59,12 @@ pub struct Overlay {
     /// The nodes with `--overlay wireguard`.
     encrypting: Index<()>,
     view: View,
-    kernel: Kernel,
+    kernel: Kernel<Shared>,
     sysctls: Sysctls,
     /// The result of the last sync, kept up to date with changes of peers.
     current: Option<Current>,
+    /// The operations for changes of peers that `current` has and the kernel lacks.
+    pending: Plan,
     probes: Probes,
     /// Set while this node has WireGuard.
     mesh: Option<Box<Mesh>>,
@@ -99,9 +102,8 @@ impl Overlay {
 
     /// As [`new`](Self::new), with the given watch events of Nodes.
     pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
-        let mut kernel = Kernel::open()?;
         Ok(Self {
-            mesh: Mesh::new(config.mode, ctx, &mut kernel.rt)?.map(Box::new),
+            mesh: Mesh::new(config.mode, ctx)?.map(Box::new),
             config,
             component: ctx.health.component("overlay"),
             shutdown: ctx.shutdown.clone(),
@@ -112,9 +114,10 @@ impl Overlay {
             nodes: Index::default(),
             encrypting: Index::default(),
             view: View::new(&ctx.node_name),
-            kernel,
+            kernel: Kernel::shared()?,
             sysctls: Sysctls::new(&ctx.run_dir, "overlay"),
             current: None,
+            pending: Plan::default(),
             probes: Probes::default(),
             client: ctx.client.clone(),
             announced: Announced::default(),
@@ -201,6 +204,15 @@ impl Reconciler for Overlay {
         }
     }
 
+    async fn apply_pending(&mut self) -> Trigger {
+        let plan = std::mem::take(&mut self.pending);
+        let Some(Current { facts, .. }) = &self.current else {
+            return Trigger::Nothing;
+        };
+        let errors = self.apply(&plan, facts.underlay.link).await;
+        if errors.is_empty() { Trigger::Nothing } else { NOW }
+    }
+
     fn is_listed(&self) -> bool {
         self.nodes.is_synced()
     }
@@ -210,7 +222,8 @@ impl Reconciler for Overlay {
             &self.config,
             observe::is_router(&self.sysctls),
             &mut self.kernel.rt,
-        )?;
+        )
+        .await?;
         let facts = facts.map_err(|none| SyncError::Failed(none.to_string()))?;
         self.probes.send_from(&facts, self.config.verify_every);
         let facts = Facts {
@@ -239,11 +252,11 @@ impl Reconciler for Overlay {
         self.sync_wireguard(&facts).await?;
         let desired = desired(&self.config, &self.view, &facts);
         let desired = desired.map_err(|waiting| SyncError::Waiting(waiting.to_string()))?;
-        let (observed, mut links) = observe::observe(&mut self.kernel, &facts, &desired)?;
+        let (observed, mut links) = observe::observe(&mut self.kernel, &facts, &desired).await?;
         let plan = plan(&desired, &observed);
-        let errors = self.apply(&plan, facts.underlay.link);
+        let errors = self.apply(&plan, facts.underlay.link).await;
         if observed.masquerade.is_none()
-            && let Err(error) = masquerade::end_stale_connections(&mut self.kernel, &desired)
+            && let Err(error) = masquerade::end_stale_connections(&mut self.kernel, &desired).await
         {
             tracing::warn!(%error, "cannot clear stale connections");
         }
@@ -252,7 +265,7 @@ impl Reconciler for Overlay {
             .iter()
             .any(|op| matches!(op, Operation::AddLink(_) | Operation::DeleteLink))
         {
-            links = Links::read(&mut self.kernel.rt, &facts)?;
+            links = Links::read(&mut self.kernel.rt, &facts).await?;
         }
         self.current = Some(Current {
             facts,
@@ -326,14 +339,15 @@ impl Overlay {
         replace(&self.announced.desired, desired);
     }
 
-    /// Applies the new state of a node. A change of this node's own Node triggers a sync, and so does any with WireGuard.
+    /// Takes the new state of a node. A change of this node's own Node triggers a sync, and so does any with WireGuard.
     fn update_node(&mut self, key: &ObjectKey) -> Trigger {
         let (name, next) = (&key.name, self.nodes.get(key).cloned());
         self.probes.is_stale = true;
         match &mut self.current {
             Some(Current { facts, desired, .. }) if *name != self.view.own_name && self.mesh.is_none() => {
                 let plan = desired.update_node(&self.config, &mut self.view, facts, name, next);
-                self.apply_update(&plan)
+                self.pending.ops.extend(plan.ops);
+                Trigger::Nothing
             }
             _ => {
                 self.view.set(name, next);
@@ -362,7 +376,8 @@ impl Overlay {
             ),
         }
         let plan = desired.update_path_mtu(&self.config, &mut self.view, facts, name, mtu);
-        self.apply_update(&plan)
+        self.pending.ops.extend(plan.ops);
+        Trigger::Nothing
     }
 
     fn update_checksums(&mut self, checksums: Checksums) -> Trigger {
@@ -379,24 +394,12 @@ impl Overlay {
         NOW
     }
 
-    fn apply_update(&mut self, plan: &Plan) -> Trigger {
-        let Some(Current { facts, .. }) = &self.current else {
-            return NOW;
-        };
-        let underlay = facts.underlay.link;
-        if self.apply(plan, underlay).is_empty() {
-            Trigger::Nothing
-        } else {
-            NOW
-        }
-    }
-
-    fn apply(&mut self, plan: &Plan, underlay: u32) -> Vec<anyhow::Error> {
+    async fn apply(&mut self, plan: &Plan, underlay: u32) -> Vec<anyhow::Error> {
         if plan.is_empty() {
             return Vec::new();
         }
         let start = Instant::now();
-        let errors = apply::apply(plan, &mut self.kernel, underlay, &self.sysctls);
+        let errors = apply::apply(plan, &mut self.kernel, underlay, &self.sysctls).await;
         for op in &plan.ops {
             tracing::debug!(%op, "applied");
         }

@@ -1,4 +1,4 @@
-//! The number of requests to the kernel for a change of one node does not depend on the number of nodes.
+//! The overlay among a thousand nodes.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::Change;
 use svcnet_netlink::netns::OwnedNetNs;
@@ -25,9 +26,8 @@ fn peer(n: u32, host: u8) -> NodeNet {
     }
 }
 
-/// The number of requests for each kind of change with this many peers.
-fn requests(mode: Mode, peers: u32) -> BTreeMap<&'static str, u32> {
-    let config = Config {
+fn config(mode: Mode) -> Config {
+    Config {
         mode,
         underlay: Choice::default(),
         vni: svcnet_api::types::Vni::new(1).unwrap(),
@@ -36,23 +36,38 @@ fn requests(mode: Mode, peers: u32) -> BTreeMap<&'static str, u32> {
         service_cidr: "10.96.0.0/12".parse().unwrap(),
         mtu: None,
         verify_every: VERIFY_EVERY,
-    };
+    }
+}
+
+/// Adds the link towards the peers, and returns its index.
+fn add_underlay(rt: &mut Rtnl) -> u32 {
+    rt.add_bridge("eth0", None, None).unwrap();
+    let link = rt.link("eth0").unwrap().unwrap().index;
+    rt.change_link(link, &Change::up()).unwrap();
+    let net = "172.16.0.1/12".parse().unwrap();
+    rt.replace_address(Address { link, net }).unwrap();
+    link
+}
+
+fn view_with(peers: u32) -> View {
+    let mut view = View::new("n1");
+    view.set("n1", Some(peer(2000, 1)));
+    for n in 0..peers {
+        view.set(&format!("peer-{n}"), Some(peer(n, 9)));
+    }
+    view
+}
+
+/// The number of requests for each kind of change with this many peers.
+fn requests(mode: Mode, peers: u32) -> BTreeMap<&'static str, u32> {
+    let config = config(mode);
     let run_dir = tempfile::tempdir().unwrap();
     let sysctls = Sysctls::new(run_dir.path(), "overlay");
     let netns = OwnedNetNs::unique("svcnet-ov-scale").unwrap();
     let count = || {
         let mut kernel = Kernel::open().unwrap();
-        kernel.rt.add_bridge("eth0", None, None).unwrap();
-        let link = kernel.rt.link("eth0").unwrap().unwrap().index;
-        kernel.rt.change_link(link, &Change::up()).unwrap();
-        let net = "172.16.0.1/12".parse().unwrap();
-        kernel.rt.replace_address(Address { link, net }).unwrap();
-
-        let mut view = View::new("n1");
-        view.set("n1", Some(peer(2000, 1)));
-        for n in 0..peers {
-            view.set(&format!("peer-{n}"), Some(peer(n, 9)));
-        }
+        let link = add_underlay(&mut kernel.rt);
+        let mut view = view_with(peers);
         let facts = observe::facts(&config, &mut kernel.rt).unwrap().unwrap();
         let mut wanted = desired(&config, &view, &facts).unwrap();
         let (observed, _) = observe::observe(&mut kernel, &facts, &wanted).unwrap();
@@ -100,4 +115,33 @@ fn changes_take_as_many_requests_with_a_thousand_nodes_as_with_ten() {
             "{few:?}"
         );
     }
+}
+
+#[test]
+fn a_task_sets_up_a_thousand_peers_and_reads_them_back() {
+    let (config, view) = (config(Mode::Vxlan), view_with(1000));
+    let run_dir = tempfile::tempdir().unwrap();
+    let sysctls = Sysctls::new(run_dir.path(), "overlay");
+    let in_task = async {
+        let mut blocking = Kernel::open().unwrap();
+        let link = add_underlay(&mut blocking.rt);
+        let mut kernel = Kernel::shared().unwrap();
+        let facts = observe::facts(&config, &mut kernel.rt).await.unwrap().unwrap();
+        let wanted = desired(&config, &view, &facts).unwrap();
+        let (empty, _) = observe::observe(&mut kernel, &facts, &wanted).await.unwrap();
+        let errors = apply::apply(&plan(&wanted, &empty), &mut kernel, link, &sysctls).await;
+        assert!(errors.is_empty(), "{errors:?}");
+
+        let (observed, _) = observe::observe(&mut kernel, &facts, &wanted).await.unwrap();
+        assert!(observed.entries.len() > 3000, "{}", observed.entries.len());
+        assert_eq!(plan(&wanted, &observed), Plan::default());
+        let (through_socket, _) = observe::observe(&mut blocking, &facts, &wanted).unwrap();
+        assert_eq!(observed.entries, through_socket.entries);
+    };
+    let netns = OwnedNetNs::unique("svcnet-ov-task").unwrap();
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.unwrap().block_on(in_task);
+    };
+    netns.run(run).unwrap();
 }

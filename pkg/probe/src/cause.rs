@@ -12,7 +12,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::route::{Packet, RouteFilter, RouteLookup};
-use svcnet_netlink::rt;
+use svcnet_netlink::rt::{self, Shared};
 use svcnet_runtime::shared_address::SharedAddress;
 
 use crate::ask;
@@ -88,7 +88,7 @@ pub(crate) async fn find(
     failed: &[ProbeTarget],
     silent: &Peers,
 ) -> BTreeMap<ProbeTarget, Cause> {
-    match misrouted(setting) {
+    match misrouted(setting).await {
         // No reply can arrive, so other causes do not matter.
         Ok(Some(cause)) => {
             return failed
@@ -119,7 +119,7 @@ pub(crate) async fn find(
         };
         causes.extend(obstacle.map(|obstacle| (target.clone(), Cause::Firewall { obstacle })));
     }
-    causes.extend(addresses_here(&setting.hosts).unwrap_or_else(|error| {
+    causes.extend(addresses_here(&setting.hosts).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot read the addresses of this host");
         BTreeMap::new()
     }));
@@ -174,13 +174,17 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
 }
 
 /// The link to which packets for the pod network go, if that is not the pods' bridge.
-fn misrouted(setting: &Setting) -> Result<Option<Cause>, rt::Error> {
-    let mut rt = Rtnl::open()?;
+async fn misrouted(setting: &Setting) -> Result<Option<Cause>, rt::Error> {
+    let mut rt = Rtnl::shared()?;
     for address in setting.probe_source.addresses() {
-        let RouteLookup::Along(route) = rt.way_of(Packet::to(*address))? else {
+        let RouteLookup::Along(route) = rt.way_of(Packet::to(*address)).await? else {
             continue;
         };
-        let Some(link) = rt.link_at(route.link)?.filter(|link| link.name != BRIDGE_NAME) else {
+        let Some(link) = rt
+            .link_at(route.link)
+            .await?
+            .filter(|link| link.name != BRIDGE_NAME)
+        else {
             continue;
         };
         let name = format!("link {}", link.name);
@@ -189,7 +193,9 @@ fn misrouted(setting: &Setting) -> Result<Option<Cause>, rt::Error> {
             return Ok(Some(Cause::Leftover { leftover }));
         }
         return Ok(Some(Cause::Route {
-            network: network(&mut rt, link.index, *address)?.unwrap_or(route.destination),
+            network: network(&mut rt, link.index, *address)
+                .await?
+                .unwrap_or(route.destination),
             link: link.name,
         }));
     }
@@ -197,18 +203,18 @@ fn misrouted(setting: &Setting) -> Result<Option<Cause>, rt::Error> {
 }
 
 /// The peers whose own address this host also has.
-fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarget, Cause>, rt::Error> {
+async fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarget, Cause>, rt::Error> {
     let mut found = BTreeMap::new();
     if hosts.is_empty() {
         return Ok(found);
     }
-    let mut rt = Rtnl::open()?;
-    let addresses = rt.addresses(None)?;
+    let mut rt = Rtnl::shared()?;
+    let addresses = rt.addresses(None).await?;
     for (node, address) in hosts {
         let Some(here) = addresses.iter().find(|here| here.net.addr() == *address) else {
             continue;
         };
-        let link = rt.link_at(here.link)?.map(|link| link.name);
+        let link = rt.link_at(here.link).await?.map(|link| link.name);
         let cause = Cause::AddressHere {
             node: node.clone(),
             address: *address,
@@ -220,12 +226,16 @@ fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarget, Ca
 }
 
 /// The most specific network of an address on a link.
-fn network(rt: &mut Rtnl, link: u32, address: IpAddr) -> Result<Option<IpNet>, rt::Error> {
+async fn network(rt: &mut Rtnl<Shared>, link: u32, address: IpAddr) -> Result<Option<IpNet>, rt::Error> {
     let filter = RouteFilter {
         link: Some(link),
         protocol: None,
     };
-    let networks = rt.routes(filter)?.into_iter().map(|route| route.destination);
+    let networks = rt
+        .routes(filter)
+        .await?
+        .into_iter()
+        .map(|route| route.destination);
     Ok(networks
         .filter(|net| net.contains(&address))
         .max_by_key(IpNet::prefix_len))

@@ -57,6 +57,11 @@ pub trait Reconciler {
     /// Dropping the future must not lose an event: await only the event itself.
     fn next(&mut self) -> impl Future<Output = Option<Trigger>> + Send;
 
+    /// Applies what a batch of events has changed, for a role that can do so without a sync.
+    fn apply_pending(&mut self) -> impl Future<Output = Trigger> + Send {
+        std::future::ready(Trigger::Nothing)
+    }
+
     /// Whether all initial lists have arrived. Until then, an object may just be late, so nothing is synced.
     fn is_listed(&self) -> bool;
 
@@ -102,6 +107,7 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
                         None => break,
                     }
                 }
+                schedule.take(role.apply_pending().await);
             }
             _ = checks.tick(), if is_listed => schedule.take(role.check()),
             () = sleep_until(schedule.next), if is_listed => {}
@@ -226,5 +232,66 @@ mod tests {
         health.until_ready(&["fake"]).await;
         drop(sender);
         running.await.unwrap();
+    }
+
+    /// Applies its events without a sync, and fails at a zero.
+    struct Incremental {
+        events: mpsc::UnboundedReceiver<u8>,
+        pending: Vec<u8>,
+        calls: mpsc::UnboundedSender<String>,
+    }
+
+    impl Reconciler for Incremental {
+        const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+        async fn next(&mut self) -> Option<Trigger> {
+            self.pending.push(self.events.recv().await?);
+            Some(Trigger::Nothing)
+        }
+
+        async fn apply_pending(&mut self) -> Trigger {
+            let pending = std::mem::take(&mut self.pending);
+            tokio::task::yield_now().await;
+            _ = self.calls.send(format!("apply {pending:?}"));
+            if pending.contains(&0) {
+                Trigger::Sync
+            } else {
+                Trigger::Nothing
+            }
+        }
+
+        fn is_listed(&self) -> bool {
+            true
+        }
+
+        async fn sync(&mut self) -> Result<(), SyncError> {
+            _ = self.calls.send("sync".to_string());
+            Ok(())
+        }
+
+        fn check(&mut self) -> Trigger {
+            Trigger::Nothing
+        }
+    }
+
+    #[tokio::test]
+    async fn a_burst_is_applied_once_and_only_a_failure_needs_a_sync() {
+        let (sender, events) = mpsc::unbounded_channel();
+        let (calls, mut called) = mpsc::unbounded_channel();
+        let component = Health::default().component("incremental");
+        let mut role = Incremental {
+            events,
+            pending: Vec::new(),
+            calls,
+        };
+        tokio::spawn(async move { reconcile(&mut role, &component, &CancellationToken::new()).await });
+        assert_eq!(called.recv().await.unwrap(), "sync");
+        for event in [1, 2, 3] {
+            sender.send(event).unwrap();
+        }
+        assert_eq!(called.recv().await.unwrap(), "apply [1, 2, 3]");
+        sender.send(0).unwrap();
+        assert_eq!(called.recv().await.unwrap(), "apply [0]");
+        assert_eq!(called.recv().await.unwrap(), "sync");
     }
 }

@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::{Change as LinkChange, Kind, Link};
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::{Change, Device, KIND, PeerChange, Wireguard};
 
 use crate::userspace::{control, process};
@@ -45,16 +46,16 @@ impl Devices {
     }
 
     /// Returns the device of this name, up and with this port and MTU. Creates or replaces it as needed.
-    pub fn ensure(
+    pub async fn ensure(
         &mut self,
-        rt: &mut Rtnl,
+        rt: &mut Rtnl<Shared>,
         name: &'static str,
         port: u16,
         mtu: u32,
     ) -> anyhow::Result<Handle> {
-        let link = match rt.link(name)? {
+        let link = match rt.link(name).await? {
             Some(link) if self.is_reusable(&link, port)? => link,
-            _ => self.create(rt, name, port)?,
+            _ => self.create(rt, name, port).await?,
         };
         let is_tun = link.kind == Kind::Other("tun".to_string());
         let handle = Handle {
@@ -75,7 +76,7 @@ impl Devices {
                 mtu: Some(mtu),
                 ..LinkChange::up()
             };
-            match rt.change_link(link.index, &change) {
+            match rt.change_link(link.index, &change).await {
                 Err(error) if error.is_in_use() => bail!(process::port_in_use(port)),
                 changed => changed?,
             }
@@ -96,11 +97,11 @@ impl Devices {
         }
     }
 
-    fn create(&self, rt: &mut Rtnl, name: &str, port: u16) -> anyhow::Result<Link> {
+    async fn create(&self, rt: &mut Rtnl<Shared>, name: &str, port: u16) -> anyhow::Result<Link> {
         // Fails without a former process, and may fail with one of another release.
         let former = control::read(&self.socket(name)).unwrap_or_default();
-        rt.delete_link_named(name)?;
-        match rt.add_wireguard(name) {
+        rt.delete_link_named(name).await?;
+        match rt.add_wireguard(name).await {
             Err(error) if error.is_unsupported() => {
                 let directory = &self.run_dir;
                 std::fs::create_dir_all(directory)
@@ -119,7 +120,8 @@ impl Devices {
             }
             added => added?,
         }
-        rt.link(name)?
+        rt.link(name)
+            .await?
             .with_context(|| format!("link {name} has disappeared"))
     }
 

@@ -29,7 +29,9 @@ impl End {
         rt.move_link(index, &netns).unwrap();
         let set_up = || {
             let (mut rt, mut devices) = (Rtnl::open().unwrap(), Devices::new(Path::new("/nonexistent")));
-            let handle = devices.ensure(&mut rt, "wg0", number.into(), 1420).unwrap();
+            let borrowed = &mut devices;
+            let ensure = |mut rt| async move { borrowed.ensure(&mut rt, "wg0", number.into(), 1420).await };
+            let handle = rt.run(ensure).unwrap();
             devices.change(handle, &[key.change()]).unwrap();
             let net = IpNet::new([10, 0, 0, number].into(), 24).unwrap();
             let link = handle.index;

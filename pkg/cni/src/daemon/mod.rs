@@ -25,6 +25,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Kind;
 use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
 use svcnet_netlink::probe_source::ProbeSource;
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::{self, TooSmallForIpv6};
 use svcnet_runtime::backoff::Backoff;
@@ -79,7 +80,7 @@ impl CniDaemon {
             data_dir: ctx.data_dir.clone(),
             socket: socket_path(&ctx.run_dir),
             config,
-            rt: Rtnl::open()?,
+            rt: Rtnl::shared()?,
             component,
             backoff: Backoff::default(),
             own: None,
@@ -144,7 +145,8 @@ impl CniDaemon {
                         self.maintainer.reconcile();
                         tokio::spawn(claims::delete_released(self.server.client.clone()));
                     }
-                    next_pass = Instant::now() + self.maintainer.pass();
+                    let pause = self.maintainer.pass().await;
+                    next_pass = Instant::now() + pause;
                 }
                 () = self.server.untidy.notified() => {
                     next_pass = next_pass.min(Instant::now() + TIDY);
@@ -224,7 +226,7 @@ struct BridgeMaintainer {
     data_dir: PathBuf,
     socket: PathBuf,
     config: Config,
-    rt: Rtnl,
+    rt: Rtnl<Shared>,
     component: Component,
     backoff: Backoff,
     own: Option<OwnNode>,
@@ -290,8 +292,8 @@ impl BridgeMaintainer {
     }
 
     /// Reconciles the pod network, and returns the delay until the next run.
-    fn pass(&mut self) -> Duration {
-        let passed = self.try_pass();
+    async fn pass(&mut self) -> Duration {
+        let passed = self.try_pass().await;
         self.in_place = passed.is_ok();
         let Err(error) = passed else {
             if self.backoff.reset() {
@@ -322,10 +324,10 @@ impl BridgeMaintainer {
         }
     }
 
-    fn try_pass(&mut self) -> anyhow::Result<()> {
+    async fn try_pass(&mut self) -> anyhow::Result<()> {
         let own = self.own.clone().filter(|own| !own.cidrs.is_empty());
         let mut own = own.with_context(|| format!("waiting for a pod CIDR for node {}", self.node_name))?;
-        let (mtu, lacks_ipv6) = self.mtu()?;
+        let (mtu, lacks_ipv6) = self.mtu().await?;
         if let Some(why) = lacks_ipv6 {
             // The overlay reports it. Pods work with IPv4 alone.
             own.cidrs.retain(|cidr| cidr.gateway().is_ipv4());
@@ -335,14 +337,14 @@ impl BridgeMaintainer {
         }
         let ports = self.server.attachments().iter().map(link::host_name).collect();
         let desired = bridge::desired(&own.cidrs, mtu, ports);
-        let kept = other_bridges::keep_filters(&mut self.rt, &self.sysctls);
+        let kept = other_bridges::keep_filters(&mut self.rt, &self.sysctls).await;
         for op in kept.context("keep iptables filtering on other bridges")? {
             tracing::info!(%op, "enabled iptables filtering on another bridge, because svcnet turns off the host-wide setting");
         }
-        let observed = bridge::observe(&mut self.rt, &desired)?;
+        let observed = bridge::observe(&mut self.rt, &desired).await?;
         let ops = bridge::plan(&desired, &observed);
         if !ops.is_empty() {
-            bridge::apply(&mut self.rt, &ops, &self.sysctls)?;
+            bridge::apply(&mut self.rt, &ops, &self.sysctls).await?;
             for op in &ops {
                 tracing::debug!(%op, "applied");
             }
@@ -357,7 +359,7 @@ impl BridgeMaintainer {
         self.server.set_network(network.clone());
         self.install()?;
         // Pods do not depend on it.
-        if let Err(error) = self.server.update_probe_namespace(&mut self.rt, &network) {
+        if let Err(error) = self.server.update_probe_namespace(&network) {
             tracing::debug!(%error, "probing the pod network from the host itself");
         }
         match &self.socket_error {
@@ -400,8 +402,8 @@ impl BridgeMaintainer {
     }
 
     /// The MTU of pods, and why it is too small for IPv6, if so.
-    fn mtu(&mut self) -> anyhow::Result<(u32, Option<TooSmallForIpv6>)> {
-        let found = underlay::find(&mut self.rt, &self.config.underlay, &OWN_LINKS);
+    async fn mtu(&mut self) -> anyhow::Result<(u32, Option<TooSmallForIpv6>)> {
+        let found = underlay::find(&mut self.rt, &self.config.underlay, &OWN_LINKS).await;
         match (found?, self.config.mtu) {
             (Ok(underlay), wanted) => {
                 self.underlay = Some(underlay.name.clone());

@@ -26,7 +26,8 @@ pub(super) struct ProbeNamespace {
 
 impl Server {
     /// Creates the namespace, or replaces it after a change of the network or the loss of its link.
-    pub(super) fn update_probe_namespace(&self, rt: &mut Rtnl, network: &Network) -> Result<(), link::Error> {
+    pub(super) fn update_probe_namespace(&self, network: &Network) -> Result<(), link::Error> {
+        let rt = &mut Rtnl::open()?;
         let mut current = lock(&self.probe_namespace);
         let is_current =
             |current: &ProbeNamespace| (&current.cidrs, current.mtu) == (&network.cidrs, network.mtu);

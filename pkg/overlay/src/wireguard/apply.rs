@@ -7,6 +7,7 @@ use svcnet_netlink::addr::Address;
 use svcnet_netlink::network_rule::NetworkRule;
 use svcnet_netlink::nft::{Family, Table};
 use svcnet_netlink::route::Route;
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_wireguard::Handle;
 
@@ -20,25 +21,33 @@ pub const ROUTING_TABLE: u32 = 11_551_820;
 /// Just before the main table.
 const RULE_PRIORITY: u32 = 32_700;
 
-pub(super) fn addresses(rt: &mut Rtnl, link: u32, desired: &BTreeSet<IpNet>) -> Result<(), rt::Error> {
-    let observed = rt.addresses(Some(link))?.into_iter().map(|address| address.net);
+pub(super) async fn addresses(
+    rt: &mut Rtnl<Shared>,
+    link: u32,
+    desired: &BTreeSet<IpNet>,
+) -> Result<(), rt::Error> {
+    let observed = rt
+        .addresses(Some(link))
+        .await?
+        .into_iter()
+        .map(|address| address.net);
     let observed: BTreeSet<IpNet> = observed.filter(|net| !is_link_local(*net)).collect();
     for net in observed.difference(desired).copied() {
-        rt.delete_address(Address { link, net })?;
+        rt.delete_address(Address { link, net }).await?;
     }
     for net in desired.difference(&observed).copied() {
         if RANGE.contains(&net) {
-            rt.replace_link_scoped_address(Address { link, net })?;
+            rt.replace_link_scoped_address(Address { link, net }).await?;
         } else {
-            rt.replace_address(Address { link, net })?;
+            rt.replace_address(Address { link, net }).await?;
         }
     }
     Ok(())
 }
 
 /// Sets the routes of [`ROUTING_TABLE`], and the rules that send packets from `sources` there.
-pub(super) fn pod_routes(
-    rt: &mut Rtnl,
+pub(super) async fn pod_routes(
+    rt: &mut Rtnl<Shared>,
     sources: &[IpNet],
     routes: &BTreeMap<IpNet, TunnelRoute>,
     devices: &BTreeMap<Channel, Handle>,
@@ -50,15 +59,15 @@ pub(super) fn pod_routes(
         })
     });
     let desired: BTreeSet<Route> = desired.collect();
-    let observed: BTreeSet<Route> = rt.routes_in(ROUTING_TABLE)?.into_iter().collect();
+    let observed: BTreeSet<Route> = rt.routes_in(ROUTING_TABLE).await?.into_iter().collect();
     for route in desired.difference(&observed) {
-        rt.replace_route_in(ROUTING_TABLE, *route)?;
+        rt.replace_route_in(ROUTING_TABLE, *route).await?;
     }
     let obsolete = observed
         .iter()
         .filter(|route| !routes.contains_key(&route.destination));
     for route in obsolete {
-        rt.delete_route_in(ROUTING_TABLE, *route)?;
+        rt.delete_route_in(ROUTING_TABLE, *route).await?;
     }
     let rule = |source: &IpNet| NetworkRule {
         priority: RULE_PRIORITY,
@@ -66,25 +75,25 @@ pub(super) fn pod_routes(
         table: ROUTING_TABLE,
     };
     let desired: BTreeSet<NetworkRule> = sources.iter().map(rule).collect();
-    let observed: BTreeSet<NetworkRule> = rt.network_rules(ROUTING_TABLE)?.into_iter().collect();
+    let observed: BTreeSet<NetworkRule> = rt.network_rules(ROUTING_TABLE).await?.into_iter().collect();
     for rule in desired.difference(&observed) {
-        rt.add_network_rule(*rule)?;
+        rt.add_network_rule(*rule).await?;
     }
     for rule in observed.difference(&desired) {
-        rt.delete_network_rule(*rule)?;
+        rt.delete_network_rule(*rule).await?;
     }
     Ok(())
 }
 
 /// Removes everything of WireGuard. The routes end with their links.
-pub(super) fn remove_all(kernel: &mut Kernel) -> Result<(), KernelError> {
-    pod_routes(&mut kernel.rt, &[], &BTreeMap::new(), &BTreeMap::new())?;
+pub(super) async fn remove_all(kernel: &mut Kernel<Shared>) -> Result<(), KernelError> {
+    pod_routes(&mut kernel.rt, &[], &BTreeMap::new(), &BTreeMap::new()).await?;
     for family in [Family::Ip, Family::Ip6] {
         kernel.nft.remove(&Table::new(family, TABLE))?;
     }
     // The direct device last: the next agent continues here if it finds that one.
     for channel in Channel::ALL.into_iter().rev() {
-        kernel.rt.delete_link_named(channel.link())?;
+        kernel.rt.delete_link_named(channel.link()).await?;
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use svcnet_api::wireguard::{ANNOTATION, ANNOTATION_REPLACE_KEY, Announcement, Pu
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::{self, Ruleset};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Device;
 use svcnet_runtime::{Change, Context, Index, resolve};
 use svcnet_wireguard::{Devices, Handle};
@@ -102,7 +103,8 @@ struct Current {
 
 impl Mesh {
     /// `None` unless the node uses WireGuard, or still has its device.
-    pub(crate) fn new(mode: Mode, ctx: &Context, rt: &mut Rtnl) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn new(mode: Mode, ctx: &Context) -> anyhow::Result<Option<Self>> {
+        let mut rt = Rtnl::open()?;
         let is_leaving = mode != Mode::Wireguard;
         if is_leaving && rt.link(Channel::Direct.link())?.is_none() {
             return Ok(None);
@@ -146,9 +148,9 @@ impl Mesh {
     pub(crate) async fn sync(
         &mut self,
         around: Surroundings<'_>,
-        kernel: &mut Kernel,
+        kernel: &mut Kernel<Shared>,
     ) -> anyhow::Result<Option<Tunnels>> {
-        let cluster = self.cluster(around, &mut kernel.rt)?;
+        let cluster = self.cluster(around, &mut kernel.rt).await?;
         let is_replaced = self.replace_key_if_due(&cluster).await?;
         self.observe_devices();
         let renewed = self.update_states(&cluster);
@@ -160,7 +162,7 @@ impl Mesh {
         };
         self.former_way = self.former_way.next(is_needed);
         if cluster.host.is_leaving && self.former_way == FormerWay::Gone {
-            apply::remove_all(kernel)?;
+            apply::remove_all(kernel).await?;
             tracing::info!("all nodes send here without WireGuard: removed its interfaces");
             return Ok(None);
         }
@@ -180,7 +182,7 @@ impl Mesh {
                 .ensure(ruleset)
                 .context("nftables rules of WireGuard")?;
         }
-        self.apply(&cluster, &desired, &mut kernel.rt)?;
+        self.apply(&cluster, &desired, &mut kernel.rt).await?;
         for (name, state) in &mut self.states {
             state.carrier = desired.carriers.get(name).copied();
         }
@@ -201,14 +203,12 @@ impl Mesh {
     }
 
     /// Reads this host, and adds a state for each new peer.
-    fn cluster(&mut self, around: Surroundings<'_>, rt: &mut Rtnl) -> anyhow::Result<Cluster> {
+    async fn cluster(&mut self, around: Surroundings<'_>, rt: &mut Rtnl<Shared>) -> anyhow::Result<Cluster> {
         let Surroundings { config, view, facts } = around;
-        let routes = rt.routes(RouteFilter::default())?;
-        let links: BTreeMap<u32, String> = rt
-            .links()?
-            .into_iter()
-            .map(|link| (link.index, link.name))
-            .collect();
+        let routes = rt.routes(RouteFilter::default()).await?;
+        let links = rt.links().await?.into_iter();
+        let links: BTreeMap<u32, String> = links.map(|link| (link.index, link.name)).collect();
+        let addresses = rt.addresses(None).await?;
         let (ours, others): (Vec<_>, Vec<_>) = routes
             .into_iter()
             .partition(|route| route.protocol == PROTOCOL_SVCNET);
@@ -218,11 +218,7 @@ impl Mesh {
             settings: self.settings.clone(),
             is_leaving: config.mode != Mode::Wireguard,
             address: facts.underlay.address,
-            addresses: rt
-                .addresses(None)?
-                .iter()
-                .map(|address| address.net.addr())
-                .collect(),
+            addresses: addresses.iter().map(|address| address.net.addr()).collect(),
             on_link: others
                 .iter()
                 .filter(|route| is_underlay(route.link))
@@ -317,19 +313,27 @@ impl Mesh {
         renewed
     }
 
-    fn apply(&mut self, cluster: &Cluster, desired: &Desired, rt: &mut Rtnl) -> anyhow::Result<()> {
+    async fn apply(
+        &mut self,
+        cluster: &Cluster,
+        desired: &Desired,
+        rt: &mut Rtnl<Shared>,
+    ) -> anyhow::Result<()> {
         for channel in Channel::ALL {
             let Some(device) = desired.devices.get(&channel) else {
                 self.handles.remove(&channel);
-                rt.delete_link_named(channel.link())?;
+                rt.delete_link_named(channel.link()).await?;
                 continue;
             };
             let port = channel.port(cluster.host.settings.port);
-            let handle = self.devices.ensure(rt, channel.link(), port, cluster.host.mtu)?;
+            let handle = self
+                .devices
+                .ensure(rt, channel.link(), port, cluster.host.mtu)
+                .await?;
             if self.handles.insert(channel, handle) != Some(handle) {
                 tracing::info!(link = handle.name, port, implementation = ?handle.implementation, "WireGuard is up");
             }
-            apply::addresses(rt, handle.index, &device.addresses)?;
+            apply::addresses(rt, handle.index, &device.addresses).await?;
             let observed = self.devices.read(handle)?;
             let key = self.keys.of(channel)?;
             let mut changes =
@@ -339,12 +343,7 @@ impl Mesh {
         }
         let pods = cluster.own.pod_cidrs.iter().map(|cidr| cidr.net());
         let sources: Vec<IpNet> = pods.chain(desired.tunnels.clients.iter().copied()).collect();
-        Ok(apply::pod_routes(
-            rt,
-            &sources,
-            &desired.pod_routes,
-            &self.handles,
-        )?)
+        Ok(apply::pod_routes(rt, &sources, &desired.pod_routes, &self.handles).await?)
     }
 
     pub(crate) fn holds_rules(&self, nft: &mut nft::Socket) -> bool {

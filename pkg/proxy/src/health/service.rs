@@ -18,7 +18,6 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::{JSON, ProxyHealth, RETRY};
-use crate::nftables::node_addresses;
 use crate::userspace::listen_at;
 use crate::view::Name;
 
@@ -49,7 +48,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
     let mut failed: HashMap<SocketAddr, String> = HashMap::new();
     loop {
         let wanted = checks.borrow_and_update().clone();
-        let addresses = addresses(&wanted);
+        let addresses = addresses(&wanted).await;
         let all = wanted.by_port.iter();
         let places: HashMap<SocketAddr, &Check> = all
             .flat_map(|(port, check)| {
@@ -99,7 +98,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
 }
 
 /// The addresses to listen on.
-fn addresses(checks: &HealthChecks) -> Vec<IpAddr> {
+async fn addresses(checks: &HealthChecks) -> Vec<IpAddr> {
     let everywhere = || vec![Ipv4Addr::UNSPECIFIED.into()];
     let Some(networks) = &checks.node_ports else {
         return everywhere();
@@ -107,8 +106,8 @@ fn addresses(checks: &HealthChecks) -> Vec<IpAddr> {
     if checks.by_port.is_empty() {
         return Vec::new();
     }
-    match Rtnl::open().and_then(|mut links| node_addresses(&mut links)) {
-        Ok(own) => listen_at(networks, own).into(),
+    match async { Rtnl::shared()?.addresses(None).await }.await {
+        Ok(own) => listen_at(networks, own.iter().map(|address| address.net.addr())).into(),
         // As in kube-proxy: without a response, a load balancer would take the node out of service.
         Err(error) => {
             tracing::warn!(%error, "cannot read this node's addresses: healthCheckNodePorts listen on all of \
