@@ -17,7 +17,7 @@ use svcnet_check::range_overlaps::Ranges;
 use svcnet_runtime::join::ClusterFacts;
 use svcnet_runtime::telemetry::LogFormat;
 
-use crate::settings::{ConfigError, Given, Problems};
+use crate::settings::{ConfigError, GivenSettings, Problems};
 
 /// The cluster DNS has the tenth address of the Service range, by convention.
 const DNS_HOST: u32 = 10;
@@ -69,14 +69,14 @@ pub(crate) struct ProcessFlags {
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     #[command(flatten)]
-    pub(crate) places: Places,
+    pub(crate) dirs: Directories,
     #[command(flatten)]
     pub(crate) logging: Logging,
 }
 
 /// Where a process keeps its files.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Places {
+pub(crate) struct Directories {
     /// Directory for state that survives a restart
     #[arg(long, value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
     pub(crate) data_dir: PathBuf,
@@ -85,7 +85,7 @@ pub(crate) struct Places {
     pub(crate) run_dir: PathBuf,
 }
 
-impl Places {
+impl Directories {
     /// Where roles keep the last known state of the cluster, from their first start on.
     pub(crate) fn cache(&self) -> PathBuf {
         self.data_dir.join("cache")
@@ -171,13 +171,13 @@ pub(crate) struct KubeconfigFlags {
 }
 
 impl KubeconfigFlags {
-    pub(crate) fn path(&self, places: &Places) -> PathBuf {
-        self.kubeconfig.clone().unwrap_or_else(|| Self::own(places))
+    pub(crate) fn path(&self, dirs: &Directories) -> PathBuf {
+        self.kubeconfig.clone().unwrap_or_else(|| Self::own(dirs))
     }
 
     /// The kubeconfig of an agent that has joined, and of a server's own agent.
-    pub(crate) fn own(places: &Places) -> PathBuf {
-        places.data_dir.join("agent/kubeconfig.yaml")
+    pub(crate) fn own(dirs: &Directories) -> PathBuf {
+        dirs.data_dir.join("agent/kubeconfig.yaml")
     }
 }
 
@@ -267,7 +267,11 @@ impl Cluster {
     }
 
     /// Refuses ranges that would cut this host off.
-    pub(crate) fn check_on_host(&self, given: &Given, start: NodeStart<'_>) -> Result<(), ConfigError> {
+    pub(crate) fn check_on_host(
+        &self,
+        given: &GivenSettings,
+        start: NodeStart<'_>,
+    ) -> Result<(), ConfigError> {
         let mut problems = Problems::new(given);
         for (flag, why) in refused_ranges(&self.ranges(), start) {
             problems.add(flag, why);
@@ -278,7 +282,7 @@ impl Cluster {
     /// Which of its addresses a server advertises.
     pub(crate) fn api_address(
         &self,
-        given: &Given,
+        given: &GivenSettings,
         ips: NodeIps,
         has_run: bool,
     ) -> Result<IpAddr, ConfigError> {
@@ -291,7 +295,7 @@ impl Cluster {
     }
 
     /// Takes the settings that were not given here from what the server reported when this node joined.
-    pub(crate) fn adopt(&mut self, given: &Given, facts: &ClusterFacts) -> anyhow::Result<()> {
+    pub(crate) fn adopt(&mut self, given: &GivenSettings, facts: &ClusterFacts) -> anyhow::Result<()> {
         if !given.has("cluster-cidr") {
             self.cluster_cidr = facts.cluster_cidr.parse()?;
         }

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
 
-use settings::{ConfigError, Given, Named};
+use settings::{ConfigError, FileRequirement, GivenSettings};
 
 const FAILED: u8 = 1;
 /// Invalid command line or configuration; clap uses the same status.
@@ -65,8 +65,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, Given)> {
-    let given = Given::read(args, &cli::Cli::command(), Named::MustExist)?;
+fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, GivenSettings)> {
+    let given = GivenSettings::read(args, &cli::Cli::command(), FileRequirement::MustExist)?;
     let matches = given.parse(cli::Cli::command(), args)?;
     Ok((cli::Cli::from_arg_matches(&matches)?, given))
 }

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::flags::{Logging, Places};
+use crate::flags::{Directories, Logging};
 
 /// Worker threads for all roles. Agents are idle most of the time, and each thread costs memory.
 const WORKERS: usize = 2;
@@ -176,15 +176,15 @@ impl Process {
         &self,
         kubeconfig: &Path,
         node: &str,
-        places: &Places,
+        dirs: &Directories,
         journal: Option<PathBuf>,
     ) -> anyhow::Result<Context> {
         let record = HostRecord {
-            data_dirs: [places.data_dir.clone()].into(),
-            run_dirs: [places.run_dir.clone()].into(),
+            data_dirs: [dirs.data_dir.clone()].into(),
+            run_dirs: [dirs.run_dir.clone()].into(),
             ..HostRecord::default()
         };
-        record.save(&places.data_dir);
+        record.save(&dirs.data_dir);
         let client = connect::client(kubeconfig).await?;
         if let Some(dir) = &journal {
             svcnet_files::private_directory(dir)
@@ -197,8 +197,8 @@ impl Process {
             client,
             health: self.health.clone(),
             shutdown: self.shutdown.clone(),
-            data_dir: places.data_dir.clone(),
-            run_dir: places.run_dir.clone(),
+            data_dir: dirs.data_dir.clone(),
+            run_dir: dirs.run_dir.clone(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Where a setting comes from: flag, environment, configuration file or default, in this order.
 //!
 //! Every flag of a role is also an environment variable (`SVCNET_` and its name in capitals) and a key of the configuration
-//! file. [`Given::parse`] arranges that for all flags at once: it names the variables and makes the file's values the flags'
+//! file. [`GivenSettings::parse`] arranges that for all flags at once: it names the variables and makes the file's values the flags'
 //! defaults, so that clap parses all of them into the same types.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ impl fmt::Display for ConfigError {
 
 /// Whether a configuration file that the user names must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Named {
+pub(crate) enum FileRequirement {
     MustExist,
     /// For the command that creates it.
     MayBeMissing,
@@ -51,9 +51,9 @@ struct File {
 
 impl File {
     /// Reads the file that the arguments or the environment name, else [`DEFAULT_FILE`] if it exists.
-    fn read(args: &[OsString], command: &Command, named: Named) -> Result<Self, ConfigError> {
+    fn read(args: &[OsString], command: &Command, named: FileRequirement) -> Result<Self, ConfigError> {
         let name = named_on(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
-        let may_be_missing = name.is_none() || named == Named::MayBeMissing;
+        let may_be_missing = name.is_none() || named == FileRequirement::MayBeMissing;
         let path = name.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
         match svcnet_text::read(&path) {
             Ok(text) => Self::parse(&path, &text, &flags_of_all_roles(command)),
@@ -154,7 +154,7 @@ fn variable(flag: &str) -> String {
 
 /// Which settings were given, and where.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Given {
+pub(crate) struct GivenSettings {
     /// Flags on the command line.
     flags: BTreeSet<String>,
     /// None for commands that read neither the environment nor the file.
@@ -168,9 +168,13 @@ enum Source<'a> {
     File(&'a Path),
 }
 
-impl Given {
+impl GivenSettings {
     /// Reads the configuration file only for commands with `--config`: a broken one does not stop `svcnet lab`.
-    pub(crate) fn read(args: &[OsString], command: &Command, named: Named) -> Result<Self, ConfigError> {
+    pub(crate) fn read(
+        args: &[OsString],
+        command: &Command,
+        named: FileRequirement,
+    ) -> Result<Self, ConfigError> {
         let role = args.get(1).and_then(|role| command.find_subcommand(role));
         let file = role
             .filter(|role| takes_settings(role))
@@ -334,12 +338,12 @@ fn invalid_value(error: &clap::Error) -> Option<(String, String)> {
 /// Collects what is wrong with the settings of a role beyond their syntax.
 #[derive(Debug)]
 pub(crate) struct Problems<'a> {
-    pub(crate) given: &'a Given,
+    pub(crate) given: &'a GivenSettings,
     list: Vec<String>,
 }
 
 impl<'a> Problems<'a> {
-    pub(crate) fn new(given: &'a Given) -> Self {
+    pub(crate) fn new(given: &'a GivenSettings) -> Self {
         Self {
             given,
             list: Vec::new(),
@@ -393,9 +397,9 @@ mod tests {
         File::parse(Path::new("/etc/x.yaml"), text, &flags_of_all_roles(&command()))
     }
 
-    fn parse(file: File, args: &[&str]) -> anyhow::Result<(ArgMatches, Given)> {
+    fn parse(file: File, args: &[&str]) -> anyhow::Result<(ArgMatches, GivenSettings)> {
         let args: Vec<OsString> = args.iter().map(OsString::from).collect();
-        let given = Given::new(&args, Some(file));
+        let given = GivenSettings::new(&args, Some(file));
         let matches = given.parse(command(), &args)?;
         Ok((matches.subcommand().unwrap().1.clone(), given))
     }
@@ -460,10 +464,10 @@ mod tests {
     #[test]
     fn only_the_command_that_writes_a_named_file_may_miss_it() {
         let args = ["svcnet", "agent", "--config", "/nowhere/svcnet.yaml"].map(OsString::from);
-        let read = |named| Given::read(&args, &command(), named);
-        let refused = read(Named::MustExist).unwrap_err().to_string();
+        let read = |named| GivenSettings::read(&args, &command(), named);
+        let refused = read(FileRequirement::MustExist).unwrap_err().to_string();
         assert!(refused.contains("/nowhere/svcnet.yaml (--config): "), "{refused}");
-        let given = read(Named::MayBeMissing).unwrap();
+        let given = read(FileRequirement::MayBeMissing).unwrap();
         assert_eq!(given.path(), Path::new("/nowhere/svcnet.yaml"));
     }
 }

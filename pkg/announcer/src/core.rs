@@ -40,7 +40,7 @@ pub(crate) struct Core {
 
 /// The result of a step.
 #[derive(Debug, Default)]
-pub(crate) struct Step {
+pub(crate) struct CoreOutput {
     pub(crate) messages: Vec<(IpAddr, Message)>,
     pub(crate) operations: Vec<Operation>,
     /// Whether owners of addresses may have changed.
@@ -152,7 +152,7 @@ impl Core {
         others.fold(self.membership.deadline(), Instant::min)
     }
 
-    pub(crate) fn step(&mut self, now: Instant) -> Step {
+    pub(crate) fn step(&mut self, now: Instant) -> CoreOutput {
         self.membership.tick(now);
         let is_due = self.standby_deadline.is_some_and(|at| at <= now);
         let mut is_changed = std::mem::take(&mut self.is_stale) || is_due;
@@ -176,7 +176,7 @@ impl Core {
         let changes_owner = |o: &Operation| !matches!(o, Operation::Probe(..) | Operation::Announce(..));
         // If no other host answered for an address, this node keeps it.
         self.is_stale |= self.standby.is_active() && operations.iter().any(changes_owner);
-        Step {
+        CoreOutput {
             messages: self.membership.messages(now),
             is_changed: is_changed || operations.iter().any(changes_owner),
             operations,

@@ -30,7 +30,7 @@ use crate::ping::Announced;
 use crate::plan::Operation;
 use crate::publish;
 use crate::statuses::{self, Statuses};
-use crate::trust::{Trust, Untrusted};
+use crate::trust::{TrustedKeys, Untrusted};
 
 /// Pause before another attempt to open a socket or to list the links.
 const RETRY: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ pub(crate) struct Engine {
     pub(crate) announced: watch::Sender<Announced>,
     /// `None` until the first election.
     pub(crate) statuses: watch::Sender<Option<Statuses>>,
-    pub(crate) trust: watch::Receiver<Trust>,
+    pub(crate) trust: watch::Receiver<TrustedKeys>,
     pub(crate) moved: watch::Sender<MovedNodes>,
     pub(crate) health: Component,
     pub(crate) shutdown: CancellationToken,

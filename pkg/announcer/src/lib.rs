@@ -58,7 +58,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::desired::Desired;
 use crate::engine::Engine;
-use crate::trust::Trust;
+use crate::trust::TrustedKeys;
 use crate::view::{Event, View};
 
 /// How long to wait for MetalLB's kinds, which a cluster may not have.
@@ -136,9 +136,9 @@ impl Announcer {
         let class = config.load_balancer_class.clone();
         let has_own_key = !config.key.is_empty();
         let trust = watch::Sender::new(if has_own_key {
-            Trust::by_operator()
+            TrustedKeys::by_operator()
         } else {
-            Trust::default()
+            TrustedKeys::default()
         });
         let engine = Engine {
             config,

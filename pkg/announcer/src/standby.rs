@@ -34,7 +34,7 @@ pub(crate) enum BestAlternative {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Fitness {
+enum NodeReadiness {
     #[default]
     Ready,
     /// Unready since this time.
@@ -57,7 +57,7 @@ enum StandbyState {
 
 #[derive(Debug, Default)]
 pub(crate) struct Standby {
-    fitness: Fitness,
+    fitness: NodeReadiness,
     /// Without an entry, the node competes for the address.
     stances: BTreeMap<IpAddr, StandbyState>,
 }
@@ -66,12 +66,14 @@ impl Standby {
     /// Sets why the node is unready. A fault at startup counts immediately.
     pub(crate) fn set_fault(&mut self, now: Instant, fault: Option<NodeFault>, is_starting: bool) {
         self.fitness = match (self.fitness, fault) {
-            (Fitness::Unready, None) => Fitness::Recovering(now + RECOVERY),
-            (Fitness::Recovering(until), None) if now < until => self.fitness,
-            (_, None) => Fitness::Ready,
-            (Fitness::Ready, Some(NodeFault::NotReady)) if !is_starting => Fitness::Failing(now + TOLERANCE),
-            (Fitness::Failing(until), Some(NodeFault::NotReady)) if now < until => self.fitness,
-            (_, Some(_)) => Fitness::Unready,
+            (NodeReadiness::Unready, None) => NodeReadiness::Recovering(now + RECOVERY),
+            (NodeReadiness::Recovering(until), None) if now < until => self.fitness,
+            (_, None) => NodeReadiness::Ready,
+            (NodeReadiness::Ready, Some(NodeFault::NotReady)) if !is_starting => {
+                NodeReadiness::Failing(now + TOLERANCE)
+            }
+            (NodeReadiness::Failing(until), Some(NodeFault::NotReady)) if now < until => self.fitness,
+            (_, Some(_)) => NodeReadiness::Unready,
         };
     }
 
@@ -84,10 +86,10 @@ impl Standby {
         owns: impl Fn(IpAddr) -> bool,
     ) {
         let before = std::mem::take(&mut self.stances);
-        if matches!(self.fitness, Fitness::Ready | Fitness::Failing(_)) {
+        if matches!(self.fitness, NodeReadiness::Ready | NodeReadiness::Failing(_)) {
             return;
         }
-        let is_recovering = self.fitness != Fitness::Unready;
+        let is_recovering = self.fitness != NodeReadiness::Unready;
         self.stances = addresses
             .filter_map(|address| {
                 let before = before.get(&address).copied();
@@ -110,14 +112,14 @@ impl Standby {
 
     /// Whether decisions depend on the other nodes.
     pub(crate) fn is_active(&self) -> bool {
-        self.fitness != Fitness::Ready
+        self.fitness != NodeReadiness::Ready
     }
 
     /// When to decide again, unless there is other input first.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let fitness = match self.fitness {
-            Fitness::Failing(at) | Fitness::Recovering(at) => Some(at),
-            Fitness::Ready | Fitness::Unready => None,
+            NodeReadiness::Failing(at) | NodeReadiness::Recovering(at) => Some(at),
+            NodeReadiness::Ready | NodeReadiness::Unready => None,
         };
         let stances = self.stances.values().filter_map(|stance| match stance {
             StandbyState::Reserve(from) => Some(*from),

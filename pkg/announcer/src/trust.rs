@@ -45,7 +45,7 @@ pub(crate) struct Keys {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Trust {
+pub(crate) struct TrustedKeys {
     signing: Option<Secret>,
     accepted: Vec<Vec<u8>>,
     /// Nodes that sign their heartbeats.
@@ -82,7 +82,7 @@ impl Untrusted {
     }
 }
 
-impl Trust {
+impl TrustedKeys {
     /// For announcers with an operator's key, which authenticates whole datagrams.
     pub(crate) fn by_operator() -> Self {
         Self {
@@ -147,7 +147,7 @@ pub(crate) async fn follow(
     context: &Context,
     has_own_key: bool,
     nodes: mpsc::Receiver<Change<Node>>,
-    trust: &watch::Sender<Trust>,
+    trust: &watch::Sender<TrustedKeys>,
 ) {
     if has_own_key {
         drop(nodes);
@@ -174,7 +174,7 @@ async fn follow_nodes(
     node: &str,
     mut changes: mpsc::Receiver<Change<Node>>,
     own: &watch::Sender<OwnNode>,
-    trust: &watch::Sender<Trust>,
+    trust: &watch::Sender<TrustedKeys>,
 ) {
     let signs = |node: &Node| {
         let annotations = node.metadata.annotations.as_ref();
@@ -209,7 +209,7 @@ struct KeyClient<'a> {
     node: &'a str,
     file: PathBuf,
     own: watch::Receiver<OwnNode>,
-    trust: &'a watch::Sender<Trust>,
+    trust: &'a watch::Sender<TrustedKeys>,
     stored: Option<Keys>,
     answer: Option<Answer>,
     /// Whether the API server is that of another Kubernetes, which has no keys.
@@ -347,8 +347,8 @@ mod tests {
         }
     }
 
-    fn node(sign: Option<&str>, accept: &[&str], signers: &[&str]) -> Trust {
-        let mut trust = Trust::default();
+    fn node(sign: Option<&str>, accept: &[&str], signers: &[&str]) -> TrustedKeys {
+        let mut trust = TrustedKeys::default();
         if let Some(sign) = sign {
             trust.set_keys(&Keys {
                 sign: sign.to_string(),
@@ -360,7 +360,7 @@ mod tests {
     }
 
     /// Checks a heartbeat of n1.
-    fn check(reader: &Trust, sender: &Trust, is_from: bool) -> Result<(), Untrusted> {
+    fn check(reader: &TrustedKeys, sender: &TrustedKeys, is_from: bool) -> Result<(), Untrusted> {
         let checked = reader.check(sender.sign(beat("n1")), |_| is_from);
         checked
             .map(|read| assert_eq!(read, beat("n1")))

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::auth::{NODE_PREFIX, Subject};
+use crate::auth::{CertificateSubject, NODE_PREFIX};
 use crate::pki::{self, ClientName, write_kubeconfig};
 use crate::server::Server;
 
@@ -71,8 +71,8 @@ impl Kubeconfigs {
         for (file, user, group, path, address) in files {
             let name = ClientName { user, group };
             let subject = match user.strip_prefix(NODE_PREFIX) {
-                Some(node) => Subject::Node(node),
-                None => Subject::User(user),
+                Some(node) => CertificateSubject::Node(node),
+                None => CertificateSubject::User(user),
             };
             let (cert, key) = authority.client_pair(file, name, server.tokens.revoked_until(subject))?;
             write_kubeconfig(path, &format!("https://{address}"), authority, (&cert, &key))?;

@@ -35,7 +35,7 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
         Operation::RoutingRule(rule) => rtnl.delete_network_rule(*rule)?,
         Operation::Link { index, .. } => rtnl.delete_link(*index)?,
         Operation::Address(address) => rtnl.delete_address(*address)?,
-        Operation::Local(purpose, ip) => rtnl.delete_local_address(*purpose, *ip)?,
+        Operation::LocalAddress(purpose, ip) => rtnl.delete_local_address(*purpose, *ip)?,
         Operation::Restore { record, name, value } => {
             if let Some((bridge, family)) = bridge_filter::of_note(name) {
                 if let Some(link) = rtnl.link(bridge)? {
@@ -49,7 +49,7 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
             }
             record.strike(name)?;
         }
-        Operation::Keep { record, name, .. } => record.strike(name)?,
+        Operation::KeepForwarding { record, name, .. } => record.strike(name)?,
         Operation::Record(record) if record.former().is_empty() => {
             ignore_missing(std::fs::remove_file(record.path()))?
         }

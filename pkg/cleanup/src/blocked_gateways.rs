@@ -7,7 +7,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 
 use crate::apply::apply;
-use crate::plan::{Operation, Plan, TABLES, tables};
+use crate::plan::{Operation, Plan, TABLES, existing_tables};
 
 /// For a start that was refused, or a new gateway: an earlier run may have left routes that cut this host off.
 pub fn free_gateways() {
@@ -49,7 +49,9 @@ pub(crate) fn obstacles_to_gateways() -> anyhow::Result<Plan> {
     if routes.is_empty() {
         return Ok(Plan::default());
     }
-    let rules = tables()?.into_iter().filter(|table| table.name == TABLES[0]);
+    let rules = existing_tables()?
+        .into_iter()
+        .filter(|table| table.name == TABLES[0]);
     let routes = routes.into_iter().map(Operation::Route);
     Ok(Plan(routes.chain(rules.map(Operation::Table)).collect()))
 }

@@ -30,7 +30,7 @@ pub struct HostRecord {
 impl HostRecord {
     /// Adds what is about to be used to the records. A failure only means that a cleanup after a change of settings finds less.
     pub fn save(&self, data_dir: &Path) {
-        for dir in places(data_dir) {
+        for dir in record_dirs(data_dir) {
             if let Err(error) = Self::add_to(&dir, self.clone()) {
                 tracing::warn!(%error, file = %dir.join(FILE).display(), "cannot record directories for `svcnet cleanup`");
             }
@@ -40,7 +40,10 @@ impl HostRecord {
     /// Everything recorded, including the directories that hold the records.
     pub fn load(data_dir: &Path) -> Self {
         let mut all = Self::default();
-        for dir in places(data_dir).into_iter().filter(|dir| dir.join(FILE).exists()) {
+        for dir in record_dirs(data_dir)
+            .into_iter()
+            .filter(|dir| dir.join(FILE).exists())
+        {
             all.merge(Self::read(&dir));
             all.data_dirs.insert(dir);
         }
@@ -77,7 +80,7 @@ impl HostRecord {
     }
 }
 
-fn places(data_dir: &Path) -> BTreeSet<PathBuf> {
+fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {
     let usual = is_of_the_host().then(|| PathBuf::from(DEFAULT_DATA_DIR));
     usual.into_iter().chain([data_dir.to_path_buf()]).collect()
 }

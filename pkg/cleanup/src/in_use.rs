@@ -9,14 +9,14 @@ use crate::running_processes::{file_id, running_processes};
 
 /// Why cleaning this host now would do harm, with a remedy.
 pub fn in_use(scope: &CleanupScope) -> Option<String> {
-    let run_dirs: Vec<PathBuf> = scope.places.run_dirs.iter().cloned().collect();
+    let run_dirs: Vec<PathBuf> = scope.record.run_dirs.iter().cloned().collect();
     if let Some(process) = running_processes(&run_dirs).first() {
         return Some(format!(
             "{process} runs here and would restore what is removed. Stop it first ({})",
             process.remedy()
         ));
     }
-    let kubelets = Kubelet::all(&scope.places.data_dirs);
+    let kubelets = Kubelet::all(&scope.record.data_dirs);
     if let Some(pid) = kubelets
         .iter()
         .find_map(|kubelet| kubelet.files.running_kubelet())
@@ -38,7 +38,7 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
 fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
     let of_kubelets = kubelets.iter().filter_map(|kubelet| kubelet.pods().ok()?);
     let sandboxes: BTreeSet<String> = of_kubelets.flat_map(|(_, pods)| pods).map(|pod| pod.id).collect();
-    let data_dirs = scope.places.data_dirs.iter();
+    let data_dirs = scope.record.data_dirs.iter();
     let leases = data_dirs.flat_map(|dir| svcnet_cni::ipam::leases_of(dir));
     let leases = leases.filter(|lease| !sandboxes.contains(lease.attachment.container()));
     let namespaces: BTreeSet<_> = leases.filter_map(|lease| file_id(&lease.netns)).collect();

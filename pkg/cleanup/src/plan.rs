@@ -35,7 +35,7 @@ pub(crate) const TABLES: [&str; 7] = [
 /// What to remove: what the current settings and earlier ones point to.
 #[derive(Debug, Clone)]
 pub struct CleanupScope {
-    pub places: HostRecord,
+    pub record: HostRecord,
     /// Whether to remove the state and the administrator's kubeconfig too.
     pub data: bool,
 }
@@ -57,7 +57,7 @@ pub enum Operation {
     },
     Address(Address),
     /// An address that only a local route of svcnet assigns to this host.
-    Local(LocalFor, IpAddr),
+    LocalAddress(LocalFor, IpAddr),
     /// A kernel parameter, the timeouts of IPVS, or a bridge's own filter setting.
     Restore {
         record: Sysctls,
@@ -65,7 +65,7 @@ pub enum Operation {
         value: String,
     },
     /// Forwarding, which another program has come to need.
-    Keep {
+    KeepForwarding {
         record: Sysctls,
         name: String,
         bridge: String,
@@ -93,7 +93,7 @@ impl fmt::Display for Operation {
             Self::RoutingRule(rule) => write!(f, "delete routing rule {rule}"),
             Self::Link { name, .. } => write!(f, "delete interface {name}"),
             Self::Address(address) => write!(f, "delete address {}", address.net.addr()),
-            Self::Local(_, ip) => write!(f, "delete local route {ip}"),
+            Self::LocalAddress(_, ip) => write!(f, "delete local route {ip}"),
             Self::Restore { name, value, .. } => match bridge_filter::of_note(name) {
                 Some((bridge, family)) => {
                     write!(f, "turn off filtering of bridged {family} packets on {bridge}")
@@ -101,7 +101,7 @@ impl fmt::Display for Operation {
                 None if name == ipvs::TIMEOUTS_NOTE => write!(f, "restore the ipvs timeouts {value}"),
                 None => write!(f, "restore {} = {value}", name.replace('/', ".")),
             },
-            Self::Keep { name, bridge, .. } => {
+            Self::KeepForwarding { name, bridge, .. } => {
                 write!(f, "keep {} = 1, which {bridge} needs", name.replace('/', "."))
             }
             Self::Record(record) => write!(f, "delete {}", record.path().display()),
@@ -141,12 +141,12 @@ const LOCAL: [LocalFor; 6] = [
 /// Finds everything of svcnet's that exists.
 pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     let mut plan = Plan::default();
-    let places = &scope.places;
+    let record = &scope.record;
     // Pods first: the plugin that frees their addresses is among the files.
-    let pods = kubelet::plan(&places.data_dirs)?;
+    let pods = kubelet::plan(&record.data_dirs)?;
     plan.0.extend(pods.into_iter().map(Operation::Kubelet));
     // Parameters before tables: one of them opens what a rule protects.
-    let records: Vec<Sysctls> = places.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
+    let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
     let bridges = other_bridges(&mut Rtnl::open()?)?;
     plan.0
         .extend(records.iter().flat_map(|record| restore(record, &bridges)));
@@ -158,7 +158,8 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     }
     // Shared chains before tables: they accept packets that one of the tables filters.
     plan.0.extend(shared_chains()?);
-    plan.0.extend(tables()?.into_iter().map(Operation::Table));
+    plan.0
+        .extend(existing_tables()?.into_iter().map(Operation::Table));
     let mut rtnl = Rtnl::open()?;
     let links = rtnl.links()?;
     let bridge = links
@@ -195,14 +196,17 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     let addresses = rtnl.addresses(loopback)?;
     let dns = addresses
         .into_iter()
-        .filter(|address| places.cluster_dns.contains(&address.net.addr()));
+        .filter(|address| record.cluster_dns.contains(&address.net.addr()));
     plan.0.extend(dns.map(Operation::Address));
     for purpose in LOCAL {
         let addresses = rtnl.local_addresses(purpose)?;
-        plan.0
-            .extend(addresses.into_iter().map(|ip| Operation::Local(purpose, ip)));
+        plan.0.extend(
+            addresses
+                .into_iter()
+                .map(|ip| Operation::LocalAddress(purpose, ip)),
+        );
     }
-    plan.0.extend(files(scope, &records));
+    plan.0.extend(file_removals(scope, &records));
     Ok(plan)
 }
 
@@ -229,7 +233,7 @@ pub(crate) fn restore(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
     let restore = |(name, value): (String, String)| {
         let record = record.clone();
         match bridges.first() {
-            Some(bridge) if value == "0" && forwards_ipv4(&name) => Operation::Keep {
+            Some(bridge) if value == "0" && forwards_ipv4(&name) => Operation::KeepForwarding {
                 record,
                 name,
                 bridge: bridge.clone(),
@@ -246,44 +250,44 @@ fn forwards_ipv4(name: &str) -> bool {
 }
 
 /// Recorded parameters, sockets, Secrets of Ingresses, the files for container runtimes, and the state if requested.
-fn files(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
-    let places = &scope.places;
+fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
+    let record = &scope.record;
     let mut operations: Vec<Operation> = records.iter().cloned().map(Operation::Record).collect();
-    let sockets = places.run_dirs.iter().map(|dir| svcnet_cni::socket_path(dir));
+    let sockets = record.run_dirs.iter().map(|dir| svcnet_cni::socket_path(dir));
     let sockets = sockets.chain(
-        places
+        record
             .run_dirs
             .iter()
             .flat_map(|dir| wireguard::control_sockets(dir)),
     );
-    let ingress = places.run_dirs.iter().flat_map(|dir| svcnet_ingress::files(dir));
+    let ingress = record.run_dirs.iter().flat_map(|dir| svcnet_ingress::files(dir));
     let left: Vec<PathBuf> = sockets.filter(|socket| socket.exists()).chain(ingress).collect();
     let written = records.iter().map(|record| record.path().to_path_buf());
     let in_run_dirs: Vec<PathBuf> = written.chain(left.iter().cloned()).collect();
     // Any pair of former directories may have been in use together.
-    let installed: BTreeSet<PathBuf> = places
+    let installed: BTreeSet<PathBuf> = record
         .cni_conf_dirs
         .iter()
-        .flat_map(|conf| places.cni_bin_dirs.iter().map(move |bin| (conf, bin)))
+        .flat_map(|conf| record.cni_bin_dirs.iter().map(move |bin| (conf, bin)))
         .flat_map(|(conf, bin)| svcnet_cni::conflist::installed(conf, bin))
         .collect();
     operations.extend(left.into_iter().chain(installed).map(Operation::File));
-    let others = places
+    let others = record
         .cni_conf_dirs
         .iter()
         .flat_map(|dir| svcnet_cni::conflist::set_aside(dir));
     operations.extend(others.map(|(path, original)| Operation::Rename(path, original)));
-    let emptied = places
+    let emptied = record
         .run_dirs
         .iter()
         .filter(|dir| becomes_empty(dir, &in_run_dirs));
     operations.extend(emptied.cloned().map(Operation::EmptyDirectory));
     if scope.data {
-        let data = kubelet::data(&places.data_dirs);
+        let data = kubelet::data(&record.data_dirs);
         operations.extend(data.into_iter().map(Operation::Kubelet));
-        let kubeconfigs = places.kubeconfigs.iter().filter(|file| file.exists());
+        let kubeconfigs = record.kubeconfigs.iter().filter(|file| file.exists());
         operations.extend(kubeconfigs.cloned().map(Operation::File));
-        let states = places.data_dirs.iter().filter(|dir| dir.exists());
+        let states = record.data_dirs.iter().filter(|dir| dir.exists());
         operations.extend(states.cloned().map(Operation::Directory));
     }
     operations
@@ -315,7 +319,7 @@ fn shared_chains() -> anyhow::Result<Vec<Operation>> {
     Ok(found)
 }
 
-pub(crate) fn tables() -> anyhow::Result<Vec<Table>> {
+pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
     let families = |name| [Family::Ip, Family::Ip6].map(|family| Table::new(family, name));
     let ours = TABLES.into_iter().flat_map(families);
     let mut found = Vec::new();

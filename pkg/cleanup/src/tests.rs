@@ -38,7 +38,7 @@ fn only_svcnets_own_objects_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let (net_d, bin) = (dir.path().join("net.d"), dir.path().join("bin"));
     let scope = CleanupScope {
-        places: HostRecord {
+        record: HostRecord {
             cluster_dns: [[10, 96, 0, 10].into()].into(),
             run_dirs: [dir.path().to_path_buf()].into(),
             // Earlier and current settings.
@@ -106,11 +106,11 @@ fn only_svcnets_own_objects_are_removed() {
 fn forwarding_stays_on_for_bridges_of_others() {
     let netns = OwnedNetNs::unique("svcnet-forward").unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let places = HostRecord {
+    let record = HostRecord {
         run_dirs: [dir.path().to_path_buf()].into(),
         ..HostRecord::default()
     };
-    let scope = CleanupScope { places, data: false };
+    let scope = CleanupScope { record, data: false };
     let work = || {
         let sysctls = Sysctls::new(dir.path(), "overlay");
         // The kernel sets it for each link too.
@@ -215,7 +215,7 @@ fn configurations_of_other_networks_are_restored() {
     svcnet_cni::conflist::install_config(dir.path(), Path::new("/s"), Path::new("/d")).unwrap();
     assert!(!flannel.exists());
     let scope = CleanupScope {
-        places: HostRecord {
+        record: HostRecord {
             cni_conf_dirs: [dir.path().to_path_buf()].into(),
             cni_bin_dirs: [dir.path().join("none")].into(),
             ..HostRecord::default()

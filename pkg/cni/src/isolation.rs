@@ -11,7 +11,7 @@ use crate::protocol::{Attachment, PodRef};
 
 /// A container before, during or after its attachment.
 #[derive(Debug, Clone, Copy)]
-pub struct Subject<'a> {
+pub struct IsolatedContainer<'a> {
     pub attachment: &'a Attachment,
     /// The pod, if the runtime named it.
     pub pod: Option<&'a PodRef>,
@@ -23,14 +23,17 @@ pub struct Subject<'a> {
     pub late: bool,
 }
 
-impl Subject<'_> {
+#[deprecated = "renamed to `IsolatedContainer`"]
+pub type Subject<'a> = IsolatedContainer<'a>;
+
+impl IsolatedContainer<'_> {
     /// The host's end of its link, a port of the bridge.
     pub fn link(&self) -> String {
         host_name(self.attachment)
     }
 }
 
-impl<'a> From<&'a Lease> for Subject<'a> {
+impl<'a> From<&'a Lease> for IsolatedContainer<'a> {
     fn from(lease: &'a Lease) -> Self {
         let own = lease.addresses.first().map(|first| mac_of(*first));
         Self {
@@ -51,11 +54,11 @@ pub trait Isolation: fmt::Debug + Send + Sync {
 
     /// Returns once the kernel enforces the policies on the container's addresses. Called before its link exists, with addresses
     /// that no other container has. On an error ADD fails, and [`Self::release`] is called.
-    fn enforce(&self, subject: Subject<'_>) -> Result<(), String>;
+    fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String>;
 
     /// Called after the link is deleted and before the addresses are free again. It may wait for the kernel only.
-    fn release(&self, subject: Subject<'_>);
+    fn release(&self, subject: IsolatedContainer<'_>);
 
     /// Called with all attached containers when the daemon starts. They keep running; it may wait for the kernel only.
-    fn restore(&self, all: &[Subject<'_>]);
+    fn restore(&self, all: &[IsolatedContainer<'_>]);
 }

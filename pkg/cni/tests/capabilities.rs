@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use node::{Api, Container, Node, eventually};
 use serde_json::{Value, json};
 use socket2::{Domain, Protocol, Socket, Type};
-use svcnet_cni::isolation::{Isolation, Subject};
+use svcnet_cni::isolation::{IsolatedContainer, Isolation};
 use svcnet_cni::protocol::PodRef;
 use svcnet_netlink::netns::NetNs;
 
@@ -340,7 +340,7 @@ impl Isolation for Policies {
         pod.uid.as_ref().is_some_and(|uid| known.contains(uid))
     }
 
-    fn enforce(&self, subject: Subject<'_>) -> Result<(), String> {
+    fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String> {
         let container = subject.attachment.container().to_string();
         if container == "refused" {
             return Err("no policy table".into());
@@ -353,13 +353,13 @@ impl Isolation for Policies {
         Ok(())
     }
 
-    fn release(&self, subject: Subject<'_>) {
+    fn release(&self, subject: IsolatedContainer<'_>) {
         let container = subject.attachment.container().to_string();
         self.released.lock().unwrap().insert(container);
     }
 
-    fn restore(&self, all: &[Subject<'_>]) {
-        let of = |subject: &Subject<'_>| {
+    fn restore(&self, all: &[IsolatedContainer<'_>]) {
+        let of = |subject: &IsolatedContainer<'_>| {
             let mac = subject.mac.unwrap();
             format!(
                 "{} {:?} {} {mac}",

@@ -176,26 +176,26 @@ fn connect(request: &Attempts, data_dir: &Path) -> anyhow::Result<Vec<Result<Rep
     };
     let prepared = netns.run(|| request.attempts.iter().map(prepare).collect::<Vec<_>>())?;
     let attempts = prepared.into_iter().map(async |prepared| match prepared? {
-        Prepared::Done => Ok(Reply::default()),
-        Prepared::Socket(client, to, duration) => client.ask(to, duration).await,
+        PreparedRequest::Done => Ok(Reply::default()),
+        PreparedRequest::Socket(client, to, duration) => client.ask(to, duration).await,
     });
     Ok(Handle::current().block_on(join_all(attempts)))
 }
 
-enum Prepared {
+enum PreparedRequest {
     Socket(Client, SocketAddr, Option<Duration>),
     Done,
 }
 
 /// The part of an attempt that needs a thread in the client's network namespace.
-fn prepare(attempt: &Attempt) -> Result<Prepared, String> {
+fn prepare(attempt: &Attempt) -> Result<PreparedRequest, String> {
     let (client, to, duration) = match *attempt {
         Attempt::Tcp(to) => (Client::tcp(to), to, None),
         Attempt::Udp(to) => (Client::udp(to), to, None),
         Attempt::Throughput(to, duration) => (Client::tcp(to), to, Some(duration.min(DURATION_MAX))),
         Attempt::Dns { server, ref expected } => {
             return match query_dns(of_cluster(server)?, expected) {
-                DnsAnswer::Answered(found) if found == expected.addresses => Ok(Prepared::Done),
+                DnsAnswer::Answered(found) if found == expected.addresses => Ok(PreparedRequest::Done),
                 DnsAnswer::Answered(found) => {
                     Err(format!("the answer is {found:?}, not {:?}", expected.addresses))
                 }
@@ -204,7 +204,7 @@ fn prepare(attempt: &Attempt) -> Result<Prepared, String> {
         }
     };
     of_cluster(to.ip())?;
-    Ok(Prepared::Socket(
+    Ok(PreparedRequest::Socket(
         client.map_err(|error| error.to_string())?,
         to,
         duration,

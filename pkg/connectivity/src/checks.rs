@@ -48,7 +48,7 @@ impl CheckKind {
 
 /// A node with its two pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Site {
+pub(crate) struct TestNode {
     pub(crate) node: String,
     pub(crate) addresses: Vec<IpAddr>,
     /// The outer address of the router that it is behind.
@@ -60,7 +60,7 @@ pub(crate) struct Site {
 /// Where the servers can be reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Targets {
-    pub(crate) sites: Vec<Site>,
+    pub(crate) sites: Vec<TestNode>,
     pub(crate) cluster_ips: Vec<IpAddr>,
     /// The full name of the Service.
     pub(crate) name: String,
@@ -119,7 +119,7 @@ impl fmt::Display for Source {
     }
 }
 
-impl Site {
+impl TestNode {
     pub(crate) fn source(&self, pod: Option<PodRole>) -> Source {
         Source {
             node: self.node.clone(),
@@ -171,7 +171,7 @@ impl Targets {
             .collect()
     }
 
-    fn checks_from(&self, kind: CheckKind, site: &Site, next: &Site) -> Vec<Check> {
+    fn checks_from(&self, kind: CheckKind, site: &TestNode, next: &TestNode) -> Vec<Check> {
         let (pod, host) = (site.source(Some(PodRole::Client)), site.source(None));
         let from_both = |to: &str, addresses| -> Vec<Check> {
             let each = |at| [&pod, &host].map(|from| tcp_and_udp(from.clone(), to, at, Expected::Answer));
@@ -247,7 +247,7 @@ impl Targets {
 }
 
 /// Pods see each other's own addresses.
-fn pod_to_pod(from: &Site, to: &Site) -> Vec<Check> {
+fn pod_to_pod(from: &TestNode, to: &TestNode) -> Vec<Check> {
     let each = |at: SocketAddr| {
         let expected = Expected::SeenAs(of_family(&from.client, at.ip())?);
         Some(tcp_and_udp(
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     fn targets(nodes: u8) -> Targets {
-        let site = |n: u8| Site {
+        let site = |n: u8| TestNode {
             node: format!("n{n}"),
             addresses: vec![[192, 0, 2, n].into()],
             router: None,

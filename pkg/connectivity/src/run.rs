@@ -19,7 +19,7 @@ use svcnet_why::gather::{LocalNode, answer, domain};
 use tokio::time::sleep;
 
 use crate::agent::{ATTEMPTS_MAX, Attempt, Attempts, CONNECT, LISTEN, PodRole};
-use crate::checks::{Check, CheckKind, Expected, Site, Source, Targets};
+use crate::checks::{Check, CheckKind, Expected, Source, Targets, TestNode};
 use crate::fixture::{Fixture, POLL, SERVICE};
 use crate::report::{Failure, KindResult, Report, Throughput};
 use crate::sockets::{Client, PORT, Reply};
@@ -167,7 +167,7 @@ impl Test<'_> {
     }
 
     /// Starts the pods and their servers. A node on which that fails is left out.
-    async fn start_sites(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<Site>> {
+    async fn start_sites(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<TestNode>> {
         let (fixture, agents) = (&self.fixture, self.agents);
         let start = |node| fixture.start_pods(agents, node, &self.options.image);
         let started: Vec<anyhow::Result<()>> =
@@ -189,7 +189,7 @@ impl Test<'_> {
             let pods = fixture.pods().await?;
             let site = |found: &&Node| {
                 let name = found.name_any();
-                Some(Site {
+                Some(TestNode {
                     addresses: node::internal_ips(found).collect(),
                     router: None,
                     client: fixture.addresses(&pods, &name, PodRole::Client)?,
@@ -197,7 +197,7 @@ impl Test<'_> {
                     node: name,
                 })
             };
-            let found: Vec<Option<Site>> = waiting.iter().map(site).collect();
+            let found: Vec<Option<TestNode>> = waiting.iter().map(site).collect();
             if found.iter().all(Option::is_some) || begun.elapsed() > self.options.start_timeout {
                 break found;
             }
@@ -214,7 +214,7 @@ impl Test<'_> {
         Ok(sites)
     }
 
-    async fn listen(&self, node: &str, site: Option<Site>) -> Result<Site, String> {
+    async fn listen(&self, node: &str, site: Option<TestNode>) -> Result<TestNode, String> {
         let server = self.fixture.pod(node, PodRole::Server);
         let Some(site) = site else {
             let target = format!("{}.{}:{PORT}", SERVICE, server.namespace);
@@ -230,7 +230,7 @@ impl Test<'_> {
         listening.map(|()| site).map_err(|error| error.to_string())
     }
 
-    async fn targets(&self, sites: Vec<Site>, roles: &Status) -> anyhow::Result<Targets> {
+    async fn targets(&self, sites: Vec<TestNode>, roles: &Status) -> anyhow::Result<Targets> {
         let found = self.fixture.service(SERVICE).await?;
         let mut dns_servers = LocalNode::of_roles("", "".as_ref(), roles.clone()).dns;
         if dns_servers.is_empty() {
@@ -405,7 +405,7 @@ impl Test<'_> {
     }
 
     /// One pair after the other, so that they do not compete.
-    async fn measure(&mut self, sites: &[Site], duration: Duration) {
+    async fn measure(&mut self, sites: &[TestNode], duration: Duration) {
         let pairs = sites
             .iter()
             .flat_map(|from| sites.iter().map(move |to| (from, to)));

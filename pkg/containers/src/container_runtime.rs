@@ -139,7 +139,7 @@ impl CgroupDriver {
 
 /// What a container runtime reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct About {
+pub struct RuntimeInfo {
     /// As in `containerd`.
     pub name: String,
     pub version: String,
@@ -148,7 +148,7 @@ pub struct About {
     pub cni_bin_dirs: Vec<PathBuf>,
 }
 
-impl fmt::Display for About {
+impl fmt::Display for RuntimeInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name, self.version)
     }
@@ -159,7 +159,7 @@ pub fn lacks_cri(error: &Error) -> bool {
     matches!(error, Error::Refused { status, .. } if *status == UNIMPLEMENTED)
 }
 
-pub async fn about(runtime: &Runtime) -> Result<About, Error> {
+pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
     let version: VersionResponse = runtime.call("RuntimeService/Version", &Empty {}).await?;
     let status: StatusResponse = runtime
         .call("RuntimeService/Status", &StatusRequest { verbose: true })
@@ -181,7 +181,7 @@ pub async fn about(runtime: &Runtime) -> Result<About, Error> {
         .as_array()
         .cloned()
         .unwrap_or_default();
-    Ok(About {
+    Ok(RuntimeInfo {
         name: version.runtime_name,
         version: version.runtime_version,
         cgroup_driver,

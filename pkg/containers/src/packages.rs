@@ -15,7 +15,7 @@ pub(crate) enum PackageManager {
 
 /// What is missing on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Missing {
+pub(crate) struct MissingPrograms {
     pub(crate) kubelet: bool,
     /// containerd or CRI-O.
     pub(crate) runtime: bool,
@@ -23,7 +23,7 @@ pub(crate) struct Missing {
     pub(crate) runc: bool,
 }
 
-impl Missing {
+impl MissingPrograms {
     pub(crate) fn is_any(self) -> bool {
         self.kubelet || self.runtime || self.runc
     }
@@ -43,7 +43,7 @@ impl Missing {
 }
 
 /// Commands for root, one a line.
-pub(crate) fn commands(manager: PackageManager, missing: Missing) -> Vec<String> {
+pub(crate) fn commands(manager: PackageManager, missing: MissingPrograms) -> Vec<String> {
     match manager {
         PackageManager::Apt => apt(missing),
         PackageManager::Dnf => dnf(missing),
@@ -51,7 +51,7 @@ pub(crate) fn commands(manager: PackageManager, missing: Missing) -> Vec<String>
     }
 }
 
-fn apt(missing: Missing) -> Vec<String> {
+fn apt(missing: MissingPrograms) -> Vec<String> {
     let repository = format!("https://pkgs.k8s.io/core:/stable:/{VERSION}/deb");
     let key = "/etc/apt/keyrings/kubernetes.asc";
     let mut packages = Vec::new();
@@ -76,7 +76,7 @@ fn apt(missing: Missing) -> Vec<String> {
     lines
 }
 
-fn dnf(missing: Missing) -> Vec<String> {
+fn dnf(missing: MissingPrograms) -> Vec<String> {
     let repository = |file: &str, name: &str, url: &str| {
         format!(
             "printf '%s\\n' '[{file}]' 'name={name}' 'baseurl={url}/' 'gpgcheck=1' 'gpgkey={url}/repodata/repomd.xml.key' \
@@ -104,10 +104,10 @@ fn dnf(missing: Missing) -> Vec<String> {
     lines
 }
 
-fn by_hand(missing: Missing) -> Vec<String> {
+fn by_hand(missing: MissingPrograms) -> Vec<String> {
     let mut lines = Vec::new();
     if missing.runtime || missing.runc {
-        let packages = Missing {
+        let packages = MissingPrograms {
             kubelet: false,
             ..missing
         }
@@ -133,7 +133,7 @@ fn by_hand(missing: Missing) -> Vec<String> {
 mod tests {
     use super::*;
 
-    const ALL: Missing = Missing {
+    const ALL: MissingPrograms = MissingPrograms {
         kubelet: true,
         runtime: true,
         runc: true,
@@ -148,9 +148,9 @@ echo 'deb [signed-by=/etc/apt/keyrings/kubernetes.asc] https://pkgs.k8s.io/core:
 apt-get update && apt-get install -y kubelet
 systemctl disable --now kubelet";
         assert_eq!(commands(PackageManager::Apt, ALL).join("\n"), golden);
-        let runc = Missing {
+        let runc = MissingPrograms {
             runc: true,
-            ..Missing::default()
+            ..MissingPrograms::default()
         };
         assert_eq!(
             commands(PackageManager::Apt, runc),

@@ -10,8 +10,8 @@ use svcnet_check::{Finding, Verdict};
 use svcnet_cni::cri::{Error, Runtime, SOCKETS};
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 
-use crate::container_runtime::{self, About, lacks_cri};
-use crate::packages::{Missing, PackageManager, commands};
+use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
+use crate::packages::{MissingPrograms, PackageManager, commands};
 use crate::{PORT, files};
 
 /// Written by kubeadm when a host joins a cluster.
@@ -33,15 +33,15 @@ pub struct Requirements<'a> {
 
 /// A host that can run a kubelet.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct KubeletInstallation {
     pub program: PathBuf,
     pub runtime: PathBuf,
-    pub about: About,
+    pub about: RuntimeInfo,
 }
 
 impl Requirements<'_> {
     /// What to start the kubelet with, and one finding for each requirement. Something is missing if there is nothing to start.
-    pub async fn check(&self) -> (Option<Found>, Vec<Finding>) {
+    pub async fn check(&self) -> (Option<KubeletInstallation>, Vec<Finding>) {
         let program = match self.program {
             Some(named) => Some(named.to_path_buf()).filter(|path| is_program(path)),
             None => find("kubelet"),
@@ -60,7 +60,7 @@ impl Requirements<'_> {
         // CRI-O's packages contain the program that runs a container.
         let (has_containerd, has_crio) = (find("containerd").is_some(), find("crio").is_some());
         let has_runtime = about.is_some() || has_containerd || has_crio;
-        let missing = Missing {
+        let missing = MissingPrograms {
             kubelet: program.is_none(),
             runtime: !has_runtime,
             runc: !has_crio && find("runc").or_else(|| find("crun")).is_none(),
@@ -83,7 +83,7 @@ impl Requirements<'_> {
         findings.extend([self.swap(), memory_groups(), Self::other_kubelet()]);
         let is_complete = findings.iter().all(|finding| finding.verdict != Verdict::Missing);
         let found = match (program, socket, about) {
-            (Some(program), Some(runtime), Some(Ok(about))) if is_complete => Some(Found {
+            (Some(program), Some(runtime), Some(Ok(about))) if is_complete => Some(KubeletInstallation {
                 program,
                 runtime,
                 about,
@@ -183,7 +183,7 @@ fn disabled_cri(config: &str) -> Option<usize> {
     Some(index + 1)
 }
 
-fn not_installed(missing: Missing, named: Option<&Path>) -> Finding {
+fn not_installed(missing: MissingPrograms, named: Option<&Path>) -> Finding {
     let manager = if find("apt-get").is_some() {
         PackageManager::Apt
     } else if find("dnf").is_some() {

@@ -27,12 +27,12 @@ pub(crate) struct Feed {
     slices: Receiver<Change<EndpointSlice>>,
     namespaces: Receiver<Change<Namespace>>,
     pods: Option<Receiver<Change<Pod>>>,
-    listed: Listed,
+    listed: SyncedWatches,
 }
 
 /// The watches that have delivered their first list.
 #[derive(Default)]
-struct Listed {
+struct SyncedWatches {
     services: bool,
     slices: bool,
     namespaces: bool,
@@ -47,9 +47,9 @@ impl Feed {
             namespaces: informers.subscribe(Scope::default()),
             // Pod aliases need the watch even where names of pod addresses are not verified.
             pods: (pods != PodRecords::Disabled).then(|| informers.subscribe(Scope::default())),
-            listed: Listed {
+            listed: SyncedWatches {
                 pods: pods == PodRecords::Disabled,
-                ..Listed::default()
+                ..SyncedWatches::default()
             },
         }
     }
@@ -130,7 +130,13 @@ impl Feed {
     }
 }
 
-fn publish(view: &mut View, listed: &Listed, publisher: &Publisher, readiness: &Readiness, started: Instant) {
+fn publish(
+    view: &mut View,
+    listed: &SyncedWatches,
+    publisher: &Publisher,
+    readiness: &Readiness,
+    started: Instant,
+) {
     let held: Arc<_> = publisher.current();
     let plan = view.plan(&held);
     let synced = listed.services && listed.slices && listed.namespaces && listed.pods;
@@ -224,7 +230,7 @@ mod tests {
             slices,
             namespaces,
             pods: Some(pods),
-            listed: Listed::default(),
+            listed: SyncedWatches::default(),
         };
         let publisher = Server::new(Config::default()).publisher();
         let health = svcnet_runtime::Health::default();

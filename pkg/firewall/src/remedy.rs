@@ -26,7 +26,7 @@ pub(crate) struct Remedy {
 
 /// Packets to let through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pass {
+struct AllowRule {
     from: Option<IpNet>,
     to: Option<IpNet>,
     /// Protocol and port of a service on this host.
@@ -80,7 +80,7 @@ pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String 
     let service = service.and_then(|port| Some((protocol_name(flow.protocol?)?, port)));
     let network = flow.network.or(flow.from);
     let accept = |from, to| {
-        let pass = Pass {
+        let pass = AllowRule {
             from,
             to,
             service,
@@ -104,9 +104,9 @@ fn protocol_name(number: u8) -> Option<&'static str> {
 
 /// What to let through for a flow: one direction towards this host, both directions through it. Pods need more than one
 /// probe shows, such as the outside, and DNS over TCP: their whole network passes.
-fn passes(hook: &str, flow: &Flow, packet: &Packet) -> Vec<Pass> {
+fn passes(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
     let (from, to) = (flow.from, flow.to);
-    let pass = |from, to, service| Pass {
+    let pass = |from, to, service| AllowRule {
         from,
         to,
         service,
@@ -130,7 +130,7 @@ fn passes(hook: &str, flow: &Flow, packet: &Packet) -> Vec<Pass> {
     passes
 }
 
-fn firewalld(pass: &Pass, packet: &Packet) -> String {
+fn firewalld(pass: &AllowRule, packet: &Packet) -> String {
     match (pass.service, pass.from.or(pass.to)) {
         (Some((protocol, port)), None) => format!("firewall-cmd --permanent --add-port={port}/{protocol}"),
         (_, Some(net)) => format!("firewall-cmd --permanent --zone=trusted --add-source={net}"),
@@ -141,7 +141,7 @@ fn firewalld(pass: &Pass, packet: &Packet) -> String {
     }
 }
 
-fn ufw(pass: &Pass, hook: &str) -> String {
+fn ufw(pass: &AllowRule, hook: &str) -> String {
     let end = |net: Option<IpNet>| net.map_or_else(|| "any".to_string(), |net| net.to_string());
     let (from, to) = (end(pass.from), end(pass.to));
     match (hook, pass.service) {
@@ -153,7 +153,7 @@ fn ufw(pass: &Pass, hook: &str) -> String {
 }
 
 /// `variant` is empty or `-legacy`.
-fn iptables(pass: &Pass, chain: &str, variant: &str) -> String {
+fn iptables(pass: &AllowRule, chain: &str, variant: &str) -> String {
     let program = if pass.v6 { "ip6tables" } else { "iptables" };
     let mut command = format!("{program}{variant} -I {chain}");
     if let Some(net) = pass.from {
@@ -168,7 +168,7 @@ fn iptables(pass: &Pass, chain: &str, variant: &str) -> String {
     command + " -j ACCEPT"
 }
 
-fn nft(pass: &Pass, place: DropPoint<'_>) -> String {
+fn nft(pass: &AllowRule, place: DropPoint<'_>) -> String {
     let family = if pass.v6 { "ip6" } else { "ip" };
     let mut command = format!("nft insert rule {} {}", place.table, place.base);
     if let Some(net) = pass.from {

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use svcnet_netlink::iptables::{DropPolicy, legacy_drop_policies};
 use svcnet_netlink::nft::{
-    Batch, Chain, ChainKind, Decision, Family, Hook, ObservedChain, PRIORITY_RAW, Packet, Socket, Step,
-    Table, Tracer,
+    Batch, Chain, ChainKind, Decision, Family, Hook, ObservedChain, PRIORITY_RAW, Packet, Socket, Table,
+    TraceEvent, Tracer,
 };
 
 use crate::remedy::{DropPoint, legacy_remedy, remedy};
@@ -123,8 +123,8 @@ impl Trace {
     }
 
     /// Describes what dropped a packet that had entered a base chain.
-    fn obstacle(&mut self, step: &Step, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
-        let Step { table, chain, by, .. } = step;
+    fn obstacle(&mut self, step: &TraceEvent, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
+        let TraceEvent { table, chain, by, .. } = step;
         let chains = self.socket.chains(table)?;
         let hook = chains
             .iter()

@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use http::{HeaderMap, Method, StatusCode, Uri};
 
 use crate::assumed_secrets::assume_valid;
-use crate::decide::{Answer, Found, Reason};
 use crate::desired::{Desired, desired};
 use crate::gateway::{self, Entrance};
 use crate::problem::shown;
 use crate::report::Objects;
 use crate::request::{Request, Scheme};
+use crate::routing::{Answer, Reason, RouteMatch};
 use crate::table::routes::pick;
 use crate::table::{Backend, Endpoints, Name, Table, Unavailable};
 use crate::view::{ClassName, View};
@@ -193,7 +193,7 @@ fn follow<'t>(
 
 fn route<'t>(
     desired: &Desired,
-    found: &Found<'t>,
+    found: &RouteMatch<'t>,
     gateway_problems: impl Iterator<Item = String>,
     request: &Request<'_>,
     has_client: bool,
@@ -266,7 +266,7 @@ fn route<'t>(
 
 /// Shows the access checks, or rejects a client that does not pass them.
 fn checks(
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
     has_client: bool,
     steps: &mut Vec<String>,

@@ -2,9 +2,9 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use crate::decide::Found;
 use crate::defaults::Defaults;
 use crate::request::{Request, Scheme};
+use crate::routing::RouteMatch;
 use crate::settings::{Cors, HeaderAction, HeaderChange};
 use crate::table::Table;
 
@@ -108,7 +108,7 @@ fn keep_originals(
 }
 
 /// The headers for the backend.
-pub fn to_backend(found: &Found<'_>, request: &Request<'_>, defaults: &Defaults) -> HeaderMap {
+pub fn to_backend(found: &RouteMatch<'_>, request: &Request<'_>, defaults: &Defaults) -> HeaderMap {
     let mut headers = end_to_end(request.headers, defaults);
     let forwarded_for = keep_originals(&mut headers, request, defaults);
     // Most values are constant or already in the request: sharing them is faster than creating text.
@@ -178,7 +178,7 @@ pub fn to_backend(found: &Found<'_>, request: &Request<'_>, defaults: &Defaults)
 /// Completes the headers of a response, including svcnet's own responses.
 pub fn to_client(
     headers: &mut HeaderMap,
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
     table: &Table,
     status: StatusCode,
@@ -205,7 +205,7 @@ pub fn to_client(
 pub fn change(
     headers: &mut HeaderMap,
     changes: &[HeaderChange],
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
     status: StatusCode,
 ) {

@@ -2,7 +2,7 @@
 //! configuration text.
 //!
 //! [`view`] keeps the relevant fields of the watched objects, [`desired`] builds a [`table::Table`] from them and lists
-//! the problems of each Ingress, and [`decide`] looks up requests in the table. All three are pure.
+//! the problems of each Ingress, and [`routing`] looks up requests in the table. All three are pure.
 //!
 //! [`gateway`] does the same for the Gateway API, into the same table.
 //!
@@ -18,7 +18,6 @@ mod backends;
 mod blocked_addresses;
 pub mod certificate;
 pub mod client_auth;
-pub mod decide;
 pub mod defaults;
 pub mod desired;
 pub mod entrance;
@@ -48,6 +47,7 @@ mod registration;
 pub mod report;
 pub mod request;
 mod role;
+pub mod routing;
 pub mod rules;
 mod serving_nodes;
 pub mod settings;
@@ -62,6 +62,11 @@ use std::path::{Path, PathBuf};
 
 pub use publisher::Publisher;
 pub use role::{Config, IngressRole};
+
+#[deprecated = "renamed to `routing`"]
+pub mod decide {
+    pub use crate::routing::{RouteMatch as Found, *};
+}
 
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.
 pub const NAMESPACE: &str = "ingress-nginx";

@@ -67,7 +67,7 @@ impl Default for Entry {
 pub struct LogFormat {
     text: String,
     escaping: Escaping,
-    parts: Vec<Part>,
+    parts: Vec<LogSegment>,
 }
 
 /// How values appear in the log, so that none can end its line or its quotes.
@@ -83,7 +83,7 @@ pub enum Escaping {
 type Field = fn(&Entry) -> String;
 
 #[derive(Debug, Clone)]
-enum Part {
+enum LogSegment {
     Text(String),
     Field(Field),
     Request(Variable),
@@ -93,7 +93,7 @@ enum Part {
 #[derive(Debug)]
 pub(crate) struct PartialLine {
     escaping: Escaping,
-    parts: Vec<Part>,
+    parts: Vec<LogSegment>,
 }
 
 static FIELDS: &[(&str, Field)] = &[
@@ -149,11 +149,11 @@ impl LogFormat {
     /// Fails with the name of a variable that is not supported.
     pub fn parse(text: &str, escaping: Escaping) -> Result<Self, String> {
         let part = |token: Token<'_>| match token {
-            Token::Text(text) => Ok(Part::Text(text.to_string())),
+            Token::Text(text) => Ok(LogSegment::Text(text.to_string())),
             Token::Variable(name) => match FIELDS.iter().find(|(field, _)| *field == name) {
-                Some((_, field)) => Ok(Part::Field(*field)),
+                Some((_, field)) => Ok(LogSegment::Field(*field)),
                 None => Variable::parse(name)
-                    .map(Part::Request)
+                    .map(LogSegment::Request)
                     .ok_or_else(|| format!("the variable ${name} is not supported")),
             },
         };
@@ -165,8 +165,8 @@ impl LogFormat {
     }
 
     pub(crate) fn begin(&self, request: &impl Variables) -> PartialLine {
-        let part = |part: &Part| match part {
-            Part::Request(variable) => Part::Text(self.escaping.apply(&request.value(variable))),
+        let part = |part: &LogSegment| match part {
+            LogSegment::Request(variable) => LogSegment::Text(self.escaping.apply(&request.value(variable))),
             other => other.clone(),
         };
         PartialLine {
@@ -178,10 +178,10 @@ impl LogFormat {
 
 impl PartialLine {
     pub(crate) fn finish(&self, entry: &Entry) -> String {
-        let part = |part: &Part| match part {
-            Part::Text(text) => text.clone(),
-            Part::Field(field) => self.escaping.apply(&field(entry)),
-            Part::Request(_) => String::new(),
+        let part = |part: &LogSegment| match part {
+            LogSegment::Text(text) => text.clone(),
+            LogSegment::Field(field) => self.escaping.apply(&field(entry)),
+            LogSegment::Request(_) => String::new(),
         };
         self.parts.iter().map(part).collect()
     }

@@ -15,7 +15,7 @@ use crate::{CONTROLLER, NAMESPACE};
 
 /// A change of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Op {
+pub(crate) enum Operation {
     /// `status.loadBalancer`
     SetAddresses {
         ingress: ObjectKey,
@@ -59,7 +59,7 @@ pub(crate) fn plan(
     problems: &BTreeMap<ObjectKey, Vec<Problem>>,
     addresses: &[String],
     reported: &BTreeSet<(ObjectKey, String)>,
-) -> Vec<Op> {
+) -> Vec<Operation> {
     let mut ops = Vec::new();
     for (key, ingress) in view.ingresses.iter() {
         let served = problems.get(key);
@@ -70,7 +70,7 @@ pub(crate) fn plan(
             None => None,
         };
         if let Some(wanted) = wanted.filter(|wanted| ingress.addresses != *wanted) {
-            ops.push(Op::SetAddresses {
+            ops.push(Operation::SetAddresses {
                 ingress: key.clone(),
                 addresses: wanted.to_vec(),
             });
@@ -79,7 +79,7 @@ pub(crate) fn plan(
             let message = problem.to_string();
             if !reported.contains(&(key.clone(), message.clone())) {
                 let (uid, reason) = (ingress.uid.clone(), problem.reason());
-                ops.push(Op::Report {
+                ops.push(Operation::Report {
                     ingress: key.clone(),
                     uid,
                     reason,
@@ -91,7 +91,7 @@ pub(crate) fn plan(
     for (message, is_warning) in config_messages(view) {
         if !reported.contains(&(config_map(), message.clone())) {
             let uid = view.config_uid.clone();
-            ops.push(Op::ReportConfig {
+            ops.push(Operation::ReportConfig {
                 uid,
                 message,
                 is_warning,
@@ -128,7 +128,7 @@ pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
     messages
 }
 
-impl fmt::Display for Op {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SetAddresses { ingress, addresses } => {

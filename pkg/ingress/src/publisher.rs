@@ -24,7 +24,7 @@ use crate::gateway;
 use crate::gateway::forwards::{self, Forward};
 use crate::gateway::publisher::AppliedObjects;
 use crate::gateway::status::Addresses;
-use crate::plan::{Op, addresses, config_map, config_messages, plan};
+use crate::plan::{Operation, addresses, config_map, config_messages, plan};
 use crate::pod::LABELS;
 use crate::pod_endpoints::PodEndpoints;
 use crate::serving_nodes::ServingNodes;
@@ -35,7 +35,7 @@ const COMPONENT: &str = "svcnet-ingress";
 
 /// Objects that belong to ingress-nginx.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Missing {
+enum MissingObject {
     /// The namespace, the IngressClass and the GatewayClass.
     Class,
     /// The Service. Clusters without Ingresses keep the first address of their pool for other Services.
@@ -52,7 +52,7 @@ pub struct Publisher {
     /// The Service whose addresses Ingresses get.
     service: ObjectKey,
     /// The objects of ingress-nginx that are still to be created.
-    missing: Vec<Missing>,
+    missing: Vec<MissingObject>,
     /// Another API server may get the kinds of the Gateway API later.
     tries_class: bool,
     /// Whether this agent writes, if one does it for all.
@@ -80,9 +80,9 @@ impl Publisher {
             nodes: ServingNodes::subscribe(context, create),
             client: context.client.clone(),
             missing: match (create, &service) {
-                (true, None) => vec![Missing::Class, Missing::Service],
-                (true, Some(_)) => vec![Missing::Class],
-                (false, _) => vec![Missing::GatewayClass],
+                (true, None) => vec![MissingObject::Class, MissingObject::Service],
+                (true, Some(_)) => vec![MissingObject::Class],
+                (false, _) => vec![MissingObject::GatewayClass],
             },
             tries_class: true,
             service: service.unwrap_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER)),
@@ -114,9 +114,9 @@ impl Publisher {
         Ok(())
     }
 
-    async fn apply(&mut self, op: Op) -> Result<(), kube::Error> {
+    async fn apply(&mut self, op: Operation) -> Result<(), kube::Error> {
         match op {
-            Op::SetAddresses { ingress, addresses } => {
+            Operation::SetAddresses { ingress, addresses } => {
                 let entry = |address: &String| match address.parse::<std::net::IpAddr>() {
                     Ok(_) => json!({"ip": address}),
                     Err(_) => json!({"hostname": address}),
@@ -132,7 +132,7 @@ impl Publisher {
                     patched => _ = patched?,
                 }
             }
-            Op::Report {
+            Operation::Report {
                 ingress,
                 uid,
                 reason,
@@ -142,7 +142,7 @@ impl Publisher {
                 self.recorder.warning(about, reason, message.as_str());
                 self.reported.insert((ingress, message));
             }
-            Op::ReportConfig {
+            Operation::ReportConfig {
                 uid,
                 message,
                 is_warning,
@@ -189,15 +189,15 @@ impl Publisher {
     }
 
     async fn create_missing(&mut self, is_used: bool) -> Result<(), kube::Error> {
-        if self.missing.contains(&Missing::Class) {
+        if self.missing.contains(&MissingObject::Class) {
             self.create_class().await?;
-            self.missing.retain(|object| *object != Missing::Class);
+            self.missing.retain(|object| *object != MissingObject::Class);
         }
-        if is_used && self.missing.contains(&Missing::Service) {
+        if is_used && self.missing.contains(&MissingObject::Service) {
             self.create_service().await?;
             self.missing.clear();
         }
-        if self.tries_class && self.missing.contains(&Missing::GatewayClass) {
+        if self.tries_class && self.missing.contains(&MissingObject::GatewayClass) {
             self.tries_class = false;
             match gateway::publisher::create_class(&self.client).await {
                 // The kind may be installed later.
@@ -284,7 +284,7 @@ impl Reconciler for Publisher {
         let mut ops = plan(view, problems, &addresses, &self.reported);
         // An object that has not arrived yet looks like a missing one.
         let is_complete = self.feed.named.awaited().is_none();
-        ops.retain(|op| is_complete || !matches!(op, Op::Report { .. }));
+        ops.retain(|op| is_complete || !matches!(op, Operation::Report { .. }));
         let of_config = config_messages(view);
         let nodes = self.nodes.nodes();
         let (ports, _) = forwards::of_config_maps(view);
@@ -331,7 +331,7 @@ impl Reconciler for Publisher {
     }
 
     fn check(&mut self) -> Trigger {
-        if self.missing.contains(&Missing::GatewayClass) {
+        if self.missing.contains(&MissingObject::GatewayClass) {
             self.tries_class = true;
             Trigger::Sync
         } else if !self.behind.refused.is_empty() {

@@ -7,10 +7,10 @@ use http::HeaderName;
 
 /// A value whose variables are filled in for each request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Template(Vec<Part>);
+pub struct Template(Vec<TemplateSegment>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+enum TemplateSegment {
     Text(String),
     Variable(Variable),
 }
@@ -82,11 +82,11 @@ impl Template {
     /// Text of several lines, for the body of a response.
     pub fn body(text: &str) -> Result<Self, TemplateError> {
         let part = |token: Token<'_>| match token {
-            Token::Text(text) => Ok(Part::Text(text.to_string())),
+            Token::Text(text) => Ok(TemplateSegment::Text(text.to_string())),
             Token::Variable(name) => {
                 let variable = Variable::parse(name);
                 variable
-                    .map(Part::Variable)
+                    .map(TemplateSegment::Variable)
                     .ok_or_else(|| TemplateError::Unsupported(name.into()))
             }
         };
@@ -96,15 +96,15 @@ impl Template {
 
     /// Text without variables: a dollar sign has no special meaning.
     pub fn literal(text: &str) -> Self {
-        Self(vec![Part::Text(text.to_string())])
+        Self(vec![TemplateSegment::Text(text.to_string())])
     }
 
     pub fn render(&self, variables: &impl Variables) -> String {
         let mut text = String::new();
         for part in &self.0 {
             match part {
-                Part::Text(part) => text.push_str(part),
-                Part::Variable(variable) => text.push_str(&variables.value(variable)),
+                TemplateSegment::Text(part) => text.push_str(part),
+                TemplateSegment::Variable(variable) => text.push_str(&variables.value(variable)),
             }
         }
         text
@@ -114,7 +114,7 @@ impl Template {
     pub fn identify(&self, variables: &impl Variables) -> String {
         let mut text = String::new();
         for part in &self.0 {
-            if let Part::Variable(variable) = part {
+            if let TemplateSegment::Variable(variable) = part {
                 let value = variables.value(variable);
                 text.push_str(&format!("{}:{value}", value.len()));
             }
@@ -124,7 +124,7 @@ impl Template {
 
     /// Whether it is a URL and not a path.
     pub fn is_url(&self) -> bool {
-        let scheme = matches!(self.0.first(), Some(Part::Variable(Variable::Scheme)));
+        let scheme = matches!(self.0.first(), Some(TemplateSegment::Variable(Variable::Scheme)));
         scheme
             || ["http://", "https://"]
                 .iter()
@@ -134,7 +134,7 @@ impl Template {
     /// The variable, if there is nothing else.
     pub(crate) fn variable(&self) -> Option<&Variable> {
         match self.0.as_slice() {
-            [Part::Variable(variable)] => Some(variable),
+            [TemplateSegment::Variable(variable)] => Some(variable),
             _ => None,
         }
     }
@@ -142,15 +142,15 @@ impl Template {
     /// The text before the first variable.
     pub fn prefix(&self) -> &str {
         match self.0.first() {
-            Some(Part::Text(text)) => text,
-            Some(Part::Variable(_)) | None => "",
+            Some(TemplateSegment::Text(text)) => text,
+            Some(TemplateSegment::Variable(_)) | None => "",
         }
     }
 
     pub fn contains(&self, text: &str) -> bool {
         self.0
             .iter()
-            .any(|part| matches!(part, Part::Text(part) if part.contains(text)))
+            .any(|part| matches!(part, TemplateSegment::Text(part) if part.contains(text)))
     }
 }
 
@@ -278,8 +278,8 @@ impl fmt::Display for Variable {
 impl fmt::Display for Template {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {
-            Part::Text(text) => f.write_str(text),
-            Part::Variable(variable) => variable.fmt(f),
+            TemplateSegment::Text(text) => f.write_str(text),
+            TemplateSegment::Variable(variable) => variable.fmt(f),
         })
     }
 }

@@ -418,7 +418,7 @@ impl Slice {
             Some(Endpoint {
                 address: endpoint.address()?,
                 ready: endpoint.ready,
-                fallback: endpoint.is_fallback(),
+                fallback: endpoint.is_serving_terminating(),
             })
         });
         let ports = endpoint_slice::ports(object);

@@ -80,7 +80,7 @@ struct Dns {
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorResult {
     code: u32,
     msg: String,
     #[serde(default)]
@@ -178,7 +178,7 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
     if output.status.success() {
         return Ok(answer);
     }
-    Err(match serde_json::from_str::<Refusal>(&answer) {
+    Err(match serde_json::from_str::<ErrorResult>(&answer) {
         Ok(refusal) => CniError::Refused {
             command,
             code: refusal.code,

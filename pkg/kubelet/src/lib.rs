@@ -14,9 +14,9 @@
 //! | [`server`] | the kubelet's port |
 
 pub mod cni;
+mod confined_path;
 pub mod container;
 pub mod images;
-mod place;
 pub mod pod;
 pub mod pod_netns;
 pub mod sandbox;

@@ -87,7 +87,7 @@ impl Exchange {
     pub(crate) fn ask<T>(
         &mut self,
         bytes: &mut [u8],
-        mut until: impl FnMut(usize, &Received<'_>) -> ControlFlow<T>,
+        mut until: impl FnMut(usize, &RawMessage<'_>) -> ControlFlow<T>,
     ) -> Result<T, Failure> {
         let (first, count) = self.number(bytes);
         self.send(bytes)?;
@@ -109,7 +109,7 @@ impl Exchange {
     pub(crate) fn dump_once(
         &mut self,
         request: &mut [u8],
-        mut each: impl FnMut(&Received<'_>),
+        mut each: impl FnMut(&RawMessage<'_>),
     ) -> Result<bool, Failure> {
         let mut consistent = true;
         self.ask(request, |index, message| {
@@ -204,7 +204,7 @@ pub(crate) fn messages(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-pub(crate) struct Received<'a> {
+pub(crate) struct RawMessage<'a> {
     pub(crate) kind: u16,
     pub(crate) flags: u16,
     pub(crate) sequence: u32,
@@ -213,7 +213,7 @@ pub(crate) struct Received<'a> {
     pub(crate) body: &'a [u8],
 }
 
-impl Received<'_> {
+impl RawMessage<'_> {
     /// The error in the answer to the message of that index; none in acknowledgements and other messages.
     pub(crate) fn refusal(&self, index: usize) -> Option<Failure> {
         if !matches!(self.kind, NLMSG_ERROR | NLMSG_DONE) {
@@ -248,13 +248,13 @@ impl Received<'_> {
 pub(crate) struct Messages<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Iterator for Messages<'a> {
-    type Item = Received<'a>;
+    type Item = RawMessage<'a>;
 
-    fn next(&mut self) -> Option<Received<'a>> {
+    fn next(&mut self) -> Option<RawMessage<'a>> {
         let number = |at: usize| Some(u32::from_ne_bytes(self.0.get(at..at + 4)?.try_into().ok()?));
         let half = |at: usize| Some(u16::from_ne_bytes(self.0.get(at..at + 2)?.try_into().ok()?));
         let length = message_length(self.0, 0)?;
-        let received = Received {
+        let received = RawMessage {
             kind: half(4)?,
             flags: half(6)?,
             sequence: number(8)?,

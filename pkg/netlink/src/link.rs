@@ -242,7 +242,7 @@ fn vxlan(data: &[InfoVxlan]) -> Vxlan {
 }
 
 /// Applies optional settings to a message.
-pub(crate) trait With: Sized {
+pub(crate) trait LinkOptions: Sized {
     fn with<V>(self, value: Option<V>, set: impl FnOnce(Self, V) -> Self) -> Self {
         match value {
             Some(value) => set(self, value),
@@ -251,7 +251,7 @@ pub(crate) trait With: Sized {
     }
 }
 
-impl<T> With for LinkMessageBuilder<T> {}
+impl<T> LinkOptions for LinkMessageBuilder<T> {}
 
 fn with_port(link: LinkMessageBuilder<LinkBridgePort>, port: Port) -> LinkMessageBuilder<LinkBridgePort> {
     link.append_info_data(InfoBridgePort::Isolated(port.isolated))

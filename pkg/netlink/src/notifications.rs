@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink_sys::Socket;
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::exchange::{Messages, Received};
+use crate::exchange::{Messages, RawMessage};
 
 const RECEIVE_BUFFER: usize = 256 << 10;
 
@@ -44,7 +44,7 @@ impl Subscription {
     }
 
     /// Passes all pending messages to `each`, and None where the kernel dropped some. Does not wait.
-    pub(crate) fn drain(&mut self, mut each: impl FnMut(Option<Received<'_>>)) -> io::Result<()> {
+    pub(crate) fn drain(&mut self, mut each: impl FnMut(Option<RawMessage<'_>>)) -> io::Result<()> {
         loop {
             self.buffer.clear();
             self.buffer.reserve(RECEIVE_BUFFER);

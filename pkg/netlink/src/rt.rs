@@ -30,7 +30,7 @@ use nix::errno::Errno;
 use rtnetlink::Handle;
 
 use crate::attr::Reader;
-use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, Received};
+use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage};
 use crate::netns::NetNs;
 
 /// Attempts at a dump of a table that changes meanwhile; the last result is returned as it is.
@@ -167,7 +167,7 @@ impl Transport {
                 request.finalize();
                 let mut bytes = vec![0; request.buffer_len()];
                 request.serialize(&mut bytes);
-                let each = |message: &Received<'_>| parse(message).into_iter().for_each(&mut *each);
+                let each = |message: &RawMessage<'_>| parse(message).into_iter().for_each(&mut *each);
                 let mut socket = socket.lock().unwrap_or_else(PoisonError::into_inner);
                 socket.dump_once(&mut bytes, each).map_err(Failure::into_parts)
             }
@@ -206,7 +206,7 @@ async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) ->
 }
 
 /// The object in a message; none if the crate does not know it.
-pub(crate) fn parse(message: &Received<'_>) -> Option<RouteNetlinkMessage> {
+pub(crate) fn parse(message: &RawMessage<'_>) -> Option<RouteNetlinkMessage> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;
     RouteNetlinkMessage::deserialize(&header, message.body).ok()

@@ -12,7 +12,7 @@ use crate::rt::{Error, Rtnl, Shared};
 
 /// What speaks against an IPv6 address, the most important first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Flaws {
+pub(crate) struct SourceRank {
     /// Duplicate address detection runs or has failed.
     unconfirmed: bool,
     deprecated: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Flaws {
     lone: bool,
 }
 
-impl Flaws {
+impl SourceRank {
     fn of(flags: AddressHeaderFlags, address: Address) -> Self {
         let has = |flag| flags.contains(flag);
         let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
@@ -42,7 +42,7 @@ impl Rtnl<Shared> {
         let read = |answer| match answer {
             RouteNetlinkMessage::NewAddress(m) => {
                 let address = Address::from_message(&m)?;
-                Some((address, Flaws::of(m.header.flags, address)))
+                Some((address, SourceRank::of(m.header.flags, address)))
             }
             _ => None,
         };
@@ -53,12 +53,12 @@ impl Rtnl<Shared> {
     }
 }
 
-fn by_use(mut addresses: Vec<(Address, Flaws)>, routes: &[Route]) -> Vec<Address> {
+fn by_use(mut addresses: Vec<(Address, SourceRank)>, routes: &[Route]) -> Vec<Address> {
     let all: Vec<Address> = addresses.iter().map(|(address, _)| *address).collect();
     addresses.sort_by_cached_key(|(address, flaws)| match address.net.addr() {
         ip @ IpAddr::V4(_) => (
             source_on(address.link, &all, routes) != Some(ip),
-            Flaws::default(),
+            SourceRank::default(),
         ),
         IpAddr::V6(_) => (false, *flaws),
     });
@@ -155,7 +155,7 @@ mod tests {
         };
         let of = |text: &str, flags| {
             let address = address(text);
-            (address, Flaws::of(flags, address))
+            (address, SourceRank::of(flags, address))
         };
         let found = by_use(
             vec![

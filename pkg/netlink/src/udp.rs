@@ -43,7 +43,7 @@ impl Peer {
     }
 }
 
-struct Slot {
+struct DatagramBuffer {
     input: Box<[u8]>,
     length: usize,
     cut: bool,
@@ -70,14 +70,14 @@ impl Datagram<'_> {
 
 /// Buffers for a batch of datagrams and their replies.
 pub struct Batch {
-    slots: Vec<Slot>,
+    slots: Vec<DatagramBuffer>,
     filled: usize,
 }
 
 impl Batch {
     /// Buffers for [`BATCH`] datagrams of up to `size` bytes.
     pub fn new(size: usize) -> Self {
-        let slot = || Slot {
+        let slot = || DatagramBuffer {
             input: vec![0; size].into(),
             length: 0,
             cut: false,

@@ -15,7 +15,7 @@ use svcnet_api::read::node;
 use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICATE, ANNOTATION_POD_NETWORKS};
 
 use crate::desired::DesiredNode;
-use crate::plan::Op;
+use crate::plan::Operation;
 
 /// Where an agent that runs pods answers requests for them.
 const KUBELET_PORT: i32 = 10250;
@@ -26,12 +26,12 @@ const PODS_MAX: u32 = 253;
 pub(crate) async fn apply(
     nodes: &Api<Node>,
     desired: &DesiredNode,
-    op: Op,
+    op: Operation,
     now: Timestamp,
 ) -> Result<Node, kube::Error> {
     let (name, params) = (&desired.name, PatchParams::default());
     let metadata = match op {
-        Op::Register => {
+        Operation::Register => {
             let node = nodes
                 .create(&PostParams::default(), &object(desired, now))
                 .await?;
@@ -42,7 +42,7 @@ pub(crate) async fn apply(
             let patch = Patch::Strategic(json!({"status": status(desired, now)}));
             return nodes.patch_status(name, &params, &patch).await;
         }
-        Op::Status(_) => {
+        Operation::Status(_) => {
             let mut patch = json!({"status": status(desired, now)});
             // Without this directive, a strategic merge keeps old addresses.
             if let Some(addresses) = patch["status"]["addresses"].as_array_mut() {
@@ -53,9 +53,9 @@ pub(crate) async fn apply(
             }
             return nodes.patch_status(name, &params, &Patch::Strategic(patch)).await;
         }
-        Op::Label(labels) => json!({"labels": labels}),
-        Op::HostPorts(ports) => json!({"annotations": {ANNOTATION_HOST_PORTS: ports}}),
-        Op::KubeletCertificate(hash) => json!({"annotations": {ANNOTATION_KUBELET_CERTIFICATE: hash}}),
+        Operation::Label(labels) => json!({"labels": labels}),
+        Operation::HostPorts(ports) => json!({"annotations": {ANNOTATION_HOST_PORTS: ports}}),
+        Operation::KubeletCertificate(hash) => json!({"annotations": {ANNOTATION_KUBELET_CERTIFICATE: hash}}),
     };
     let patch = Patch::Merge(json!({"metadata": metadata}));
     nodes.patch(name, &params, &patch).await

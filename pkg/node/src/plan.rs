@@ -9,7 +9,7 @@ use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICAT
 use crate::desired::{DesiredNode, is_managed_by_kubelet};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Op {
+pub(crate) enum Operation {
     Register,
     /// Add or correct labels.
     Label(BTreeMap<String, String>),
@@ -22,16 +22,16 @@ pub(crate) enum Op {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Plan(pub(crate) Vec<Op>);
+pub(crate) struct Plan(pub(crate) Vec<Operation>);
 
 impl Plan {
     /// Whether it only concerns ports in use, which change frequently.
     pub(crate) fn is_routine(&self) -> bool {
-        self.0.iter().all(|op| matches!(op, Op::HostPorts(_)))
+        self.0.iter().all(|op| matches!(op, Operation::HostPorts(_)))
     }
 }
 
-impl fmt::Display for Op {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Register => f.write_str("register"),
@@ -55,7 +55,7 @@ impl fmt::Display for Plan {
 
 pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
     let Some(node) = observed else {
-        return Plan(vec![Op::Register]);
+        return Plan(vec![Operation::Register]);
     };
     let mut ops = Vec::new();
     ops.extend(host_ports(desired, node));
@@ -67,7 +67,7 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
     let mut missing = desired.labels.clone();
     missing.retain(|label, value| labels.and_then(|labels| labels.get(label)) != Some(value));
     if !missing.is_empty() {
-        ops.push(Op::Label(missing));
+        ops.push(Operation::Label(missing));
     }
     let nothing = NodeStatus::default();
     let status = node.status.as_ref().unwrap_or(&nothing);
@@ -79,12 +79,12 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
     let wrong = parts.into_iter().filter(|(_, is_right)| !is_right);
     let wrong: Vec<&str> = wrong.map(|(part, _)| part).collect();
     if !wrong.is_empty() {
-        ops.push(Op::Status(wrong));
+        ops.push(Operation::Status(wrong));
     }
     Plan(ops)
 }
 
-fn host_ports(desired: &DesiredNode, node: &Node) -> Option<Op> {
+fn host_ports(desired: &DesiredNode, node: &Node) -> Option<Operation> {
     let annotations = node.metadata.annotations.as_ref();
     let annotated = annotations.and_then(|all| all.get(ANNOTATION_HOST_PORTS));
     let annotated = annotated.map_or("", String::as_str);
@@ -92,15 +92,17 @@ fn host_ports(desired: &DesiredNode, node: &Node) -> Option<Op> {
         .host_ports
         .as_deref()
         .filter(|ports| *ports != annotated)?;
-    Some(Op::HostPorts((!ports.is_empty()).then(|| ports.to_string())))
+    Some(Operation::HostPorts(
+        (!ports.is_empty()).then(|| ports.to_string()),
+    ))
 }
 
-fn kubelet_certificate(desired: &DesiredNode, node: &Node) -> Option<Op> {
+fn kubelet_certificate(desired: &DesiredNode, node: &Node) -> Option<Operation> {
     let annotations = node.metadata.annotations.as_ref();
     let annotated = annotations.and_then(|all| all.get(ANNOTATION_KUBELET_CERTIFICATE));
     let hash = desired.kubelet_certificate.as_ref();
     let hash = hash.filter(|hash| Some(*hash) != annotated)?;
-    Some(Op::KubeletCertificate(hash.clone()))
+    Some(Operation::KubeletCertificate(hash.clone()))
 }
 
 fn has_addresses(desired: &DesiredNode, status: &NodeStatus) -> bool {

@@ -37,7 +37,7 @@ use crate::path_mtu::{Encapsulated, Finding, ProbePath, Probes, Target};
 use crate::plan::{Operation, Plan, plan};
 use crate::status::{Checksums, OverlayStatus};
 use crate::view::{NodeNet, View};
-use crate::wireguard::{Mesh, Settings, Surroundings};
+use crate::wireguard::{Mesh, OverlayState, Settings};
 use crate::{Config, Kernel, apply, masquerade, observe};
 
 /// Other programs change links and routes in bursts.
@@ -301,7 +301,7 @@ impl Overlay {
         };
         let (config, view) = (&self.config, &self.view);
         let tunnels = mesh
-            .sync(Surroundings { config, view, facts }, &mut self.kernel)
+            .sync(OverlayState { config, view, facts }, &mut self.kernel)
             .await;
         self.view.tunnels = tunnels.map_err(|error| SyncError::Failed(format!("{error:#}")))?;
         if self.view.tunnels.is_none() {

@@ -11,7 +11,7 @@ use svcnet_netlink::nft::{
 use crate::desired::{Content, Element, Entry};
 use crate::layout::{self, RELAYS, map, pods, selves, table};
 use crate::model::Direction;
-use crate::plan::{Op, Plan};
+use crate::plan::{Operation, Plan};
 
 fn append(plan: &Plan, batch: &mut Batch) {
     for (family, op) in &plan.ops {
@@ -19,7 +19,7 @@ fn append(plan: &Plan, batch: &mut Batch) {
     }
 }
 
-fn append_op(family: Family, op: &Op, batch: &mut Batch) {
+fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
     let table = table(family);
     let add = |batch: &mut Batch, set: &str, key: Concat| {
         batch.add_element(&table, set, &NftElement::key(key.as_bytes()));
@@ -29,33 +29,35 @@ fn append_op(family: Family, op: &Op, batch: &mut Batch) {
     };
     let address_key = |address| Concat::new().ip(address);
     match op {
-        Op::AddSet(set) => layout::add_set(batch, family, set),
-        Op::DeleteSet(set) => batch.delete_set(&table, set),
-        Op::AddElement(set, element) => add(batch, set, layout::element_key(*element)),
-        Op::DeleteElement(set, element) => delete(batch, set, layout::element_key(*element)),
-        Op::AddChain(chain) => batch.add_chain(&table, &Chain::regular(chain.to_string())),
-        Op::FlushChain(chain) => batch.flush_chain(&table, chain),
-        Op::SetRules(chain) => layout::rules(family, chain).for_each(|rule| batch.add_rule(&table, &rule)),
-        Op::DeleteChain(chain) => batch.delete_chain(&table, chain),
-        Op::Hook(direction) => {
+        Operation::AddSet(set) => layout::add_set(batch, family, set),
+        Operation::DeleteSet(set) => batch.delete_set(&table, set),
+        Operation::AddElement(set, element) => add(batch, set, layout::element_key(*element)),
+        Operation::DeleteElement(set, element) => delete(batch, set, layout::element_key(*element)),
+        Operation::AddChain(chain) => batch.add_chain(&table, &Chain::regular(chain.to_string())),
+        Operation::FlushChain(chain) => batch.flush_chain(&table, chain),
+        Operation::SetRules(chain) => {
+            layout::rules(family, chain).for_each(|rule| batch.add_rule(&table, &rule))
+        }
+        Operation::DeleteChain(chain) => batch.delete_chain(&table, chain),
+        Operation::Hook(direction) => {
             batch.add_chain(&table, &layout::base(*direction));
             for rule in layout::base_rules(family, *direction) {
                 batch.add_rule(&table, &rule);
             }
         }
-        Op::Unhook(direction) => {
+        Operation::Unhook(direction) => {
             batch.flush_chain(&table, map(*direction));
             batch.delete_chain(&table, map(*direction));
         }
-        Op::Isolate(direction, address) => {
+        Operation::Isolate(direction, address) => {
             add(batch, pods(*direction), address_key(*address));
             add(batch, selves(*direction), layout::self_key(*address));
         }
-        Op::Unisolate(direction, address) => {
+        Operation::Unisolate(direction, address) => {
             delete(batch, pods(*direction), address_key(*address));
             delete(batch, selves(*direction), layout::self_key(*address));
         }
-        Op::Map(direction, address, chain) => {
+        Operation::Map(direction, address, chain) => {
             let (key, verdict) = (address_key(*address), Verdict::Jump(chain.to_string()));
             let element = NftElement {
                 data: Data::Verdict(&verdict),
@@ -63,7 +65,7 @@ fn append_op(family: Family, op: &Op, batch: &mut Batch) {
             };
             batch.add_element(&table, map(*direction), &element);
         }
-        Op::Unmap(direction, address) => delete(batch, map(*direction), address_key(*address)),
+        Operation::Unmap(direction, address) => delete(batch, map(*direction), address_key(*address)),
     }
 }
 

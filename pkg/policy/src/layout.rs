@@ -48,7 +48,7 @@ use crate::ranges;
 
 pub const TABLE: &str = "svcnet-policy";
 
-/// The set of addresses from which relays of other nodes connect (see [`crate::evaluate`]).
+/// The set of addresses from which relays of other nodes connect (see [`crate::userspace`]).
 pub(crate) const RELAYS: &str = "relays";
 
 pub fn table(family: Family) -> Table {

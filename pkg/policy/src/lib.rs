@@ -6,7 +6,7 @@
 //!   difference, and [`apply`] applies it. [`layout`] describes the tables.
 //! - [`antispoofing`] drops frames of pods with the addresses of others.
 //! - [`attach`] lets a pod start once it is isolated.
-//! - [`evaluate`] answers the proxy's relays, which hide the client from the kernel.
+//! - [`userspace`] answers the proxy's relays, which hide the client from the kernel.
 //!
 //! The role owns the tables `ip svcnet-policy`, `ip6 svcnet-policy` and `bridge svcnet-policy`.
 
@@ -16,7 +16,6 @@ pub mod attach;
 pub mod audit;
 pub mod desired;
 pub mod engine;
-pub mod evaluate;
 pub mod layout;
 pub mod manifests;
 pub mod model;
@@ -28,6 +27,7 @@ mod relays;
 mod role;
 mod shared;
 mod tables;
+pub mod userspace;
 pub mod verdict;
 pub mod view;
 
@@ -35,6 +35,11 @@ use svcnet_netlink::nft::Family;
 
 pub use role::PolicyRole;
 pub use shared::IndexedView;
+
+#[deprecated = "renamed to `userspace`"]
+pub mod evaluate {
+    pub use crate::userspace::*;
+}
 
 #[derive(Debug, Clone)]
 pub struct Config {

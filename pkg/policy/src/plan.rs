@@ -31,7 +31,7 @@ pub struct Delta {
 
 /// Operations are sorted into this order for a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Op {
+pub enum Operation {
     AddSet(Arc<SetSpec>),
     AddElement(Name, Element),
     AddChain(Name),
@@ -52,10 +52,13 @@ pub enum Op {
     DeleteSet(Name),
 }
 
+#[deprecated = "renamed to `Operation`"]
+pub type Op = Operation;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The operations for the table of each family.
-    pub ops: Vec<(Family, Op)>,
+    pub ops: Vec<(Family, Operation)>,
 }
 
 impl Plan {
@@ -74,24 +77,27 @@ impl Plan {
             names.collect()
         };
         let (added, removed) = (chains(&delta.added), chains(&delta.removed));
-        common.extend(added.difference(&removed).cloned().map(Op::AddChain));
-        common.extend(removed.iter().cloned().map(Op::FlushChain));
-        common.extend(removed.difference(&added).cloned().map(Op::DeleteChain));
+        common.extend(added.difference(&removed).cloned().map(Operation::AddChain));
+        common.extend(removed.iter().cloned().map(Operation::FlushChain));
+        common.extend(removed.difference(&added).cloned().map(Operation::DeleteChain));
         for entry in delta.added {
             match entry {
-                Entry::Set(set) => common.push(Op::AddSet(set)),
+                Entry::Set(set) => common.push(Operation::AddSet(set)),
                 Entry::Element(set, element) => {
-                    ops.push((Family::of(element.address), Op::AddElement(set, element)));
+                    ops.push((Family::of(element.address), Operation::AddElement(set, element)));
                 }
-                Entry::Chain(chain) => common.push(Op::SetRules(chain)),
+                Entry::Chain(chain) => common.push(Operation::SetRules(chain)),
                 Entry::Isolated(..) => {}
             }
         }
         for entry in delta.removed {
             match entry {
-                Entry::Set(set) => common.push(Op::DeleteSet(set.name.clone())),
+                Entry::Set(set) => common.push(Operation::DeleteSet(set.name.clone())),
                 Entry::Element(set, element) => {
-                    ops.push((Family::of(element.address), Op::DeleteElement(set, element)));
+                    ops.push((
+                        Family::of(element.address),
+                        Operation::DeleteElement(set, element),
+                    ));
                 }
                 Entry::Chain(_) | Entry::Isolated(..) => {}
             }
@@ -99,28 +105,28 @@ impl Plan {
         for ((direction, address), (previous, isolation)) in delta.isolation {
             let mut push = |op| ops.push((Family::of(address), op));
             match (&previous, &isolation) {
-                (None, Some(_)) => push(Op::Isolate(direction, address)),
-                (Some(_), None) => push(Op::Unisolate(direction, address)),
+                (None, Some(_)) => push(Operation::Isolate(direction, address)),
+                (Some(_), None) => push(Operation::Unisolate(direction, address)),
                 _ => {}
             }
             let (previous, chain) = (previous.flatten(), isolation.flatten());
             if previous != chain {
                 if previous.is_some() {
-                    push(Op::Unmap(direction, address));
+                    push(Operation::Unmap(direction, address));
                 }
                 if let Some(chain) = chain {
-                    push(Op::Map(direction, address, chain));
+                    push(Operation::Map(direction, address, chain));
                 }
             }
         }
         let hooked = delta
             .hooked
             .into_iter()
-            .map(|(family, direction)| (family, Op::Hook(direction)));
+            .map(|(family, direction)| (family, Operation::Hook(direction)));
         let unhooked = delta
             .unhooked
             .into_iter()
-            .map(|(family, direction)| (family, Op::Unhook(direction)));
+            .map(|(family, direction)| (family, Operation::Unhook(direction)));
         ops.extend(hooked.chain(unhooked));
         for family in families {
             ops.extend(common.iter().map(|op| (*family, op.clone())));
@@ -130,7 +136,7 @@ impl Plan {
     }
 }
 
-impl fmt::Display for Op {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AddSet(set) => write!(f, "+ set {}", set.name),

@@ -1,4 +1,4 @@
-//! The pod networks from whose reserved address relays connect (see [`crate::evaluate`]).
+//! The pod networks from whose reserved address relays connect (see [`crate::userspace`]).
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_api::read::node::pod_cidrs;

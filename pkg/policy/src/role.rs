@@ -21,10 +21,10 @@ use tokio_util::sync::CancellationToken;
 use crate::antispoofing::AntiSpoofing;
 use crate::attach::{AttachError, Attacher, Request};
 use crate::engine::Engine;
-use crate::evaluate::Evaluator;
 use crate::model::Policy;
 use crate::pods::Pods;
 use crate::tables::Tables;
+use crate::userspace::Evaluator;
 use crate::view::Labels;
 use crate::{Config, relays};
 
@@ -59,11 +59,11 @@ pub struct PolicyRole {
     is_restored: bool,
     attachments_changed: bool,
     reported_no_bridge_tables: bool,
-    starting: Vec<Starting>,
+    starting: Vec<PendingAttach>,
 }
 
 /// A pod that waits for its isolation.
-struct Starting {
+struct PendingAttach {
     link: String,
     deadline: Instant,
     result: oneshot::Sender<Result<(), AttachError>>,
@@ -214,7 +214,7 @@ impl Reconciler for PolicyRole {
         }
         self.report();
         if self.is_restored {
-            let ready = |pod: &mut Starting| self.pods.missing(&pod.link).is_none();
+            let ready = |pod: &mut PendingAttach| self.pods.missing(&pod.link).is_none();
             for pod in self.starting.extract_if(.., ready) {
                 // Fails if the CNI daemon has given up.
                 _ = pod.result.send(Ok(()));
@@ -299,7 +299,7 @@ impl PolicyRole {
         self.attachments_changed = true;
         match request {
             Request::Attach(attachment, result) => {
-                self.starting.push(Starting {
+                self.starting.push(PendingAttach {
                     link: attachment.link.clone(),
                     deadline: Instant::now() + ATTACH_TIMEOUT,
                     result,

@@ -15,7 +15,7 @@ use svcnet_policy::desired::{
 };
 use svcnet_policy::engine::Engine;
 use svcnet_policy::model::{Direction, ObjectKey, Policy, Protocol};
-use svcnet_policy::plan::{Op, Plan};
+use svcnet_policy::plan::{Operation, Plan};
 use svcnet_policy::verdict::{ConnectionEnd, Target, Verdict};
 use svcnet_policy::view::{NamedPort, PodFacts, View};
 
@@ -63,20 +63,22 @@ impl Table {
         }) || self.chain_of.values().any(|chain| chain == name)
     }
 
-    fn apply(&mut self, op: &Op) {
+    fn apply(&mut self, op: &Operation) {
         match op {
-            Op::AddSet(set) => {
+            Operation::AddSet(set) => {
                 let previous = self
                     .sets
                     .insert(set.name.clone(), (set.as_ref().clone(), BTreeSet::new()));
                 assert!(previous.is_none(), "{op}");
             }
-            Op::AddElement(set, element) => {
+            Operation::AddElement(set, element) => {
                 assert!(self.sets.get_mut(set).unwrap().1.insert(*element), "{op}")
             }
-            Op::AddChain(chain) => assert!(self.chains.insert(chain.clone(), Vec::new()).is_none(), "{op}"),
-            Op::FlushChain(chain) => self.chains.get_mut(chain).unwrap().clear(),
-            Op::SetRules(chain) => {
+            Operation::AddChain(chain) => {
+                assert!(self.chains.insert(chain.clone(), Vec::new()).is_none(), "{op}")
+            }
+            Operation::FlushChain(chain) => self.chains.get_mut(chain).unwrap().clear(),
+            Operation::SetRules(chain) => {
                 for rule in &chain.rules {
                     match rule {
                         RuleSpec::Jump(to) => assert!(self.chains.contains_key(to), "{op}"),
@@ -94,23 +96,23 @@ impl Table {
                 assert!(rules.is_empty(), "{op}");
                 rules.clone_from(&chain.rules);
             }
-            Op::Hook(d) => assert!(self.hooked.insert(*d), "{op}"),
-            Op::Unhook(d) => assert!(self.hooked.remove(d), "{op}"),
-            Op::Unmap(d, a) => assert!(self.chain_of.remove(&(*d, *a)).is_some(), "{op}"),
-            Op::Unisolate(d, a) => assert!(self.isolated.remove(&(*d, *a)), "{op}"),
-            Op::Isolate(d, a) => assert!(self.isolated.insert((*d, *a)), "{op}"),
-            Op::Map(d, a, chain) => {
+            Operation::Hook(d) => assert!(self.hooked.insert(*d), "{op}"),
+            Operation::Unhook(d) => assert!(self.hooked.remove(d), "{op}"),
+            Operation::Unmap(d, a) => assert!(self.chain_of.remove(&(*d, *a)).is_some(), "{op}"),
+            Operation::Unisolate(d, a) => assert!(self.isolated.remove(&(*d, *a)), "{op}"),
+            Operation::Isolate(d, a) => assert!(self.isolated.insert((*d, *a)), "{op}"),
+            Operation::Map(d, a, chain) => {
                 assert!(self.chains.contains_key(chain), "{op}");
                 assert!(self.chain_of.insert((*d, *a), chain.clone()).is_none(), "{op}");
             }
-            Op::DeleteChain(chain) => {
+            Operation::DeleteChain(chain) => {
                 assert!(!self.is_referred(chain), "{op}");
                 assert_eq!(self.chains.remove(chain), Some(Vec::new()), "{op}");
             }
-            Op::DeleteElement(set, element) => {
+            Operation::DeleteElement(set, element) => {
                 assert!(self.sets.get_mut(set).unwrap().1.remove(element), "{op}");
             }
-            Op::DeleteSet(set) => {
+            Operation::DeleteSet(set) => {
                 assert!(!self.is_referred(set), "{op}");
                 self.sets.remove(set).unwrap();
             }

@@ -71,7 +71,7 @@ impl fmt::Display for Cause {
 
 /// Distinguishes the probes from other traffic of this host.
 #[derive(Debug, Clone)]
-pub(crate) struct Setting {
+pub(crate) struct ProbeContext {
     pub(crate) probe_source: ProbeSource,
     pub(crate) host: Settings,
     /// The encapsulated packets to and from silent peers.
@@ -84,7 +84,7 @@ pub(crate) struct Setting {
 
 /// Repeats failed probes while tracing their packets, and returns the causes on this host.
 pub(crate) async fn find(
-    setting: &Setting,
+    setting: &ProbeContext,
     failed: &[ProbeTarget],
     silent: &Peers,
 ) -> BTreeMap<ProbeTarget, Cause> {
@@ -148,7 +148,7 @@ pub(crate) async fn find(
     causes
 }
 
-impl Setting {
+impl ProbeContext {
     /// The packets of a probe, and all replies to its source.
     fn flows(&self, probe: Flow) -> Vec<Flow> {
         let flows = self.probe_source.addresses().iter().flat_map(|own| {
@@ -174,7 +174,7 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
 }
 
 /// The link to which packets for the pod network go, if that is not the pods' bridge.
-async fn misrouted(setting: &Setting) -> Result<Option<Cause>, rt::Error> {
+async fn misrouted(setting: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
     let mut rt = Rtnl::shared()?;
     for address in setting.probe_source.addresses() {
         let RouteLookup::Along(route) = rt.way_of(Packet::to(*address)).await? else {

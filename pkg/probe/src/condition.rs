@@ -4,7 +4,7 @@
 use svcnet_api::wellknown::REASON_PEERS_SILENT;
 use svcnet_runtime::NodeCondition;
 
-use crate::verdict::Verdict;
+use crate::verdict::NodeReadiness;
 
 /// The reason of the condition when this host prevents the node from reaching others.
 pub const REASON_NODES_UNREACHABLE: &str = "NodesUnreachable";
@@ -13,17 +13,17 @@ pub const REASON_NODES_UNREACHABLE: &str = "NodesUnreachable";
 pub const REASON_ADDRESS_TAKEN: &str = "AddressTaken";
 
 /// `note` is a problem that does not make the node unready.
-pub(crate) fn condition(verdict: &Verdict, note: Option<&str>) -> NodeCondition {
+pub(crate) fn condition(verdict: &NodeReadiness, note: Option<&str>) -> NodeCondition {
     let (status, reason, message) = match verdict {
-        Verdict::Passing => (
+        NodeReadiness::Passing => (
             "True",
             "PacketsPass",
             note.unwrap_or("probes from the pod network succeed"),
         ),
-        Verdict::Obstructed(why) => ("False", "Obstructed", why.as_str()),
-        Verdict::CutOff(why) => ("False", REASON_NODES_UNREACHABLE, why.as_str()),
-        Verdict::PeersSilent(why) => ("False", REASON_PEERS_SILENT, why.as_str()),
-        Verdict::AddressTaken(why) => ("False", REASON_ADDRESS_TAKEN, why.as_str()),
+        NodeReadiness::Obstructed(why) => ("False", "Obstructed", why.as_str()),
+        NodeReadiness::CutOff(why) => ("False", REASON_NODES_UNREACHABLE, why.as_str()),
+        NodeReadiness::PeersSilent(why) => ("False", REASON_PEERS_SILENT, why.as_str()),
+        NodeReadiness::AddressTaken(why) => ("False", REASON_ADDRESS_TAKEN, why.as_str()),
     };
     NodeCondition {
         status: status.to_string(),

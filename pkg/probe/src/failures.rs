@@ -14,11 +14,11 @@ const PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
-    failing: BTreeMap<ProbeTarget, Failing>,
+    failing: BTreeMap<ProbeTarget, FailureStreak>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failing {
+pub(crate) struct FailureStreak {
     /// The first failure after the last success.
     pub(crate) since: Instant,
     tries: u32,
@@ -26,7 +26,7 @@ pub(crate) struct Failing {
     pub(crate) how: String,
 }
 
-impl Failing {
+impl FailureStreak {
     fn counts(&self, now: Instant) -> bool {
         self.tries >= TRIES && now.duration_since(self.since) >= PERIOD
     }
@@ -37,7 +37,7 @@ impl Failures {
         match outcome {
             Ok(()) => _ = self.failing.remove(&target),
             Err(how) => {
-                let failing = self.failing.entry(target).or_insert_with(|| Failing {
+                let failing = self.failing.entry(target).or_insert_with(|| FailureStreak {
                     since: now,
                     tries: 0,
                     how: String::new(),
@@ -59,7 +59,7 @@ impl Failures {
     }
 
     /// All failures that count.
-    pub(crate) fn failed(&self, now: Instant) -> impl Iterator<Item = (&ProbeTarget, &Failing)> {
+    pub(crate) fn failed(&self, now: Instant) -> impl Iterator<Item = (&ProbeTarget, &FailureStreak)> {
         self.failing
             .iter()
             .filter(move |(_, failing)| failing.counts(now))

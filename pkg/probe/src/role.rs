@@ -18,13 +18,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::cause::{self, Cause, Setting};
+use crate::cause::{self, Cause, ProbeContext};
 use crate::condition::condition;
 use crate::failures::Failures;
 use crate::peer_selection;
 use crate::status::{Facts, Fault};
 use crate::target::{Peers, ProbeTarget};
-use crate::verdict::{Verdict, faults, verdict};
+use crate::verdict::{NodeReadiness, faults, verdict};
 use crate::view::View;
 use crate::{Config, ask};
 
@@ -349,14 +349,17 @@ impl State {
         };
         let mut verdict = verdict(&faults, &self.failures, &expected, now);
         // If neither the only other node nor the API answers, that node may be the server and be down.
-        if expected.len() == 1 && matches!(verdict, Verdict::PeersSilent(_)) && !self.api_answers().await {
-            verdict = Verdict::Passing;
+        if expected.len() == 1
+            && matches!(verdict, NodeReadiness::PeersSilent(_))
+            && !self.api_answers().await
+        {
+            verdict = NodeReadiness::Passing;
         }
         let verdict = verdict.with(shared.as_ref(), &self.node);
         // At startup, failures on this host are undecided until they are retried.
         let is_local = |target: &ProbeTarget| !matches!(target, ProbeTarget::Peer { .. });
         let is_starting = self.condition.borrow().is_none();
-        if is_starting && verdict == Verdict::Passing && self.failures.targets().any(is_local) {
+        if is_starting && verdict == NodeReadiness::Passing && self.failures.targets().any(is_local) {
             return;
         }
         let facts = Facts {
@@ -373,7 +376,7 @@ impl State {
             faults,
             leftovers: self.leftovers.clone(),
         };
-        let broken = self.broken_role(now).map(Verdict::Obstructed);
+        let broken = self.broken_role(now).map(NodeReadiness::Obstructed);
         self.report(facts, &verdict, (broken.as_ref(), shared));
     }
 
@@ -410,7 +413,7 @@ impl State {
         if self.searched.as_ref().is_some_and(is_recent) {
             return;
         }
-        let setting = Setting {
+        let setting = ProbeContext {
             probe_source: self.config.probe_source.borrow().clone().unwrap_or_default(),
             host: self.config.host.clone(),
             tunnels: self.tunnels(&failed),
@@ -457,8 +460,8 @@ impl State {
     fn report(
         &mut self,
         facts: Facts,
-        verdict: &Verdict,
-        (broken, shared): (Option<&Verdict>, Option<SharedAddress>),
+        verdict: &NodeReadiness,
+        (broken, shared): (Option<&NodeReadiness>, Option<SharedAddress>),
     ) {
         match verdict.reason() {
             None => self.component.ready(),
@@ -476,7 +479,7 @@ impl State {
         let failing: usize = facts.faults.iter().map(|fault| fault.subjects.len()).sum();
         #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
         metrics::gauge!("svcnet_probe_failing").set(failing as f64);
-        let decisive = broken.filter(|_| *verdict == Verdict::Passing);
+        let decisive = broken.filter(|_| *verdict == NodeReadiness::Passing);
         let note = shared.as_ref().map(ToString::to_string);
         let condition = Some(condition(decisive.unwrap_or(verdict), note.as_deref()));
         if shared != self.shared {

@@ -16,7 +16,7 @@ const CUT_OFF: Duration = Duration::from_secs(60);
 
 /// Whether this node is ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum NodeReadiness {
     Passing,
     /// This host prevents pods from reaching Services or DNS, …
     Obstructed(String),
@@ -28,7 +28,7 @@ pub(crate) enum Verdict {
     AddressTaken(String),
 }
 
-impl Verdict {
+impl NodeReadiness {
     /// Why the node is not ready.
     pub(crate) fn reason(&self) -> Option<&str> {
         match self {
@@ -89,7 +89,7 @@ pub(crate) fn verdict(
     failures: &Failures,
     expected: &BTreeSet<String>,
     now: Instant,
-) -> Verdict {
+) -> NodeReadiness {
     // A silent node may itself be the cause.
     let ours = |fault: &&Fault| {
         fault.cause.as_ref().is_some_and(Cause::is_here) || fault.nodes().len() < fault.subjects.len()
@@ -99,9 +99,9 @@ pub(crate) fn verdict(
         let texts: Vec<String> = here.iter().map(ToString::to_string).collect();
         let cut_off = here.iter().any(|fault| !fault.nodes().is_empty());
         let verdict = if cut_off {
-            Verdict::CutOff
+            NodeReadiness::CutOff
         } else {
-            Verdict::Obstructed
+            NodeReadiness::Obstructed
         };
         return verdict(texts.join("; "));
     }
@@ -113,9 +113,9 @@ pub(crate) fn verdict(
         failed.any(|(target, failing)| of(target) && now.duration_since(failing.since) >= CUT_OFF)
     });
     if !expected.is_empty() && long_silent.count() >= expected.len() {
-        return Verdict::PeersSilent("no other node answers pings from the pod network".to_string());
+        return NodeReadiness::PeersSilent("no other node answers pings from the pod network".to_string());
     }
-    Verdict::Passing
+    NodeReadiness::Passing
 }
 
 #[cfg(test)]
@@ -157,7 +157,7 @@ mod tests {
         causes: &[(ProbeTarget, Cause)],
         seconds: u64,
         peers: &[&str],
-    ) -> Verdict {
+    ) -> NodeReadiness {
         let (failures, now) = failed(subjects, Duration::from_secs(seconds));
         let faults = faults("n1", &failures, &causes.iter().cloned().collect(), |_| true, now);
         let expected = peers.iter().map(ToString::to_string).collect();
@@ -166,17 +166,20 @@ mod tests {
 
     #[test]
     fn one_silent_node_is_not_held_against_this_one() {
-        assert_eq!(judge(&[peer("n2")], &[], 3600, &["n2", "n3"]), Verdict::Passing);
-        assert_eq!(judge(&[], &[], 0, &[]), Verdict::Passing);
+        assert_eq!(
+            judge(&[peer("n2")], &[], 3600, &["n2", "n3"]),
+            NodeReadiness::Passing
+        );
+        assert_eq!(judge(&[], &[], 0, &[]), NodeReadiness::Passing);
     }
 
     #[test]
     fn a_node_without_any_answer_is_cut_off_once_the_others_cannot_be_down() {
         let both = [peer("n2"), peer("n3")];
-        assert_eq!(judge(&both, &[], 30, &["n2", "n3"]), Verdict::Passing);
+        assert_eq!(judge(&both, &[], 30, &["n2", "n3"]), NodeReadiness::Passing);
         assert!(matches!(
             judge(&both, &[], 60, &["n2", "n3"]),
-            Verdict::PeersSilent(_)
+            NodeReadiness::PeersSilent(_)
         ));
     }
 
@@ -184,7 +187,7 @@ mod tests {
     fn an_obstacle_on_this_host_or_a_failing_service_is_a_fault_of_this_node() {
         assert!(matches!(
             judge(&[dns()], &[], 5, &["n2", "n3"]),
-            Verdict::Obstructed(_)
+            NodeReadiness::Obstructed(_)
         ));
         let found = judge(&[peer("n2")], &[(peer("n2"), cause())], 5, &["n2", "n3"]);
         assert!(
@@ -205,13 +208,15 @@ mod tests {
         let both = [peer("n2"), peer("n3")];
         let causes = both.clone().map(|peer| (peer, cause.clone()));
         let healthy = judge(&both, &causes, 3600, &[]);
-        assert_eq!(healthy.with(None, "n1"), Verdict::Passing);
+        assert_eq!(healthy.with(None, "n1"), NodeReadiness::Passing);
         // The first one is ready while others answer, the second one never.
         let of =
             |node: &str, silent: &[ProbeTarget]| judge(silent, &[], 3600, &["n1"]).with(Some(&shared), node);
-        assert_eq!(of("n2", &[]), Verdict::Passing);
-        assert!(matches!(of("n2", &[peer("n1")]), Verdict::PeersSilent(why) if why.contains("10.0.2.15")));
-        assert_eq!(of("n3", &[]), Verdict::AddressTaken(shared.to_string()));
+        assert_eq!(of("n2", &[]), NodeReadiness::Passing);
+        assert!(
+            matches!(of("n2", &[peer("n1")]), NodeReadiness::PeersSilent(why) if why.contains("10.0.2.15"))
+        );
+        assert_eq!(of("n3", &[]), NodeReadiness::AddressTaken(shared.to_string()));
     }
 
     #[test]

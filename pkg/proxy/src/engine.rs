@@ -26,7 +26,7 @@ use crate::backend::{Backend, HostSettings, Report};
 use crate::desired::{Settings, frontends};
 use crate::error::Error;
 use crate::health::{Checks, HealthChecks};
-use crate::local::{Locals, PortsWithoutLocalEndpoints};
+use crate::local::{LocalEndpoints, PortsWithoutLocalEndpoints};
 use crate::model::{Frontend, FrontendKey};
 use crate::node_ports::NodePortAddresses;
 use crate::scheduler::Scheduler;
@@ -51,19 +51,19 @@ pub struct Engine {
     dirty: BTreeSet<Name>,
     triggers: Vec<Timestamp>,
     owners: FrontendOwners,
-    locals: Locals,
+    locals: LocalEndpoints,
     warnings: Warnings,
     node_ports: NodePortAddresses,
     /// The networks of node ports that [`Self::take_checks`] last returned.
     checked_at: Option<Vec<IpNet>>,
     tuning: Tuning,
     backend: Box<dyn Backend>,
-    trust: Trust,
+    trust: SyncState,
 }
 
 /// How much of the kernel's state is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Trust {
+enum SyncState {
     Synced,
     /// It must be read first.
     Unknown,
@@ -80,13 +80,13 @@ impl Engine {
             dirty: BTreeSet::new(),
             triggers: Vec::new(),
             owners: FrontendOwners::default(),
-            locals: Locals::default(),
+            locals: LocalEndpoints::default(),
             warnings: Warnings::default(),
             node_ports: NodePortAddresses::default(),
             checked_at: None,
             tuning: Tuning::default(),
             backend,
-            trust: Trust::Unknown,
+            trust: SyncState::Unknown,
         }
     }
 
@@ -123,7 +123,7 @@ impl Engine {
 
     /// Whether [`Self::sync`] has something to do.
     pub fn is_pending(&self) -> bool {
-        self.is_complete() && (self.trust != Trust::Synced || !self.dirty.is_empty())
+        self.is_complete() && (self.trust != SyncState::Synced || !self.dirty.is_empty())
     }
 
     pub fn service_count(&self) -> usize {
@@ -151,26 +151,27 @@ impl Engine {
         let first = self.owners.owners.is_empty();
         let changes = self.changes();
         let result = match self.trust {
-            Trust::Synced if changes.is_empty() => return Ok(Report::default()),
-            Trust::Synced => self.backend.change(changes),
+            SyncState::Synced if changes.is_empty() => return Ok(Report::default()),
+            SyncState::Synced => self.backend.change(changes),
             // The changes are all frontends.
-            Trust::Unknown if first => {
+            SyncState::Unknown if first => {
                 let mut desired = changes.into_iter().filter_map(|(_, frontend)| frontend);
                 self.backend.converge(&mut desired, false)
             }
-            Trust::Unknown | Trust::Broken => {
+            SyncState::Unknown | SyncState::Broken => {
                 let mut desired = desired(&self.view, &self.settings, &self.owners);
-                self.backend.converge(&mut desired, self.trust == Trust::Broken)
+                self.backend
+                    .converge(&mut desired, self.trust == SyncState::Broken)
             }
         };
-        if self.trust != Trust::Synced {
+        if self.trust != SyncState::Synced {
             // The initial lists were in memory several times.
             svcnet_netlink::memory::give_back();
         }
         self.trust = match (&result, self.trust) {
-            (Ok(_), _) => Trust::Synced,
-            (Err(_), Trust::Synced) => Trust::Unknown,
-            (Err(_), _) => Trust::Broken,
+            (Ok(_), _) => SyncState::Synced,
+            (Err(_), SyncState::Synced) => SyncState::Unknown,
+            (Err(_), _) => SyncState::Broken,
         };
         result
     }
@@ -183,15 +184,15 @@ impl Engine {
             let missed = !self.changes().is_empty();
             let mut desired = desired(&self.view, &self.settings, &self.owners);
             if let Err(error) = backend.converge(&mut desired, false) {
-                if missed && self.trust == Trust::Synced {
-                    self.trust = Trust::Unknown;
+                if missed && self.trust == SyncState::Synced {
+                    self.trust = SyncState::Unknown;
                 }
                 return Err(error);
             }
             drop(desired);
-            self.trust = Trust::Synced;
+            self.trust = SyncState::Synced;
         } else {
-            self.trust = Trust::Unknown;
+            self.trust = SyncState::Unknown;
         }
         Ok(std::mem::replace(&mut self.backend, backend))
     }
@@ -228,30 +229,30 @@ impl Engine {
 
     fn configure(&mut self) {
         if self.backend.configure(&self.host()) {
-            self.trust = self.trust.max(Trust::Unknown);
+            self.trust = self.trust.max(SyncState::Unknown);
         }
     }
 
     /// Whether [`Self::tidy`] has something to do, now or next time.
     pub fn is_untidy(&self) -> bool {
-        self.trust == Trust::Synced && self.backend.is_untidy()
+        self.trust == SyncState::Synced && self.backend.is_untidy()
     }
 
     /// See [`Backend::tidy`]. After an error, the next [`Self::sync`] reads the kernel's state.
     pub fn tidy(&mut self) -> Result<Report, Error> {
-        if self.trust != Trust::Synced {
+        if self.trust != SyncState::Synced {
             return Ok(Report::default());
         }
         let result = self.backend.tidy();
         if result.is_err() {
-            self.trust = Trust::Unknown;
+            self.trust = SyncState::Unknown;
         }
         result
     }
 
     /// The ports of Services with more clients than session affinity can store.
     pub fn crowded(&mut self) -> Result<BTreeSet<String>, Error> {
-        if self.trust != Trust::Synced {
+        if self.trust != SyncState::Synced {
             return Ok(BTreeSet::new());
         }
         let keys = self.backend.crowded()?;
@@ -286,8 +287,8 @@ impl Engine {
     /// Checks whether another program has changed our objects in the kernel; if so, the next [`Self::sync`] repairs them.
     pub fn check(&mut self) -> Result<bool, Error> {
         let touched = self.backend.touched()?;
-        if touched && self.trust == Trust::Synced {
-            self.trust = Trust::Unknown;
+        if touched && self.trust == SyncState::Synced {
+            self.trust = SyncState::Unknown;
         }
         Ok(touched)
     }
@@ -313,7 +314,7 @@ impl Engine {
             self.locals.update(&name, &self.view, &wanted);
             for key in self.owners.release(&name, &wanted) {
                 match self.owners.next_owner(&key) {
-                    Some(heir) => drop(self.dirty.insert(heir)),
+                    Some(successor) => drop(self.dirty.insert(successor)),
                     None => drop(changes.insert(key, None)),
                 }
             }
@@ -420,10 +421,10 @@ impl FrontendOwners {
 
     /// Assigns a released frontend to the next Service that requests it.
     fn next_owner(&mut self, key: &FrontendKey) -> Option<Name> {
-        let heir = self.waiting.get(key)?.first()?.clone();
-        self.stop_waiting(key, &heir);
-        self.owners.insert(*key, heir.clone());
-        Some(heir)
+        let successor = self.waiting.get(key)?.first()?.clone();
+        self.stop_waiting(key, &successor);
+        self.owners.insert(*key, successor.clone());
+        Some(successor)
     }
 
     /// Claims a frontend. Returns the owner if that is another Service.

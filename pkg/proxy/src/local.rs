@@ -11,7 +11,7 @@ use crate::view::{Name, SliceEndpoint, View};
 
 /// Services with a health check, and Services that lack local endpoints.
 #[derive(Debug, Default)]
-pub(crate) struct Locals {
+pub(crate) struct LocalEndpoints {
     checks: BTreeMap<Name, (u16, usize)>,
     changed: bool,
     lacking: HashMap<Name, PortsWithoutLocalEndpoints>,
@@ -27,7 +27,7 @@ pub struct PortsWithoutLocalEndpoints {
     pub external: usize,
 }
 
-impl Locals {
+impl LocalEndpoints {
     /// Updates a Service that may have changed.
     pub(crate) fn update(&mut self, name: &Name, view: &View, frontends: &[Frontend]) {
         let check = view

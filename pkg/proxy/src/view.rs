@@ -23,7 +23,7 @@ pub struct View {
     /// Boxed, so that the table grows quickly: at 100,000 Services, a change would wait for it.
     services: HashMap<Name, Box<Service>>,
     /// By Service. Most have one or two.
-    slices: HashMap<Name, Vec<Named>>,
+    slices: HashMap<Name, Vec<NamedSlice>>,
     slice_owner: HashMap<Name, Name>,
     names: Names,
     node: NodeFacts,
@@ -35,7 +35,7 @@ pub struct View {
 /// The slices of a Service are ordered by name, so that all nodes resolve conflicts between them in the same
 /// way.
 #[derive(Debug)]
-struct Named {
+struct NamedSlice {
     name: Name,
     slice: Slice,
 }
@@ -202,7 +202,7 @@ impl View {
                 dirty.insert(slice.service.clone());
                 self.slice_owner.insert(name.clone(), slice.service.clone());
                 slices.reserve_exact(1);
-                slices.insert(at, Named { name, slice });
+                slices.insert(at, NamedSlice { name, slice });
             }
         }
     }

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// By name and labels.
-static ALL: Mutex<BTreeMap<(&'static str, String), Arc<Cells>>> = Mutex::new(BTreeMap::new());
+static ALL: Mutex<BTreeMap<(&'static str, String), Arc<Buckets>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
-struct Cells {
+struct Buckets {
     bounds: &'static [f64],
     /// One for each bound, and one for larger values.
     counts: Box<[AtomicU64]>,
@@ -23,7 +23,7 @@ struct Cells {
 
 /// Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Histogram(Arc<Cells>);
+pub struct Histogram(Arc<Buckets>);
 
 impl Histogram {
     /// Returns the histogram with this name and these labels. `bounds` are the ascending upper bounds of the buckets.
@@ -34,7 +34,7 @@ impl Histogram {
             .collect();
         let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
         let cells = all.entry((name, labels.join(","))).or_insert_with(|| {
-            Arc::new(Cells {
+            Arc::new(Buckets {
                 bounds,
                 counts: (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect(),
                 sum: AtomicU64::new(0_f64.to_bits()),

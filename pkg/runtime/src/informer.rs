@@ -20,8 +20,8 @@ use crate::Health;
 use crate::encoded::{self, Encoded};
 use crate::journal::Journal;
 use crate::reason;
-use crate::refusals::Refusals;
-use crate::watch_failures::{Failure, Report, Shared, WatchedKind, Watching, until_back};
+use crate::refusals::ForbiddenWatches;
+use crate::watch_failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_back};
 
 /// A watch blocks when a subscriber lags behind by this many changes.
 const QUEUE_LENGTH: usize = 1024;
@@ -105,7 +105,7 @@ pub struct Informers {
     shutdown: CancellationToken,
     subscriptions: Arc<Mutex<HashMap<(TypeId, Scope), Subscription>>>,
     failures: Arc<Shared>,
-    refusals: Arc<Refusals>,
+    refusals: Arc<ForbiddenWatches>,
 }
 
 impl Informers {
@@ -124,7 +124,7 @@ impl Informers {
     /// Reports the kinds that this user may not watch in `health`.
     #[must_use]
     pub fn reporting_to(self, health: &Health) -> Self {
-        let refusals = Arc::new(Refusals::new(health.clone()));
+        let refusals = Arc::new(ForbiddenWatches::new(health.clone()));
         Self { refusals, ..self }
     }
 
@@ -194,8 +194,8 @@ impl Informers {
                 .journal_dir
                 .as_ref()
                 .map(|dir| Journal::new(dir.join(journal))),
-            watching: Watching::new(subject, self.failures.clone()),
-            known: Known::Nothing,
+            watching: WatchFailures::new(subject, self.failures.clone()),
+            known: Delivered::Nothing,
             failures: self.failures.clone(),
             api: Api::all_with(self.client.clone(), &resource),
             one: ListParams {
@@ -239,18 +239,18 @@ struct Task<K> {
     plural: String,
     senders: Vec<mpsc::Sender<Change<K>>>,
     journal: Option<Journal>,
-    watching: Watching,
-    known: Known,
+    watching: WatchFailures,
+    known: Delivered,
     failures: Arc<Shared>,
     api: Api<Encoded>,
     /// Lists one of the watched objects.
     one: ListParams,
-    refusals: Option<Arc<Refusals>>,
+    refusals: Option<Arc<ForbiddenWatches>>,
 }
 
 /// What the subscribers have received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum Delivered {
     Nothing,
     /// The existing or the last known objects.
     Objects,
@@ -320,13 +320,13 @@ impl<K: Watched> Task<K> {
         // Roles that wait for the list can continue without this kind. Known objects stay for a while,
         // because a starting API server serves custom kinds last.
         let is_missing = match self.known {
-            Known::Nothing => refused,
-            Known::Objects => not_served && next.lasting,
-            Known::NoKind => false,
+            Delivered::Nothing => refused,
+            Delivered::Objects => not_served && next.lasting,
+            Delivered::NoKind => false,
         };
         if is_missing && K::ABSENCE.is_some() {
             self.reset(Vec::new()).await;
-            self.known = Known::NoKind;
+            self.known = Delivered::NoKind;
         }
         tokio::time::sleep(next.delay).await;
     }
@@ -348,7 +348,7 @@ impl<K: Watched> Task<K> {
                     objects = known.len(),
                     "starting with the last known objects"
                 );
-                self.known = Known::Objects;
+                self.known = Delivered::Objects;
                 self.send(Change::Reset(known.into_iter().map(trimmed).collect()))
                     .await;
             }
@@ -358,7 +358,7 @@ impl<K: Watched> Task<K> {
 
     // Roles come before the journal, which is only needed while the server is down.
     async fn reset(&mut self, objects: Vec<Arc<K>>) {
-        self.known = Known::Objects;
+        self.known = Delivered::Objects;
         self.send(Change::Reset(objects.clone())).await;
         let entries = objects.iter().map(|object| (key(&**object), &**object));
         self.journalled(|journal| journal.reset(entries));

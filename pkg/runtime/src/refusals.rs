@@ -17,12 +17,12 @@ pub const COMPONENT: &str = "watches";
 pub struct Refused(pub BTreeMap<String, String>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
+pub(crate) struct ForbiddenWatches {
     health: Option<Health>,
     refused: Mutex<Refused>,
 }
 
-impl Refusals {
+impl ForbiddenWatches {
     pub(crate) fn new(health: Health) -> Self {
         Self {
             health: Some(health),
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn refused_kinds_are_reported_until_they_can_be_watched() {
         let health = Health::default();
-        let refusals = Refusals::new(health.clone());
+        let refusals = ForbiddenWatches::new(health.clone());
         let subject = WatchedKind {
             plural: "endpointslices".to_string(),
             absence: None,

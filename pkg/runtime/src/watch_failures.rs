@@ -186,7 +186,7 @@ pub(crate) async fn until_back(api: Api<Encoded>, list: &ListParams, shared: &Sh
 }
 
 #[derive(Debug)]
-pub(crate) struct Watching {
+pub(crate) struct WatchFailures {
     id: u64,
     subject: WatchedKind,
     shared: Arc<Shared>,
@@ -195,14 +195,14 @@ pub(crate) struct Watching {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Next {
+pub(crate) struct RetryDecision {
     pub(crate) reports: Vec<Report>,
     pub(crate) delay: Duration,
     /// The API has refused this kind for about a minute.
     pub(crate) lasting: bool,
 }
 
-impl Watching {
+impl WatchFailures {
     pub(crate) fn new(subject: WatchedKind, shared: Arc<Shared>) -> Self {
         let id = {
             let mut outage = shared.lock();
@@ -218,7 +218,7 @@ impl Watching {
         }
     }
 
-    pub(crate) fn failed(&mut self, failure: Failure) -> Next {
+    pub(crate) fn failed(&mut self, failure: Failure) -> RetryDecision {
         // A refusal is also a response.
         let answers = !matches!(failure, Failure::Away(_));
         let back = (answers && self.shared.back(self.id)).then_some(Report::Back);
@@ -236,7 +236,7 @@ impl Watching {
                 (report, self.refused.next_delay())
             }
         };
-        Next {
+        RetryDecision {
             reports: back.into_iter().chain(report).collect(),
             delay,
             lasting: self.refused.is_at_most(),
@@ -316,7 +316,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     /// The number of attempts and the log lines of a watch that fails for an hour.
-    fn an_hour(watching: &mut Watching, failure: impl Fn(u64) -> Failure) -> (u64, Vec<String>) {
+    fn an_hour(watching: &mut WatchFailures, failure: impl Fn(u64) -> Failure) -> (u64, Vec<String>) {
         let (mut now, mut attempts, mut log) = (Duration::ZERO, 0, Vec::new());
         while now < HOUR {
             attempts += 1;
@@ -330,7 +330,9 @@ mod tests {
     #[test]
     fn an_hour_without_the_api_is_a_few_lines_for_all_watches() {
         let shared = Arc::new(Shared::default());
-        let mut all: Vec<Watching> = (0..20).map(|_| Watching::new(pods(), shared.clone())).collect();
+        let mut all: Vec<WatchFailures> = (0..20)
+            .map(|_| WatchFailures::new(pods(), shared.clone()))
+            .collect();
         let failure = |attempt: u64| {
             Failure::Away(match attempt % 3 {
                 0 => "connection refused".to_string(),
@@ -347,7 +349,7 @@ mod tests {
         // The other failures happened at the same time for the clock of this test.
         assert_eq!(lines.len(), 1, "{lines:?}");
         // The last watch reports the recovery.
-        let back: Vec<Report> = all.iter_mut().flat_map(Watching::worked).collect();
+        let back: Vec<Report> = all.iter_mut().flat_map(WatchFailures::worked).collect();
         assert_eq!(back, [Report::Back]);
         assert_eq!(all[0].worked(), []);
         assert_eq!(all[0].failed(failure(0)).reports.len(), 1);
@@ -359,8 +361,8 @@ mod tests {
     #[test]
     fn a_kind_that_is_not_served_is_asked_for_once_a_minute_and_reported_with_its_consequence() {
         let shared = Arc::new(Shared::default());
-        let mut pools = Watching::new(address_pools(), shared.clone());
-        let mut advertisements = Watching::new(address_pools(), shared.clone());
+        let mut pools = WatchFailures::new(address_pools(), shared.clone());
+        let mut advertisements = WatchFailures::new(address_pools(), shared.clone());
         let first = pools.failed(Failure::NotServed);
         assert!(!first.lasting);
         assert_eq!(
@@ -378,7 +380,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_reported_once_and_not_repeated_quickly() {
-        let mut pods = Watching::new(pods(), Arc::default());
+        let mut pods = WatchFailures::new(pods(), Arc::default());
         let (attempts, log) = an_hour(&mut pods, |_| {
             Failure::Forbidden("pods is forbidden: User \"n1\" cannot list pods".to_string())
         });
@@ -389,7 +391,7 @@ mod tests {
 
     #[test]
     fn a_kind_that_works_after_a_refusal_and_an_outage_is_reported_as_watched() {
-        let mut all = Watching::new(pods(), Arc::default());
+        let mut all = WatchFailures::new(pods(), Arc::default());
         assert_eq!(
             all.failed(Failure::Forbidden("no rights".to_string()))
                 .reports
@@ -407,7 +409,7 @@ mod tests {
 
     #[test]
     fn compacted_revisions_are_not_logged() {
-        let mut pods = Watching::new(pods(), Arc::default());
+        let mut pods = WatchFailures::new(pods(), Arc::default());
         assert!(pods.failed(Failure::Outdated).reports.is_empty());
         assert_eq!(pods.worked(), []);
     }

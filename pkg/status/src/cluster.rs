@@ -14,13 +14,13 @@ use svcnet_why::gather::{ask, block_on, node_of_this_host};
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::count;
-use crate::host::{HostStatus, Place};
+use crate::host::{HostStatus, StatusSource};
 use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
 use crate::survey::reports;
 
 #[derive(Debug)]
 pub struct ClusterStatus {
-    shown: Shown,
+    shown: HostSection,
     /// None without a proxy on the node that is shown.
     pub(crate) proxy: Option<ProxyStatus>,
     /// A full disk, and pods without their network.
@@ -32,7 +32,7 @@ pub struct ClusterStatus {
 
 /// What is described before the cluster.
 #[derive(Debug)]
-enum Shown {
+enum HostSection {
     ThisHost,
     Node(Box<HostStatus>),
     /// This host is no node.
@@ -65,7 +65,7 @@ impl ClusterStatus {
             .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
         let own = local.as_ref().map(|facts| facts.node.as_str());
         let mut status = Self {
-            shown: node.map_or(Shown::ThisHost, |_| Shown::Nothing),
+            shown: node.map_or(HostSection::ThisHost, |_| HostSection::Nothing),
             proxy: None,
             missing_resources: Vec::new(),
             findings: Err(anyhow::Error::msg("not read yet")),
@@ -79,18 +79,18 @@ impl ClusterStatus {
             let name = node.or(here).map(str::to_string);
             answer = name.as_ref().and_then(|name| reports.remove(name));
             status.shown = match (&name, &answer) {
-                (Some(name), _) if node.is_some() => Shown::of_node(name, answer.as_ref()),
-                _ if host.has_answered() => Shown::ThisHost,
+                (Some(name), _) if node.is_some() => HostSection::of_node(name, answer.as_ref()),
+                _ if host.has_answered() => HostSection::ThisHost,
                 // Its agent has another port, as in a Pod.
-                (Some(name), Some(Ok(_))) => Shown::of_node(name, answer.as_ref()),
-                (None, _) if !status.has_joined => Shown::Nothing,
-                _ => Shown::ThisHost,
+                (Some(name), Some(Ok(_))) => HostSection::of_node(name, answer.as_ref()),
+                (None, _) if !status.has_joined => HostSection::Nothing,
+                _ => HostSection::ThisHost,
             };
             view.shown_above = name.filter(|_| status.host(host).is_some_and(HostStatus::has_answered));
             ClusterFindings::of(&view)
         });
-        if let (None, Shown::ThisHost, Place::Here(address), Some(own)) =
-            (&answer, &status.shown, &host.place, own)
+        if let (None, HostSection::ThisHost, StatusSource::Here(address), Some(own)) =
+            (&answer, &status.shown, &host.source, own)
         {
             answer =
                 block_on(async { Ok(ask_local(own, *address, REPORT, &ReportQuestion::default()).await) })
@@ -111,9 +111,9 @@ impl ClusterStatus {
     /// What to describe before the cluster, given the status of this host: nothing on a machine that is no node.
     pub fn host<'a>(&'a self, this: &'a HostStatus) -> Option<&'a HostStatus> {
         match &self.shown {
-            Shown::ThisHost => Some(this),
-            Shown::Node(node) => Some(node),
-            Shown::Nothing => None,
+            HostSection::ThisHost => Some(this),
+            HostSection::Node(node) => Some(node),
+            HostSection::Nothing => None,
         }
     }
 
@@ -133,7 +133,7 @@ async fn read(
     kubeconfig: &Path,
 ) -> anyhow::Result<(ClusterView, Reports)> {
     let mut agents = Agents::new(connect::client(kubeconfig).await?);
-    if let (Some(node), Place::Here(address)) = (own, &host.place) {
+    if let (Some(node), StatusSource::Here(address)) = (own, &host.source) {
         agents = agents.with_local(node, *address);
     }
     let view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
@@ -141,7 +141,7 @@ async fn read(
     Ok((view, reports))
 }
 
-impl Shown {
+impl HostSection {
     fn of_node(node: &str, answer: Option<&Result<NodeReport, AskError>>) -> Self {
         let roles = match answer {
             Some(Ok(report)) => Ok(report.roles.clone()),

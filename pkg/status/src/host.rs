@@ -15,7 +15,7 @@ use crate::count;
 
 #[derive(Debug)]
 pub struct HostStatus {
-    pub(crate) place: Place,
+    pub(crate) source: StatusSource,
     /// Why the process is not ready.
     pub(crate) problem: Option<String>,
     pub(crate) roles: Status,
@@ -30,7 +30,7 @@ pub struct HostStatus {
 
 /// Where the process was asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum StatusSource {
     /// On this host, at its operations port.
     Here(SocketAddr),
     /// On this node, through the API server.
@@ -42,13 +42,17 @@ impl HostStatus {
     pub fn read(address: SocketAddr) -> Self {
         let answer = ops::status(address);
         let problem = problem(address, &answer);
-        Self::new(Place::Here(address), problem, answer.unwrap_or_default())
+        Self::new(StatusSource::Here(address), problem, answer.unwrap_or_default())
     }
 
     /// From the answer of a node's agent, or why there is none.
     pub(crate) fn of_node(node: &str, answer: Result<Status, String>) -> Self {
         let problem = answer.as_ref().map_or_else(|why| Some(why.clone()), not_ready);
-        Self::new(Place::Node(node.to_string()), problem, answer.unwrap_or_default())
+        Self::new(
+            StatusSource::Node(node.to_string()),
+            problem,
+            answer.unwrap_or_default(),
+        )
     }
 
     /// Whether the process has answered.
@@ -56,10 +60,10 @@ impl HostStatus {
         !self.roles.is_empty()
     }
 
-    fn new(place: Place, problem: Option<String>, roles: Status) -> Self {
+    fn new(source: StatusSource, problem: Option<String>, roles: Status) -> Self {
         let token = reported::<LeftoverToken>(&roles, "start");
         Self {
-            place,
+            source,
             problem,
             overlay: reported(&roles, "overlay"),
             refused_watches: reported(&roles, refusals::COMPONENT),
@@ -124,9 +128,9 @@ fn not_ready(roles: &Status) -> Option<String> {
 impl fmt::Display for HostStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.problem.as_deref().unwrap_or("all roles are ready");
-        match &self.place {
-            Place::Here(_) => writeln!(f, "This host: {state}")?,
-            Place::Node(node) => writeln!(f, "Node {node}: {state}")?,
+        match &self.source {
+            StatusSource::Here(_) => writeln!(f, "This host: {state}")?,
+            StatusSource::Node(node) => writeln!(f, "Node {node}: {state}")?,
         }
         if let Some(note) = &self.leftover_token {
             writeln!(f, "{note}")?;

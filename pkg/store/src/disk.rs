@@ -36,7 +36,7 @@ const KEY_COUNT: &[u8] = b"mcount";
 const CACHE_BYTES: u64 = 2 << 20;
 
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedState {
     /// By collection, in the order of the specs.
     pub(crate) entries: Vec<BTreeMap<Arc<str>, Entry>>,
     /// Objects to encrypt with the first key: the index of the collection, and the path.
@@ -153,7 +153,7 @@ impl Disk {
         dir: &Path,
         specs: &[CollectionSpec],
         keyring: Option<Arc<Keyring>>,
-    ) -> Result<(Self, Loaded), OpenError> {
+    ) -> Result<(Self, LoadedState), OpenError> {
         directory::make(dir)?;
         let lock = directory::lock(dir)?;
         check_space(&lock, FREE_TO_OPEN)
@@ -334,12 +334,12 @@ struct Head {
 
 /// The content of a store, to compare with its [`Head`].
 #[derive(Debug, Clone, Copy, Default)]
-struct Found {
+struct ContentCounts {
     count: u64,
     marks: u64,
 }
 
-type Counted = (Loaded, Found, Option<Head>);
+type Counted = (LoadedState, ContentCounts, Option<Head>);
 
 /// A hash of an object and its revision (FNV-1a, mixed so that sums differ).
 fn mark(key: &[u8], revision: u64) -> u64 {
@@ -354,7 +354,7 @@ fn mark(key: &[u8], revision: u64) -> u64 {
 }
 
 fn load(db: &sled::Db, specs: &[CollectionSpec], keyring: Option<&Keyring>) -> Result<Counted, LoadError> {
-    let mut loaded = Loaded {
+    let mut loaded = LoadedState {
         entries: specs.iter().map(|_| BTreeMap::new()).collect(),
         stale: Vec::new(),
         last: vec![0; specs.len()],
@@ -363,7 +363,7 @@ fn load(db: &sled::Db, specs: &[CollectionSpec], keyring: Option<&Keyring>) -> R
     let index = |name: &[u8]| specs.iter().position(|s| s.name.as_bytes() == name);
     let number = |value: &[u8]| value.first_chunk().map(|b| u64::from_be_bytes(*b));
     let torn = |key: &[u8]| LoadError::Damaged(format!("value of {}", String::from_utf8_lossy(key)));
-    let (mut found, mut head) = (Found::default(), None);
+    let (mut found, mut head) = (ContentCounts::default(), None);
     for item in db.iter() {
         let (key, value): (sled::IVec, sled::IVec) = item?;
         let revision = number(&value).ok_or_else(|| torn(&key))?;

@@ -42,7 +42,7 @@ pub(crate) struct Writer {
 }
 
 /// A write that has passed its checks.
-struct Prepared {
+struct CheckedWrite {
     key: Key,
     entry: Entry,
     deleted: bool,
@@ -175,7 +175,7 @@ impl Writer {
         &self,
         writes: Vec<Write>,
         previous: Vec<Option<Entry>>,
-    ) -> Result<Vec<Prepared>, CommitError> {
+    ) -> Result<Vec<CheckedWrite>, CommitError> {
         let revision = self.revision + 1;
         let prepare = |(write, previous): (Write, _)| {
             let durable = self.is_durable(&write);
@@ -187,7 +187,7 @@ impl Writer {
             let spec = self.spec(write.key.collection);
             let payload = (durable && !deleted).then(|| self.disk.payload(spec, write.key.path(), &entry));
             let payload = payload.transpose().map_err(|why| CommitError::Disk(why.into()))?;
-            Ok(Prepared {
+            Ok(CheckedWrite {
                 key: write.key,
                 entry,
                 deleted,
@@ -198,14 +198,14 @@ impl Writer {
         writes.into_iter().zip(previous).map(prepare).collect()
     }
 
-    fn accept(&mut self, prepared: Vec<Prepared>, answer: Answer, round: &mut WriteBatch) {
+    fn accept(&mut self, prepared: Vec<CheckedWrite>, answer: Answer, round: &mut WriteBatch) {
         if self.revision == self.limit {
             self.limit += REVISION_BLOCK;
             round.batch.limit(self.limit);
         }
         self.revision += 1;
         let mut changes = Vec::with_capacity(prepared.len());
-        for Prepared {
+        for CheckedWrite {
             key,
             entry,
             deleted,

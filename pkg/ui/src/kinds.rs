@@ -23,11 +23,11 @@ pub(crate) struct Kind {
     pub(crate) path: String,
     /// From JSON text, as the roles do: another source would put a second decoder of each kind into the binary.
     pub(crate) decode: fn(&str) -> serde_json::Result<Object>,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: WatchPriority,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum WatchPriority {
     /// Without these objects, there is no picture.
     Essential,
     /// Without these, a part of the picture is missing, and the viewer is told so.
@@ -49,7 +49,7 @@ fn typed<K: DeserializeOwned + Send + Sync + 'static>(json: &str) -> serde_json:
 }
 
 pub(crate) fn all() -> Vec<Kind> {
-    use Purpose::{Background, Balancing, Essential, Optional, Shown};
+    use WatchPriority::{Background, Balancing, Essential, Optional, Shown};
     let kind = |parent: &str, plural, purpose, decode| Kind {
         plural,
         path: format!("{parent}/{plural}"),

@@ -17,7 +17,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::MissedTickBehavior;
 
 use crate::entrances::{Routing, entrances};
-use crate::kinds::Purpose;
+use crate::kinds::WatchPriority;
 use crate::node_paths::AgentRow;
 use crate::picture::Picture;
 use crate::policy_matrix::policy_matrix;
@@ -194,20 +194,20 @@ fn notices(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
     for listing in &snapshot.listings {
         let plural = listing.kind.plural;
         match (&listing.failure, listing.kind.purpose) {
-            (Some(Failure::Refused(why)), Purpose::Essential) => {
+            (Some(Failure::Refused(why)), WatchPriority::Essential) => {
                 bail!("The API server refuses to list {plural}: {why}")
             }
-            (Some(Failure::NotServed), Purpose::Essential) => {
+            (Some(Failure::NotServed), WatchPriority::Essential) => {
                 bail!("The API server does not serve {plural}.")
             }
-            (Some(Failure::Unreachable(why)), Purpose::Essential) if !listing.is_listed => {
+            (Some(Failure::Unreachable(why)), WatchPriority::Essential) if !listing.is_listed => {
                 bail!("The API server does not answer: {why}")
             }
-            (Some(Failure::Unreachable(why)), Purpose::Essential | Purpose::Shown) => {
+            (Some(Failure::Unreachable(why)), WatchPriority::Essential | WatchPriority::Shown) => {
                 let text = format!("This is the last known state. The API server does not answer: {why}");
                 notices.entry(String::new()).or_insert(text);
             }
-            (Some(Failure::Refused(why)), Purpose::Shown) => {
+            (Some(Failure::Refused(why)), WatchPriority::Shown) => {
                 notices.insert(plural.to_string(), format!("Not shown: {why}"));
             }
             _ => {}

@@ -16,7 +16,7 @@ use svcnet_runtime::reason;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::kinds::{self, Kind, Object, Purpose};
+use crate::kinds::{self, Kind, Object, WatchPriority};
 
 const PAGE_LENGTH: usize = 500;
 const RETRY_UNREACHABLE: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub(crate) struct Listing {
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub(crate) listings: Vec<Listing>,
-    /// Counts the changes of kinds with [`Purpose::Balancing`].
+    /// Counts the changes of kinds with [`WatchPriority::Balancing`].
     pub(crate) balancing_version: u64,
 }
 
@@ -228,8 +228,8 @@ impl Watch {
         let listing = &mut snapshot.listings[self.place];
         let was_listed = listing.is_listed;
         change(listing);
-        snapshot.balancing_version += u64::from(self.kind.purpose == Purpose::Balancing);
-        if self.kind.purpose != Purpose::Background || !was_listed {
+        snapshot.balancing_version += u64::from(self.kind.purpose == WatchPriority::Balancing);
+        if self.kind.purpose != WatchPriority::Background || !was_listed {
             self.shared.changed.notify_one();
         }
     }

@@ -27,7 +27,7 @@ use svcnet_probe::Fault;
 use svcnet_proxy::inspect;
 use svcnet_runtime::Status;
 
-pub use agents::{Inquiry, answer};
+pub use agents::{ObservationSources, answer};
 pub use api::{Lists, Objects, Settings, cluster, objects};
 pub use dns::ask as query_dns;
 pub use policies::{PolicyObjects, policy_objects, tracked_connections};

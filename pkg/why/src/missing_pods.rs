@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::{Reason, labels_text, reason};
-use crate::workload::{Idle, Workload};
+use crate::workload::{NoPodsReason, Workload};
 
 type Labels = BTreeMap<String, String>;
 
@@ -50,22 +50,22 @@ fn no_pods_of(
     let (kind, called, of_namespace) = (workload.kind, &workload.name, &workload.namespace);
     let resource = workload.resource();
     let (cause, why, hint) = match workload.idle {
-        Some(Idle::ScaledToZero) => (
+        Some(NoPodsReason::ScaledToZero) => (
             "ScaledToZero",
             format!("its {kind} {called} is scaled to 0"),
             format!("kubectl -n {of_namespace} scale {resource} --replicas=1"),
         ),
-        Some(Idle::Suspended) => (
+        Some(NoPodsReason::Suspended) => (
             "Suspended",
             format!("its {kind} {called} is suspended"),
             format!("kubectl -n {of_namespace} patch {resource} -p '{{\"spec\":{{\"suspend\":false}}}}'"),
         ),
-        Some(Idle::Finished) => (
+        Some(NoPodsReason::Finished) => (
             "Finished",
             format!("its {kind} {called} has ended"),
             "a Service needs pods that keep running, such as those of a Deployment".to_string(),
         ),
-        Some(Idle::SelectsNoNode) => (
+        Some(NoPodsReason::SelectsNoNode) => (
             "SelectsNoNode",
             format!("its {kind} {called} may not run on any node"),
             "its nodeSelector, affinity and tolerations choose the nodes".to_string(),

@@ -12,7 +12,7 @@ const NEAR_MAX: usize = 3;
 
 /// A DNS name, split like a pod's resolver would.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct ServiceName {
     pub(crate) namespace: String,
     pub(crate) service: String,
     /// The host name of one of its endpoints.
@@ -20,7 +20,7 @@ pub(crate) struct Named {
 }
 
 /// Parses `web.shop`, `web.shop.svc`, or a full name. `None` without a dot.
-pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<Named>, Reason> {
+pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<ServiceName>, Reason> {
     let lower = text.trim_end_matches('.').to_lowercase();
     if !lower.contains('.') {
         return Ok(None);
@@ -48,12 +48,12 @@ pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<Named>, Reason> 
         return Err(wrong(None));
     }
     match labels.as_slice() {
-        [service, namespace] => Ok(Some(Named {
+        [service, namespace] => Ok(Some(ServiceName {
             namespace: (*namespace).to_string(),
             service: (*service).to_string(),
             endpoint: None,
         })),
-        [endpoint, service, namespace] => Ok(Some(Named {
+        [endpoint, service, namespace] => Ok(Some(ServiceName {
             namespace: (*namespace).to_string(),
             service: (*service).to_string(),
             endpoint: Some((*endpoint).to_string()),
@@ -139,13 +139,13 @@ pub(crate) fn distance(a: &str, b: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn parsed(text: &str) -> Result<Option<Named>, Reason> {
+    fn parsed(text: &str) -> Result<Option<ServiceName>, Reason> {
         of_dns(text, "cluster.local")
     }
 
     #[test]
     fn names_are_resolved_with_search_domains() {
-        let web = Named {
+        let web = ServiceName {
             namespace: "shop".into(),
             service: "web".into(),
             endpoint: None,

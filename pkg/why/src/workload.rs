@@ -22,7 +22,7 @@ pub struct Workload {
     /// The labels that it gives its pods.
     pub labels: Labels,
     /// Why it should have no pod now.
-    pub idle: Option<Idle>,
+    pub idle: Option<NoPodsReason>,
     /// Why its last pod could not be created.
     pub refusal: Option<String>,
 }
@@ -35,7 +35,7 @@ pub struct Controller {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Idle {
+pub enum NoPodsReason {
     ScaledToZero,
     /// A Job.
     Suspended,
@@ -69,11 +69,11 @@ impl Workload {
             "DaemonSet" => {
                 let is_counted =
                     status.has("observedGeneration") && status.number("desiredNumberScheduled") == 0;
-                is_counted.then_some(Idle::SelectsNoNode)
+                is_counted.then_some(NoPodsReason::SelectsNoNode)
             }
-            "Job" if condition("Complete").or(condition("Failed")).is_some() => Some(Idle::Finished),
-            "Job" => spec.flag("suspend").then_some(Idle::Suspended),
-            _ => (spec["replicas"] == 0).then_some(Idle::ScaledToZero),
+            "Job" if condition("Complete").or(condition("Failed")).is_some() => Some(NoPodsReason::Finished),
+            "Job" => spec.flag("suspend").then_some(NoPodsReason::Suspended),
+            _ => (spec["replicas"] == 0).then_some(NoPodsReason::ScaledToZero),
         };
         let labels = |object: &Value, field: &str| -> Labels {
             let labels = object.entries(field);

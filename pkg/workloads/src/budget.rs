@@ -8,7 +8,7 @@ use svcnet_api::types::ObjectKey;
 
 use crate::kind::Kind;
 use crate::object::budget::{Budget, BudgetCondition, Status};
-use crate::object::count::{IntOrPercent, Round};
+use crate::object::count::{IntOrPercent, Rounding};
 use crate::object::pod::PodView;
 use crate::object::status::difference;
 use crate::operation::{Operation, Outcome};
@@ -90,13 +90,13 @@ fn expected(view: &View, budget: &Budget, pods: &[&PodView]) -> Result<(i32, i32
     let spec = &budget.spec;
     if let Some(most) = &spec.max_unavailable {
         let scale = scale(view, pods)?;
-        return Ok((scale, (scale - most.of(scale, Round::Up)).max(0)));
+        return Ok((scale, (scale - most.of(scale, Rounding::Up)).max(0)));
     }
     match &spec.min_available {
         Some(IntOrPercent::Int(least)) => Ok((count(pods.len()), *least)),
         Some(least) => {
             let scale = scale(view, pods)?;
-            Ok((scale, least.of(scale, Round::Up)))
+            Ok((scale, least.of(scale, Rounding::Up)))
         }
         None => Ok((0, 0)),
     }

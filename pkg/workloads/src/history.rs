@@ -26,7 +26,7 @@ pub(crate) struct History<'a> {
 }
 
 /// The revision of the present template.
-pub(crate) enum Current<'a> {
+pub(crate) enum CurrentRevision<'a> {
     Stored(&'a Revision),
     /// It is written first.
     Pending,
@@ -61,7 +61,7 @@ impl<'a> History<'a> {
         (name, labels): (String, Value),
         objects: &Objects<Revision>,
         outcome: &mut Outcome,
-    ) -> Current<'a> {
+    ) -> CurrentRevision<'a> {
         let last = self.revisions.last().map_or(0, |revision| revision.number);
         let equal = self
             .revisions
@@ -70,7 +70,7 @@ impl<'a> History<'a> {
         let Some(revision) = equal else {
             let meta = controller.meta;
             if objects.get(&ObjectKey::new(&meta.namespace, &name)).is_some() {
-                return Current::Collision;
+                return CurrentRevision::Collision;
             }
             let mut annotations = meta.annotations.clone();
             annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
@@ -82,7 +82,7 @@ impl<'a> History<'a> {
                 "data": data(template), "revision": last + 1,
             });
             outcome.add(Operation::create(Kind::ControllerRevision, object));
-            return Current::Pending;
+            return CurrentRevision::Pending;
         };
         if revision.number < last {
             let patch = json!({"revision": last + 1});
@@ -91,9 +91,9 @@ impl<'a> History<'a> {
                 &revision.meta,
                 patch,
             ));
-            return Current::Pending;
+            return CurrentRevision::Pending;
         }
-        Current::Stored(revision)
+        CurrentRevision::Stored(revision)
     }
 
     /// The hashes of all revisions with this template: users and other controllers may have written some.

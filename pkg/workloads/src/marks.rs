@@ -9,18 +9,18 @@ use crate::object::meta::{Labels, Meta, Owner};
 use crate::object::pod::PodView;
 use crate::object::selector::Selector;
 use crate::object::volume::Volume;
-use crate::view::{Changed, View};
+use crate::view::{ObjectChange, View};
 
-pub(crate) fn affected(view: &View, changed: Changed, mark: &mut dyn FnMut(Key)) {
+pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(Key)) {
     match changed {
-        Changed::Object(key, old_owner) => object(view, key, old_owner, mark),
-        Changed::Pod(key, old) => {
+        ObjectChange::Object(key, old_owner) => object(view, key, old_owner, mark),
+        ObjectChange::Pod(key, old) => {
             let new = view.pods.get(&key);
             for pod in [old.as_deref(), new].into_iter().flatten() {
                 changed_pod(view, pod, mark);
             }
         }
-        Changed::Nodes => {
+        ObjectChange::Nodes => {
             for (object, _) in view.daemon_sets.iter() {
                 mark(Key {
                     kind: Kind::DaemonSet,

@@ -25,7 +25,7 @@ use svcnet_node::{Machine, NodeRole, RolesNote, host_address};
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
-use svcnet_policy::evaluate::Evaluator;
+use svcnet_policy::userspace::Evaluator;
 use svcnet_probe::Prober;
 use svcnet_proxy::inspect::Inspector;
 use svcnet_runtime::join::{JoinToken, TokenReach};
@@ -42,7 +42,7 @@ use super::overlay::{self, NetworkFlags};
 use super::proxy::{self, ProxyFlags};
 use crate::flags::{Cluster, KubeconfigFlags, List, NodeFlags, OpsFlags, ProcessFlags, list_of};
 use crate::process::{self, Process};
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 pub(super) const OPS_PORT: u16 = 10249;
 /// The values of `--disable`.
@@ -155,10 +155,10 @@ pub(crate) struct Args {
     agent: AgentFlags,
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
-    let places = &args.process.places;
-    let kubeconfig = args.api.path(places);
+    let dirs = &args.process.dirs;
+    let kubeconfig = args.api.path(dirs);
     let name = args.node.name.name(&mut problems);
     let token = args.token(kubeconfig.exists(), &mut problems);
     args.cluster.check(&mut problems);
@@ -178,7 +178,7 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
     let is_own = args.api.kubeconfig.is_none();
     let membership = Membership {
         kubeconfig,
-        facts: svcnet_join::facts_path(&places.data_dir),
+        facts: svcnet_join::facts_path(&dirs.data_dir),
         server: args.server.clone().filter(|_| is_own),
         token,
         node: name.clone(),
@@ -197,11 +197,11 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
         let start = NodeStart {
             server: Some(membership.server.as_deref().unwrap_or_default()),
             has_overlay: args.agent.runs("overlay"),
-            has_run: places.cache().exists(),
+            has_run: dirs.cache().exists(),
         };
         cluster.check_on_host(given, start)?;
         let ctx = process
-            .context(&membership.kubeconfig, &name, places, Some(places.cache()))
+            .context(&membership.kubeconfig, &name, dirs, Some(dirs.cache()))
             .await?;
         if is_own && (member.is_some() || membership.facts.exists()) {
             let kubeconfig = membership.kubeconfig.clone();
@@ -250,7 +250,7 @@ async fn choose_address(
 }
 
 /// Removes the token of a node that has joined from its settings, as far as they are in the configuration file.
-fn forget_token(given: &Given, id: &str, reach: Option<&TokenReach>) -> Option<LeftoverToken> {
+fn forget_token(given: &GivenSettings, id: &str, reach: Option<&TokenReach>) -> Option<LeftoverToken> {
     let flag = if given.has("token") { "token" } else { "token-file" };
     let in_effect = given.has(flag).then(|| given.name(flag));
     let settings = TokenSettings {
@@ -273,7 +273,7 @@ fn hint_for_k3s() -> &'static str {
 
 impl Args {
     /// The settings of the cluster: those that were given here, else what its server reported.
-    fn cluster_of(&self, given: &Given, member: Option<&Member>) -> anyhow::Result<Cluster> {
+    fn cluster_of(&self, given: &GivenSettings, member: Option<&Member>) -> anyhow::Result<Cluster> {
         let mut cluster = self.cluster.clone();
         if let Some(member) = member {
             cluster.adopt(given, &member.facts)?;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::single_role::SingleRole;
 use crate::flags::{List, list};
 use crate::process::Process;
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 7472;
 /// Shorter keys can be guessed.
@@ -92,7 +92,7 @@ pub(crate) struct AnnouncerArgs {
     announcer: AnnouncerFlags,
 }
 
-pub(crate) fn run(args: &AnnouncerArgs, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &AnnouncerArgs, given: &GivenSettings) -> anyhow::Result<()> {
     let node_ips = args.single_role.node.node_ip;
     args.single_role
         .run(OPS_PORT, Problems::new(given), |process, ctx| {

@@ -20,7 +20,7 @@ use super::datastore::{Datastore, DatastoreFlags};
 use super::duration;
 use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, list, namespaced};
 use crate::process::{self, Process};
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 /// Shorter certificates would be renewed all the time; longer ones would outlive the CA.
 const CERTIFICATE_LIFETIME: std::ops::RangeInclusive<Duration> =
@@ -117,7 +117,7 @@ pub(crate) struct Args {
     default_ssl_certificate: Option<ObjectKey>,
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node.name.name(&mut problems);
     let datastore = args.api.check_datastore(&mut problems);
@@ -127,14 +127,14 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
         let ips = host_address::node_ips(&process.start, args.node.node_ip, &Choice::default()).await;
         let address = args
             .cluster
-            .api_address(given, ips, args.process.places.has_served())?;
+            .api_address(given, ips, args.process.dirs.has_served())?;
         let options = ApiServerOptions {
             api: &args.api,
             datastore,
             cluster: &args.cluster,
             node_name: name,
             node_ip: address,
-            data_dir: args.process.places.data_dir.clone(),
+            data_dir: args.process.dirs.data_dir.clone(),
             default_certificate: args.default_ssl_certificate.clone(),
         };
         let (server, _) = start(process, options).await?;

@@ -23,7 +23,7 @@ use super::exit_code;
 use super::kubelet::HostFlags;
 use super::local_agent::Output;
 use crate::flags::{List, list};
-use crate::settings::Given;
+use crate::settings::GivenSettings;
 
 /// Where a svcnet that runs here answers by default.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT);
@@ -69,7 +69,7 @@ pub(crate) struct Args {
     kubelet: HostFlags,
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
     let status = ops::status(OPS_ADDRESS).unwrap_or_default();
     let ranges = ranges(args, given, &status);
     let mut findings = if args.lab {
@@ -117,7 +117,7 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<ExitCode> {
 }
 
 /// The ranges that were given, else those of the svcnet that runs here, else those of the cluster that this host has joined.
-fn ranges(args: &Args, given: &Given, status: &Status) -> Ranges {
+fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
     let mut ranges = Ranges {
         pods: args.cluster_cidr.clone(),
         services: args.service_cluster_ip_range.clone(),

@@ -12,8 +12,8 @@ use svcnet_cleanup::replaced_programs::{self, Program};
 use svcnet_cleanup::running_processes::running_processes;
 use svcnet_cleanup::{CleanupScope, HostRecord};
 
-use crate::flags::{List, Places, default_dns, list};
-use crate::settings::Given;
+use crate::flags::{Directories, List, default_dns, list};
+use crate::settings::GivenSettings;
 
 /// Remove everything that svcnet set up in this host's network, and nothing else
 ///
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     #[command(flatten)]
-    places: Places,
+    dirs: Directories,
     /// Addresses of the cluster DNS, which svcnet assigned to the interface lo
     #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
@@ -63,16 +63,16 @@ pub(crate) struct Args {
     force: bool,
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     if !args.foreign.is_empty() {
         return remove_foreign(&args.foreign, args);
     }
     let scope = CleanupScope {
-        places: places(args, given),
+        record: host_record(args, given),
         data: args.data,
     };
     let plan = svcnet_cleanup::plan(&scope)?;
-    let run_dirs = Vec::from_iter(scope.places.run_dirs.clone());
+    let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
     if plan.is_empty() {
         if !args.dry_run {
             run_dirs.iter().for_each(|dir| svcnet_dns::close_kept(dir));
@@ -146,22 +146,22 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<()> {
 }
 
 /// Where to look: the current settings, and what svcnet recorded under earlier ones.
-fn places(args: &Args, given: &Given) -> HostRecord {
+fn host_record(args: &Args, given: &GivenSettings) -> HostRecord {
     let mut dns = args.cluster_dns.clone();
     if !given.has("cluster-dns") {
         dns.extend(default_dns(&args.service_cluster_ip_range));
-        let facts = svcnet_join::joined(&args.places.data_dir);
+        let facts = svcnet_join::joined(&args.dirs.data_dir);
         let reported = facts.and_then(|facts| list::<IpAddr>(&facts.cluster_dns).ok());
         dns.extend(reported.into_iter().flatten());
     }
-    let mut places = HostRecord {
-        data_dirs: [args.places.data_dir.clone()].into(),
-        run_dirs: [args.places.run_dir.clone()].into(),
+    let mut record = HostRecord {
+        data_dirs: [args.dirs.data_dir.clone()].into(),
+        run_dirs: [args.dirs.run_dir.clone()].into(),
         cni_conf_dirs: [args.cni_conf_dir.clone()].into(),
         cni_bin_dirs: [args.cni_bin_dir.clone()].into(),
         kubeconfigs: [args.kubeconfig_out.clone()].into(),
         cluster_dns: dns.into_iter().collect(),
     };
-    places.merge(HostRecord::load(&args.places.data_dir));
-    places
+    record.merge(HostRecord::load(&args.dirs.data_dir));
+    record
 }

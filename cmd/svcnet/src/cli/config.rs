@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::CommandFactory as _;
 use svcnet_text::config_file;
 
-use crate::settings::{Given, Named};
+use crate::settings::{FileRequirement, GivenSettings};
 
 const ROLES: [&str; 9] = [
     "server",
@@ -47,12 +47,12 @@ pub(crate) struct Args {
 pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
     match command {
         Command::Set(args) => set(args),
-        Command::Check(args) => parse(args, Named::MustExist).map(|_| ()),
+        Command::Check(args) => parse(args, FileRequirement::MustExist).map(|_| ()),
     }
 }
 
 fn set(args: &Args) -> anyhow::Result<()> {
-    let settings = parse(args, Named::MayBeMissing)?;
+    let settings = parse(args, FileRequirement::MayBeMissing)?;
     config_file::set(&settings.file, &settings.overrides)
         .with_context(|| format!("write {}", settings.file.display()))
 }
@@ -63,14 +63,14 @@ struct Settings {
     overrides: Vec<(String, String)>,
 }
 
-fn parse(args: &Args, named: Named) -> anyhow::Result<Settings> {
+fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     if !ROLES.contains(&args.role.as_str()) {
         bail!("{:?} is not a role: use one of {}", args.role, ROLES.join(", "));
     }
     let command = super::Cli::command();
     let words = [OsString::from("svcnet"), OsString::from(&args.role)];
     let line: Vec<OsString> = words.into_iter().chain(args.flags.iter().cloned()).collect();
-    let given = Given::read(&line, &command, named)?;
+    let given = GivenSettings::read(&line, &command, named)?;
     let matches = given.parse(command.clone(), &line)?;
     let (role, matches) = matches.subcommand().context("the role is missing")?;
     let role = command.find_subcommand(role).context("the role is missing")?;

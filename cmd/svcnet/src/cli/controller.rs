@@ -8,7 +8,7 @@ use svcnet_runtime::{Context, foreign};
 
 use crate::flags::{Cluster, NodeFlags, OpsFlags, ProcessFlags};
 use crate::process::{self, Process};
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10257;
 
@@ -43,16 +43,16 @@ pub(crate) struct Args {
     cluster: Cluster,
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
-    let places = &args.process.places;
+    let dirs = &args.process.dirs;
     process::run(&args.process.logging, async |process| {
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
         let ctx = process
-            .context(&args.kubeconfig, &name, places, Some(places.cache()))
+            .context(&args.kubeconfig, &name, dirs, Some(dirs.cache()))
             .await?;
         let is_foreign = foreign::until_known(&ctx.client, &process.start).await;
         let mut problems = Problems::new(given);

@@ -11,7 +11,7 @@ use svcnet_runtime::Context;
 use super::single_role::SingleRole;
 use crate::flags::{Cluster, List, list_of, network};
 use crate::process::Process;
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 9153;
 const PORT: u16 = 53;
@@ -83,7 +83,7 @@ pub(crate) struct DnsArgs {
     dns: DnsFlags,
 }
 
-pub(crate) fn run(args: &DnsArgs, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &DnsArgs, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
     args.single_role.run(OPS_PORT, problems, |process, ctx| {

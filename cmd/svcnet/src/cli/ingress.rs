@@ -15,7 +15,7 @@ use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::wire::Entry;
 use svcnet_ingress::{IngressRole, Publisher};
-use svcnet_policy::evaluate::Evaluator;
+use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::{Context, connect, ops};
 use svcnet_why::SourceArg;
 use svcnet_why::gather::{answer_url, ask};
@@ -25,7 +25,7 @@ use super::single_role::SingleRole;
 use super::{block_on, exit_code, input};
 use crate::flags::{Cluster, address_and_port, namespaced};
 use crate::process::Process;
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10254;
 
@@ -145,7 +145,7 @@ struct LogArgs {
     json: bool,
 }
 
-pub(crate) fn run(args: &IngressArgs, given: &Given) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<ExitCode> {
     match &args.command {
         Some(Command::Report(report)) => return run_report(report),
         Some(Command::Log(log)) => return follow(log),

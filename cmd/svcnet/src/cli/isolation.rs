@@ -1,6 +1,6 @@
 //! Connects the policy role with the CNI daemon. Roles do not import each other, so the daemon declares a trait.
 
-use svcnet_cni::isolation::{Isolation, Subject};
+use svcnet_cni::isolation::{IsolatedContainer, Isolation};
 use svcnet_cni::protocol::PodRef;
 use svcnet_policy::attach::{Attacher, Attachment, PodId};
 use svcnet_policy::model::ObjectKey;
@@ -15,17 +15,17 @@ impl Isolation for PolicyIsolation {
         uid.is_some_and(|uid| self.0.knows(&object_key(pod), uid))
     }
 
-    fn enforce(&self, subject: Subject<'_>) -> Result<(), String> {
+    fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String> {
         self.0
             .attach(attachment(subject))
             .map_err(|refused| refused.to_string())
     }
 
-    fn release(&self, subject: Subject<'_>) {
+    fn release(&self, subject: IsolatedContainer<'_>) {
         self.0.detach(&subject.link());
     }
 
-    fn restore(&self, all: &[Subject<'_>]) {
+    fn restore(&self, all: &[IsolatedContainer<'_>]) {
         self.0.restore(all.iter().copied().map(attachment).collect());
     }
 }
@@ -34,7 +34,7 @@ fn object_key(pod: &PodRef) -> ObjectKey {
     ObjectKey::new(pod.namespace.clone(), pod.name.clone())
 }
 
-fn attachment(subject: Subject<'_>) -> Attachment {
+fn attachment(subject: IsolatedContainer<'_>) -> Attachment {
     Attachment {
         link: subject.link(),
         mac: subject.mac,

@@ -10,14 +10,14 @@ use anyhow::{Context as _, anyhow, bail};
 use svcnet_api::types::nth_host;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::conflist::PLUGIN;
-use svcnet_containers::requirements::{Found, Requirements};
+use svcnet_containers::requirements::{KubeletInstallation, Requirements};
 use svcnet_containers::{Files, Settings, credentials, files, settings};
 use svcnet_runtime::resolv_conf::ResolvConf;
 use svcnet_runtime::{kubeconfig, node_of, ops, reported};
 use svcnet_why::gather::block_on;
 
-use crate::flags::{Cluster, KubeconfigFlags, Places, address_and_port};
-use crate::settings::Given;
+use crate::flags::{Cluster, Directories, KubeconfigFlags, address_and_port};
+use crate::settings::GivenSettings;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,7 +35,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     #[command(flatten)]
-    places: Places,
+    dirs: Directories,
     /// Where this host's agent reports its status
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port)]
     metrics_bind_address: SocketAddr,
@@ -62,7 +62,7 @@ pub(super) struct HostFlags {
 
 impl HostFlags {
     /// What to start the kubelet with, unless something is missing; and what was checked.
-    pub(super) async fn check(&self) -> anyhow::Result<(Option<Found>, Vec<Finding>)> {
+    pub(super) async fn check(&self) -> anyhow::Result<(Option<KubeletInstallation>, Vec<Finding>)> {
         let own = files::own_settings(&self.kubelet_config)?;
         let requirements = Requirements {
             program: self.kubelet_path.as_deref(),
@@ -73,7 +73,7 @@ impl HostFlags {
     }
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut shown = String::new();
     loop {
         let reason = match block_on(prepare(args, given)) {
@@ -90,9 +90,9 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
 }
 
 /// Writes the kubelet's files, and returns the command that starts it.
-async fn prepare(args: &Args, given: &Given) -> anyhow::Result<Command> {
-    let data_dir = &args.places.data_dir;
-    let agent = KubeconfigFlags::own(&args.places);
+async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> {
+    let data_dir = &args.dirs.data_dir;
+    let agent = KubeconfigFlags::own(&args.dirs);
     let addresses = addresses(args.metrics_bind_address)?;
     let (found, findings) = args.host.check().await?;
     let Some(found) = found else {

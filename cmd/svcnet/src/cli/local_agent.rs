@@ -13,7 +13,7 @@ use svcnet_runtime::{connect, ops, reported};
 use svcnet_why::gather::{self, LocalNode};
 
 use crate::flags::{Cluster, address_and_port};
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 /// Timeout for connecting to the agent.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,7 +133,7 @@ pub(super) struct Fallback<'a> {
     pub(super) node_name: String,
     pub(super) cluster: &'a Cluster,
     pub(super) data_dir: PathBuf,
-    pub(super) given: &'a Given,
+    pub(super) given: &'a GivenSettings,
 }
 
 impl LocalAgent {

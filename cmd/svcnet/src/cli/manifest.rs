@@ -14,7 +14,7 @@ use svcnet_runtime::connect;
 
 use super::block_on;
 use crate::flags::{List, cluster_domain, list};
-use crate::settings::{ConfigError, Given};
+use crate::settings::{ConfigError, GivenSettings};
 
 /// For all requests to the cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,7 +63,7 @@ pub(crate) struct Args {
     cluster_domain: Option<String>,
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let cluster = args.kubeconfig.as_ref().map(|path| {
         block_on(async {
             let client = connect::client(path).await?;

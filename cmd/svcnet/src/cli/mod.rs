@@ -46,7 +46,7 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 use svcnet_why::gather::block_on;
 
-use crate::settings::Given;
+use crate::settings::GivenSettings;
 
 /// Kubernetes Service networking in one binary: API server, pod network, proxy, DNS and LoadBalancer addresses
 #[derive(Debug, Parser)]
@@ -125,7 +125,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(crate) fn run(self, given: &Given) -> anyhow::Result<ExitCode> {
+    pub(crate) fn run(self, given: &GivenSettings) -> anyhow::Result<ExitCode> {
         if matches!(
             self,
             Self::Lab(_)

@@ -15,7 +15,7 @@ use svcnet_runtime::{Context, kubeconfig, servers};
 use super::single_role::SingleRole;
 use crate::flags::{Cluster, List, list};
 use crate::process::Process;
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10251;
 
@@ -150,7 +150,7 @@ pub(crate) struct OverlayArgs {
     network: NetworkFlags,
 }
 
-pub(crate) fn run(args: &OverlayArgs, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &OverlayArgs, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
     args.single_role.run(OPS_PORT, problems, |process, ctx| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_node::RolesNote;
-use svcnet_policy::evaluate::Evaluator;
+use svcnet_policy::userspace::Evaluator;
 use svcnet_proxy::inspect::Inspector;
 use svcnet_proxy::{Config, Mode, NodePortAddresses, Proxy, Scheduler, Sysctls};
 use svcnet_runtime::Context;
@@ -17,7 +17,7 @@ use super::inspection;
 use super::single_role::SingleRole;
 use crate::flags::{Cluster, List, address_and_port, list_of, network};
 use crate::process::Process;
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10249;
 
@@ -119,10 +119,10 @@ pub(crate) struct ProxyArgs {
     cleanup: bool,
 }
 
-pub(crate) fn run(args: &ProxyArgs, given: &Given) -> anyhow::Result<ExitCode> {
-    let places = &args.single_role.process.places;
+pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+    let dirs = &args.single_role.process.dirs;
     if args.cleanup {
-        clean_up(&Sysctls::new(&places.run_dir))?;
+        clean_up(&Sysctls::new(&dirs.run_dir))?;
         return Ok(ExitCode::SUCCESS);
     }
     if let Some(inspect) = &args.inspect {

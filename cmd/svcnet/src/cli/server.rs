@@ -16,7 +16,7 @@ use super::controller;
 use super::datastore::Datastore;
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, host_name};
 use crate::process::{self, Process};
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 /// Run the API server and the controllers, with an agent on the same host
 ///
@@ -53,8 +53,8 @@ pub(crate) struct Args {
 
 impl Args {
     /// Must be called before the server starts, which rewrites its agent's kubeconfig.
-    fn node_name(&self, given: &Given, problems: &mut Problems<'_>) -> NodeName {
-        let former = node_of(&KubeconfigFlags::own(&self.process.places));
+    fn node_name(&self, given: &GivenSettings, problems: &mut Problems<'_>) -> NodeName {
+        let former = node_of(&KubeconfigFlags::own(&self.process.dirs));
         let is_needed = given.has("node-name") || former.is_none();
         NodeName {
             given: is_needed.then(|| self.node.name.name(problems)),
@@ -70,7 +70,7 @@ fn has_pods() -> bool {
     networks.map_or(true, |networks| !networks.is_empty())
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node_name(given, &mut problems);
     let datastore = args.api.check_datastore(&mut problems);
@@ -86,28 +86,28 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<()> {
 async fn start(
     process: &mut Process,
     args: &Args,
-    given: &Given,
+    given: &GivenSettings,
     name: NodeName,
     datastore: Datastore,
 ) -> anyhow::Result<()> {
-    let places = &args.process.places;
+    let dirs = &args.process.dirs;
     let name = name.choose(has_pods);
     let underlay = args.agent.network.underlay(args.node.node_ip);
     let ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
     let node_start = NodeStart {
         server: None,
         has_overlay: !args.disable_agent && args.agent.runs("overlay"),
-        has_run: places.cache().exists(),
+        has_run: dirs.cache().exists(),
     };
     args.cluster.check_on_host(given, node_start)?;
-    let address = args.cluster.api_address(given, ips, places.has_served())?;
+    let address = args.cluster.api_address(given, ips, dirs.has_served())?;
     let options = ApiServerOptions {
         api: &args.api,
         datastore,
         cluster: &args.cluster,
         node_name: name.clone(),
         node_ip: address,
-        data_dir: places.data_dir.clone(),
+        data_dir: dirs.data_dir.clone(),
         default_certificate: args.agent.serving.default_ssl_certificate.clone(),
     };
     let (server, allocator) = apiserver::start(process, options).await?;
@@ -117,7 +117,7 @@ async fn start(
     let detected = args.node.node_ip.is_none().then(|| underlay.clone());
     apiserver::serve(process, server, detected)?;
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in this process.
-    let ctx = process.context(&controller_config, &name, places, None).await?;
+    let ctx = process.context(&controller_config, &name, dirs, None).await?;
     let config = svcnet_controller::Config {
         cluster_cidr: args.cluster.cluster_cidr.clone(),
         allocator: Some(allocator),
@@ -144,7 +144,7 @@ async fn start(
             follows: None,
         };
         let ctx = process
-            .context(&agent_config, &name, places, Some(places.cache()))
+            .context(&agent_config, &name, dirs, Some(dirs.cache()))
             .await?;
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;

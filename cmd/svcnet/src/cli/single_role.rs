@@ -24,7 +24,7 @@ pub(super) struct SingleRole {
 
 impl SingleRole {
     pub(super) fn kubeconfig(&self) -> PathBuf {
-        self.api.path(&self.process.places)
+        self.api.path(&self.process.dirs)
     }
 
     pub(super) fn run(
@@ -35,12 +35,12 @@ impl SingleRole {
     ) -> anyhow::Result<()> {
         let name = self.node.name.name(&mut problems);
         problems.check()?;
-        let places = &self.process.places;
+        let dirs = &self.process.dirs;
         process::run(&self.process.logging, async |process| {
             process.serve_ops(self.ops.address(default_ops_port)).await?;
             let kubeconfig = self.kubeconfig();
             let ctx = process
-                .context(&kubeconfig, &name, places, Some(places.cache()))
+                .context(&kubeconfig, &name, dirs, Some(dirs.cache()))
                 .await?;
             start_role(process, &ctx)?;
             ctx.informers.start();

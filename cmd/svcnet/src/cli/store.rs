@@ -17,7 +17,7 @@ use svcnet_text::table;
 
 use super::block_on;
 use super::datastore::EtcdFlags;
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 const PATH: &str = "/svcnet/v1/store";
 
@@ -146,7 +146,7 @@ async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
 }
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    let given = Given::default();
+    let given = GivenSettings::default();
     let mut problems = Problems::new(&given);
     let etcd = args.etcd.check(&mut problems);
     problems.check()?;

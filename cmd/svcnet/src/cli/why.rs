@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
-use svcnet_why::gather::{self, Inquiry, ask, block_on};
+use svcnet_why::gather::{self, ObservationSources, ask, block_on};
 use svcnet_why::{SourceArg, TargetArg};
 
 use super::local_agent::{Fallback, InspectFlags, Output};
 use super::{exit_code, ingress};
 use crate::flags::{Cluster, NodeName};
-use crate::settings::{Given, Problems};
+use crate::settings::{GivenSettings, Problems};
 
 /// Explain why SOURCE reaches NAME:PORT, or why not
 ///
@@ -65,7 +65,7 @@ fn target(text: &str) -> Result<Target, String> {
         .map_err(|error| error.to_string())
 }
 
-pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
     let target = match &args.target {
         Target::Connection(target) => target,
         Target::Url(url) => return ingress::explain(&args.from, &args.source, url, args.output),
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &Args, given: &Given) -> anyhow::Result<ExitCode> {
     let explanation = block_on(async {
         let (agents, kubeconfig) = args.from.agents().await?;
         let cluster = ask(&kubeconfig, gather::cluster(agents.client(), settings)).await?;
-        let inquiry = Inquiry {
+        let inquiry = ObservationSources {
             agents: &agents,
             here: Some(&agent.here),
         };

@@ -55,13 +55,13 @@ impl<'a> Endpoint<'a> {
     }
 
     /// Whether it takes connections while no endpoint of its Service is ready (KEP-1669).
-    pub fn is_fallback(&self) -> bool {
+    pub fn is_serving_terminating(&self) -> bool {
         self.serving && self.terminating
     }
 
     /// Whether any connection may reach it. Only then are its Service's addresses worth announcing.
     pub fn is_usable(&self) -> bool {
-        self.ready || self.is_fallback()
+        self.ready || self.is_serving_terminating()
     }
 
     /// The nodes whose clients should use it; all if there are none.

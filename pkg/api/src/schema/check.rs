@@ -36,7 +36,7 @@ impl Check {
 }
 
 pub fn check(kind: &Kind, object: &Value) -> Check {
-    let mut walk = Walk {
+    let mut walk = SchemaChecker {
         struct_name: "",
         fields: Vec::new(),
         path: String::new(),
@@ -110,7 +110,7 @@ fn zero(type_: Type) -> Value {
     }
 }
 
-struct Walk {
+struct SchemaChecker {
     /// The innermost Go struct and the path of fields to it. Go's messages contain no list indexes.
     struct_name: &'static str,
     fields: Vec<String>,
@@ -118,7 +118,7 @@ struct Walk {
     found: Check,
 }
 
-impl Walk {
+impl SchemaChecker {
     fn value(&mut self, value: &Value, schema: SchemaNode) {
         match (schema.type_(), value) {
             (Type::Any, _)

@@ -12,11 +12,11 @@ use crate::kind::Kind;
 pub fn decode(body: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(body);
-    let place = Place {
+    let seed = ValueAtPath {
         path: String::new(),
         duplicates: &mut duplicates,
     };
-    let value = place.deserialize(&mut deserializer)?;
+    let value = seed.deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok((value, duplicates))
 }
@@ -29,12 +29,12 @@ pub fn encode_error(kind: &Kind, why: &str) -> ApiError {
     ))
 }
 
-struct Place<'a> {
+struct ValueAtPath<'a> {
     path: String,
     duplicates: &'a mut Vec<String>,
 }
 
-impl<'de> DeserializeSeed<'de> for Place<'_> {
+impl<'de> DeserializeSeed<'de> for ValueAtPath<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -42,7 +42,7 @@ impl<'de> DeserializeSeed<'de> for Place<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Place<'_> {
+impl<'de> Visitor<'de> for ValueAtPath<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -81,7 +81,7 @@ impl<'de> Visitor<'de> for Place<'_> {
         let mut items = Vec::new();
         loop {
             let path = format!("{}[{}]", self.path, items.len());
-            match access.next_element_seed(Place {
+            match access.next_element_seed(ValueAtPath {
                 path,
                 duplicates: self.duplicates,
             })? {
@@ -99,7 +99,7 @@ impl<'de> Visitor<'de> for Place<'_> {
             } else {
                 format!("{}.{key}", self.path)
             };
-            let value = access.next_value_seed(Place {
+            let value = access.next_value_seed(ValueAtPath {
                 path: path.clone(),
                 duplicates: self.duplicates,
             })?;

@@ -53,7 +53,7 @@ const BINARY: [(&str, u32); 6] = [
     ("Ei", 60),
 ];
 
-struct Parts<'a> {
+struct QuantityParts<'a> {
     negative: bool,
     whole: &'a str,
     fraction: &'a str,
@@ -163,7 +163,7 @@ pub(crate) fn nano_quantity(text: &str) -> Result<i128, QuantityError> {
     Ok(if parts.negative { -nano } else { nano })
 }
 
-fn parse(text: &str) -> Result<Parts<'_>, QuantityError> {
+fn parse(text: &str) -> Result<QuantityParts<'_>, QuantityError> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let digits = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, rest) = unsigned.split_at(digits(unsigned));
@@ -176,7 +176,7 @@ fn parse(text: &str) -> Result<Parts<'_>, QuantityError> {
     if digits(exponent) != exponent.len() {
         return Err(QuantityError::Format);
     }
-    Ok(Parts {
+    Ok(QuantityParts {
         negative: text.starts_with('-'),
         whole: whole.trim_start_matches('0'),
         fraction,
@@ -199,8 +199,8 @@ fn format(suffix: &str) -> Option<Format> {
 }
 
 /// Whether Go considers a text canonical, which it decides by the last digits alone.
-fn is_kept(parts: &Parts<'_>) -> bool {
-    let Parts { whole, fraction, .. } = parts;
+fn is_kept(parts: &QuantityParts<'_>) -> bool {
+    let QuantityParts { whole, fraction, .. } = parts;
     let whole = if whole.is_empty() { "0" } else { whole };
     let digits = whole.len() + fraction.len();
     match parts.format {
@@ -223,7 +223,7 @@ fn is_kept(parts: &Parts<'_>) -> bool {
 }
 
 /// The amount in billionths, rounded up.
-fn nano(parts: &Parts<'_>) -> u128 {
+fn nano(parts: &QuantityParts<'_>) -> u128 {
     let digits = format!("{}{}", parts.whole, parts.fraction);
     let digits = digits.trim_start_matches('0');
     if digits.is_empty() {

@@ -17,7 +17,7 @@ pub(crate) struct Caller {
 
 /// A failed authentication: the response, and the reason for the audit log.
 #[derive(Debug)]
-pub(crate) struct Refused {
+pub(crate) struct AuthFailure {
     pub(crate) error: ApiError,
     pub(crate) user: User,
     pub(crate) reason: String,
@@ -30,7 +30,7 @@ pub(crate) fn authenticate(
     peer: User,
     headers: &HeaderMap,
     holder: impl FnOnce(&str) -> TokenCheck,
-) -> Result<Caller, Box<Refused>> {
+) -> Result<Caller, Box<AuthFailure>> {
     let given = headers.get(AUTHORIZATION).and_then(|a| a.to_str().ok());
     let token = given.and_then(bearer);
     let user = match token {
@@ -57,8 +57,8 @@ fn bearer(header: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn unauthorized(reason: String) -> Box<Refused> {
-    Box::new(Refused {
+fn unauthorized(reason: String) -> Box<AuthFailure> {
+    Box::new(AuthFailure {
         error: ApiError::new(Reason::Unauthorized, "Unauthorized"),
         user: User::anonymous(),
         reason,
@@ -66,7 +66,7 @@ fn unauthorized(reason: String) -> Box<Refused> {
 }
 
 /// Impersonation: `Impersonate-User`, and any number of `Impersonate-Group`. Only administrators may.
-fn impersonate(user: User, headers: &HeaderMap) -> Result<Caller, Box<Refused>> {
+fn impersonate(user: User, headers: &HeaderMap) -> Result<Caller, Box<AuthFailure>> {
     let text = |name: &str| {
         headers
             .get(name)
@@ -88,7 +88,7 @@ fn impersonate(user: User, headers: &HeaderMap) -> Result<Caller, Box<Refused>> 
         // kube-apiserver's message and status.
         let reason = "requested [] without impersonating a user".to_string();
         let error = ApiError::internal(&reason);
-        return Err(Box::new(Refused { error, user, reason }));
+        return Err(Box::new(AuthFailure { error, user, reason }));
     };
     if user.is_anonymous() {
         return Err(unauthorized("impersonation without authentication".to_string()));
@@ -101,7 +101,7 @@ fn impersonate(user: User, headers: &HeaderMap) -> Result<Caller, Box<Refused>> 
         );
         let mut error = ApiError::new(Reason::Forbidden, reason.as_str());
         error.details = Some(serde_json::json!({"name": name, "kind": "users"}));
-        return Err(Box::new(Refused { error, user, reason }));
+        return Err(Box::new(AuthFailure { error, user, reason }));
     }
     let groups = if groups.is_empty() {
         account_groups(name)
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    fn as_user(user: User, headers: &[(&'static str, &str)]) -> Result<Caller, Box<Refused>> {
+    fn as_user(user: User, headers: &[(&'static str, &str)]) -> Result<Caller, Box<AuthFailure>> {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, HeaderValue::from_str(value).unwrap());

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason};
 
-use super::revoked::Subject;
+use super::revoked::CertificateSubject;
 use super::tokens::Tokens;
 
 /// Prefix of these records. Token ids contain no colon.
@@ -16,7 +16,7 @@ impl Tokens {
     /// Checks whether a token admits a node under this name. Once a node is revoked, only tokens that name it do. `only` is
     /// the node that the token names.
     pub(crate) fn check_admitted(&self, node: &str, only: Option<&str>) -> Result<(), ApiError> {
-        if only == Some(node) || self.revoked_until(Subject::Node(node)).is_none() {
+        if only == Some(node) || self.revoked_until(CertificateSubject::Node(node)).is_none() {
             return Ok(());
         }
         Err(ApiError::new(

@@ -22,7 +22,7 @@ pub(crate) use grants::{ClusterRole, GROUP_RBAC, Grant, account_user};
 pub(crate) use identity::{Account, NODE_PREFIX, Role, TokenHeld, User, from_certificate};
 pub(crate) use ingress_secrets::{is_certificate, is_needed_to_serve};
 pub(crate) use pod_secrets::needs_secret;
-pub(crate) use revoked::Subject;
+pub(crate) use revoked::CertificateSubject;
 pub(crate) use rules::{
     Attributes, LOG, PROXY, TOKEN, agent_of, is_long_running, leads_inside, may, may_object, may_read_path,
     may_use_cluster_api,

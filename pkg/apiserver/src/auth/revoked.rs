@@ -16,13 +16,13 @@ use super::tokens::Tokens;
 use crate::pki::Authority;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Subject<'a> {
+pub(crate) enum CertificateSubject<'a> {
     Node(&'a str),
     /// A person or program, such as `svcnet-admin`.
     User(&'a str),
 }
 
-impl<'a> Subject<'a> {
+impl<'a> CertificateSubject<'a> {
     /// Whom the caller's certificate was issued to, if there is one.
     fn of(user: &'a User) -> Option<Self> {
         user.certified?;
@@ -64,7 +64,7 @@ impl Tokens {
     /// Revokes all certificates of a node or user, and the tokens that name it.
     pub(crate) async fn revoke_all(
         &self,
-        subject: Subject<'_>,
+        subject: CertificateSubject<'_>,
         authority: &Authority,
     ) -> Result<(), ApiError> {
         subject.check()?;
@@ -75,7 +75,7 @@ impl Tokens {
             .put(&name, &record, revision)
             .await
             .map_err(ApiError::internal)?;
-        if let Subject::Node(_) = subject {
+        if let CertificateSubject::Node(_) = subject {
             self.renew_heartbeat_key().await?;
         }
         for id in self.of(subject) {
@@ -85,14 +85,14 @@ impl Tokens {
     }
 
     /// The second up to which the certificates of a node or user are revoked.
-    pub(crate) fn revoked_until(&self, subject: Subject<'_>) -> Option<i64> {
+    pub(crate) fn revoked_until(&self, subject: CertificateSubject<'_>) -> Option<i64> {
         let (record, _) = self.records.get::<Value>(&subject.record())?;
         record["certificatesBefore"].as_i64()
     }
 
     /// Whether the caller's certificate is revoked.
     pub(crate) fn is_revoked(&self, user: &User) -> bool {
-        match (Subject::of(user), user.certified) {
+        match (CertificateSubject::of(user), user.certified) {
             (Some(subject), Some(made)) => self.revoked_until(subject).is_some_and(|until| made <= until),
             _ => false,
         }
@@ -100,7 +100,7 @@ impl Tokens {
 
     /// Returns once the caller's certificate is revoked.
     pub(crate) async fn certificate_revoked(&self, user: &User) {
-        let Some(mut changes) = Subject::of(user).and_then(|_| self.changes()) else {
+        let Some(mut changes) = CertificateSubject::of(user).and_then(|_| self.changes()) else {
             return std::future::pending().await;
         };
         while !self.is_revoked(user) {

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::identity::{
     GROUP_ADMINS, GROUP_NODES, GROUP_VIEWERS, NODE_PREFIX, SERVER_TOKEN_HOLDER, TokenHeld, User,
 };
-use super::revoked::Subject;
+use super::revoked::CertificateSubject;
 use crate::pki::{self, Authority, ClusterKeys, hex};
 use crate::records::Records;
 
@@ -252,10 +252,10 @@ impl Tokens {
     }
 
     /// Ids of the tokens that name a node or user.
-    pub(super) fn of(&self, subject: Subject<'_>) -> Vec<String> {
+    pub(super) fn of(&self, subject: CertificateSubject<'_>) -> Vec<String> {
         let names = |token: &Token| match subject {
-            Subject::Node(node) => token.node.as_deref() == Some(node),
-            Subject::User(user) => token.user == user,
+            CertificateSubject::Node(node) => token.node.as_deref() == Some(node),
+            CertificateSubject::User(user) => token.user == user,
         };
         let all = self.all().into_iter();
         all.filter(names).map(|token| token.id).collect()

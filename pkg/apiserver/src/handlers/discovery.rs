@@ -18,7 +18,7 @@ use svcnet_api::wellknown::API_PORT;
 use super::reviews::Review;
 use super::verbs;
 use crate::http::errors::not_found;
-use crate::http::{Refusal, negotiate, response};
+use crate::http::{ErrorResponse, negotiate, response};
 use crate::server::Server;
 
 /// The Kubernetes version of the API, by which kubectl's dispatchers choose a client.
@@ -79,7 +79,7 @@ async fn core(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response
     response::json(200, &versions)
 }
 
-async fn core_resources(Path(version): Path<String>) -> Result<Response, Refusal> {
+async fn core_resources(Path(version): Path<String>) -> Result<Response, ErrorResponse> {
     resources("", &version)
 }
 
@@ -94,7 +94,7 @@ async fn groups(headers: HeaderMap) -> Response {
     )
 }
 
-async fn group(Path(name): Path<String>) -> Result<Response, Refusal> {
+async fn group(Path(name): Path<String>) -> Result<Response, ErrorResponse> {
     if !group_names().contains(&name.as_str()) {
         return Err(not_found().into());
     }
@@ -104,7 +104,7 @@ async fn group(Path(name): Path<String>) -> Result<Response, Refusal> {
     Ok(response::json(200, &group))
 }
 
-async fn group_resources(Path((group, version)): Path<(String, String)>) -> Result<Response, Refusal> {
+async fn group_resources(Path((group, version)): Path<(String, String)>) -> Result<Response, ErrorResponse> {
     resources(&group, &version)
 }
 
@@ -119,7 +119,7 @@ async fn openapi_index() -> Response {
     response::new(200, response::JSON, schema::index())
 }
 
-async fn openapi_v3(Path(path): Path<String>, headers: HeaderMap) -> Result<Response, Refusal> {
+async fn openapi_v3(Path(path): Path<String>, headers: HeaderMap) -> Result<Response, ErrorResponse> {
     let document = schema::document(&path).ok_or_else(not_found)?;
     Ok(openapi(document, &headers))
 }
@@ -170,7 +170,7 @@ fn described(group: &str) -> Value {
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
-fn resources(group: &str, version: &str) -> Result<Response, Refusal> {
+fn resources(group: &str, version: &str) -> Result<Response, ErrorResponse> {
     let mut all = group_versions().into_iter();
     let gv = all.find(|gv| (gv.group, gv.version) == (group, version));
     let gv = gv.ok_or_else(not_found)?;

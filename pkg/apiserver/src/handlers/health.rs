@@ -9,7 +9,7 @@ use axum::response::Response;
 use http::Uri;
 use svcnet_api::{ApiError, Reason};
 
-use crate::http::{Query, Refusal, response};
+use crate::http::{ErrorResponse, Query, response};
 use crate::server::Server;
 
 /// `ok`, or the failed checks. With `verbose`, each check has a line.
@@ -18,7 +18,7 @@ pub(super) async fn health(
     Extension(query): Extension<Query>,
     only: Option<Path<String>>,
     uri: Uri,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let endpoint = uri.path().split('/').nth(1).unwrap_or_default();
     let failure = server.registry.store.failure();
     let mut checks = vec![("ping", None), ("store", failure.map(|why| why.to_string()))];

@@ -33,8 +33,8 @@ use self::reviews::Review;
 use crate::auth::{self, Caller, may_read_path};
 use crate::http::connections::Frontend;
 use crate::http::{
-    Connection, Deadline, ObjectRef, Query, Refusal, RequestInfo, RequestKind, Trail, errors, pipeline,
-    request_info,
+    AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind, errors,
+    pipeline, request_info,
 };
 use crate::registry::{Registry, unavailable};
 use crate::server::Server;
@@ -79,11 +79,11 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .with_state(server.clone())
 }
 
-async fn method_not_allowed() -> Refusal {
+async fn method_not_allowed() -> ErrorResponse {
     errors::method_not_allowed().into()
 }
 
-async fn unknown_path(Extension(caller): Extension<Caller>, request: Request) -> Refusal {
+async fn unknown_path(Extension(caller): Extension<Caller>, request: Request) -> ErrorResponse {
     let path = request.uri().path();
     // Newer agents recognize by 404 that an older server lacks an endpoint.
     let readable = match path.starts_with(cluster_api::ROOT) {
@@ -97,10 +97,10 @@ async fn unknown_path(Extension(caller): Extension<Caller>, request: Request) ->
 async fn authenticate(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
-    Extension(trail): Extension<Trail>,
+    Extension(trail): Extension<AuditTrail>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
     let mut query = Query::parse(request.uri().query());
     let mut info = request_info::parse(request.method(), path, &mut query)?;
@@ -161,7 +161,7 @@ fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, que
 fn caller(
     server: &Server,
     connection: &Connection,
-    trail: &Trail,
+    trail: &AuditTrail,
     request: &Request,
 ) -> Result<Caller, ApiError> {
     let path = request.uri().path();
@@ -194,7 +194,7 @@ async fn limit(
     Extension(caller): Extension<Caller>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let client = caller.impersonator.as_ref().unwrap_or(&caller.user);
     let info = request.extensions().get::<RequestInfo>();
     let lasts = |info: &RequestInfo| info.verb == "watch" || auth::is_long_running(&info.subresource);
@@ -213,7 +213,7 @@ async fn authorize_path(
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let method = request.method().as_str().to_lowercase();
     may_read_path(&caller.user, request.uri().path(), &method)?;
     Ok(next.run(request).await)

@@ -20,12 +20,14 @@ use super::{accounts, kubelet, list_options, needs_secret, proxy, read, verbs, w
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
 use crate::http::errors::{method_not_allowed, not_found, unsupported};
 use crate::http::response::{self, notes};
-use crate::http::{Connection, Form, Permit, Query, Refusal, RequestInfo, Trail, negotiate, request_body};
+use crate::http::{
+    AuditTrail, Connection, ErrorResponse, Form, Permit, Query, RequestInfo, negotiate, request_body,
+};
 use crate::object::binding::Binding;
 use crate::object::decode::{self, FieldValidation};
-use crate::object::owner_references::{self, Found};
+use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, managed, patch, warnings};
-use crate::registry::{DeleteOptions, Outcome, WriteRequest, Written, no_revision, no_uid};
+use crate::registry::{DeleteOptions, Outcome, WriteRequest, WriteResult, no_revision, no_uid};
 use crate::server::Server;
 
 /// Attempts of an apply whose object is created or deleted meanwhile.
@@ -35,7 +37,7 @@ const APPLY_TRIES: usize = 4;
 pub(super) struct Call {
     server: Arc<Server>,
     connection: Arc<Connection>,
-    trail: Trail,
+    trail: AuditTrail,
     user: User,
     info: RequestInfo,
     query: Query,
@@ -53,7 +55,7 @@ impl FromRequestParts<Arc<Server>> for Call {
         let info = RequestInfo::from_request_parts(parts, server).await;
         type Extensions = (
             Extension<Arc<Connection>>,
-            Extension<Trail>,
+            Extension<AuditTrail>,
             Extension<Caller>,
             Extension<Query>,
         );
@@ -64,7 +66,7 @@ impl FromRequestParts<Arc<Server>> for Call {
             connection,
             trail,
             user: caller.user,
-            info: info.map_err(Refusal::into_response)?,
+            info: info.map_err(ErrorResponse::into_response)?,
             query,
             headers: parts.headers.clone(),
             form: negotiate::form(&parts.headers),
@@ -79,7 +81,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
         let mut response = call
             .forward(method, uri, body)
             .await
-            .map_err(Refusal)
+            .map_err(ErrorResponse)
             .into_response();
         // Otherwise kubectl repeats the request for ten seconds before it says why it fails.
         if notes(&mut response).refusal.is_some() {
@@ -89,7 +91,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
     }
     let deprecated = call.info.kind.deprecated;
     let is_eviction = call.info.subresource == verbs::EVICTION;
-    let mut response = call.answer(body).await.map_err(Refusal).into_response();
+    let mut response = call.answer(body).await.map_err(ErrorResponse).into_response();
     if is_eviction {
         // Clients would repeat the request at once. `kubectl drain` says that it waits, and tries again later.
         response.headers_mut().remove(RETRY_AFTER);
@@ -247,11 +249,11 @@ impl Call {
     fn object(&self, body: &[u8], options: &Options) -> Result<(Value, Vec<String>), ApiError> {
         let media = request_body::media_type(&self.headers);
         let (mut object, mut warnings) = decode::object(self.info.kind, media, body, options.validation)?;
-        warnings.extend(owner_references::dedup(&mut object, Found::InRequest));
+        warnings.extend(owner_references::dedup(&mut object, DuplicateSource::InRequest));
         Ok((object, warnings))
     }
 
-    fn written(&self, done: &Written, mut warnings: Vec<String>) -> Result<Response, ApiError> {
+    fn written(&self, done: &WriteResult, mut warnings: Vec<String>) -> Result<Response, ApiError> {
         let info = &self.info;
         let creates = done.outcome == Outcome::Created;
         if creates {
@@ -345,7 +347,7 @@ impl Call {
             let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
             warnings = decode::examined(kind, &mut new, &doubts, options.validation)
                 .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
-            warnings.extend(owner_references::dedup(&mut new, Found::InPatched));
+            warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
             Ok(kind.to_stored(new))
         });
         let done = done.await?;
@@ -368,7 +370,7 @@ impl Call {
         patch: &Value,
         doubts: &[String],
         options: &Options,
-    ) -> Result<(Written, Vec<String>), ApiError> {
+    ) -> Result<(WriteResult, Vec<String>), ApiError> {
         let kind = self.info.kind.stored();
         let request = WriteRequest {
             applies: true,

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use tower::BoxError;
 
 use crate::http::connections::{Frontend, serve_requests};
-use crate::http::{Connection, Refusal, errors};
+use crate::http::{Connection, ErrorResponse, errors};
 use crate::server::Server;
 
 const ROOT: &str = "/ui";
@@ -36,7 +36,7 @@ async fn respond(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let page = server.page.get().ok_or_else(errors::not_found)?;
     let caller = Arc::new(CallerAccess {
         frontend: super::frontend(&server),

@@ -15,7 +15,7 @@ use svcnet_store::{Entry, ListError, Range, Snapshot};
 use axum::response::Response;
 
 use super::table;
-use crate::http::response::{self, Pieces};
+use crate::http::response::{self, ChunkedBody};
 use crate::http::{Form, Query, RequestInfo};
 use crate::object;
 use crate::registry::Registry;
@@ -232,7 +232,7 @@ fn plain_list(kind: &Kind, values: impl ExactSizeIterator<Item = Bytes>, meta: &
         pieces.push_back(value);
     }
     pieces.push_back(Bytes::from_static(b"]}"));
-    response::new(200, response::JSON, Pieces::body(pieces))
+    response::new(200, response::JSON, ChunkedBody::body(pieces))
 }
 
 /// A list of objects that were deleted.

@@ -21,7 +21,7 @@ use crate::auth::rules::{
     cannot,
 };
 use crate::auth::{Caller, Role, TokenCheck, User};
-use crate::http::{ObjectRef, Refusal, errors, request_body, response};
+use crate::http::{ErrorResponse, ObjectRef, errors, request_body, response};
 use crate::object::{self, decode, text};
 use crate::server::Server;
 
@@ -91,7 +91,7 @@ async fn answer(
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let (review, namespace) = Review::at(uri.path()).ok_or_else(errors::not_found)?;
     review.authorize(&caller.user, namespace)?;
     let body = request_body::read(body).await?;

@@ -17,13 +17,13 @@ const CHUNK: usize = 64 << 10;
 
 /// A body in many pieces, such as the stored objects of a list.
 #[derive(Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct ChunkedBody {
     pieces: VecDeque<Bytes>,
     /// Bytes that are not sent yet.
     left: u64,
 }
 
-impl Pieces {
+impl ChunkedBody {
     pub(crate) fn body(pieces: impl Into<VecDeque<Bytes>>) -> Body {
         let pieces = pieces.into();
         let left = pieces.iter().map(|p| p.len() as u64).sum();
@@ -46,7 +46,7 @@ impl Pieces {
     }
 }
 
-impl HttpBody for Pieces {
+impl HttpBody for ChunkedBody {
     type Data = Bytes;
     type Error = Infallible;
 

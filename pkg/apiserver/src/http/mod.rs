@@ -16,7 +16,7 @@ pub(crate) mod response;
 mod websocket;
 mod write_timeout;
 
-pub(crate) use self::audit::{Audit, ObjectRef, Trail};
+pub(crate) use self::audit::{Audit, AuditTrail, ObjectRef};
 pub(crate) use self::connections::Connection;
 pub(crate) use self::deadline::Deadline;
 pub(crate) use self::limits::{InFlight, Permit, RequestKind};
@@ -24,4 +24,4 @@ pub(crate) use self::negotiate::Form;
 pub(crate) use self::pipeline::pipeline;
 pub(crate) use self::query::Query;
 pub(crate) use self::request_info::RequestInfo;
-pub(crate) use self::response::Refusal;
+pub(crate) use self::response::ErrorResponse;

@@ -13,7 +13,7 @@ use http::{HeaderValue, Method};
 use super::audit::{self, AUDIT_ID};
 use super::response::{self, ResponseInfo};
 use super::websocket::{self, Framing, Handshake};
-use super::{Audit, Connection, Refusal, Trail, negotiate};
+use super::{Audit, AuditTrail, Connection, ErrorResponse, negotiate};
 
 /// Audits and measures a request, and encodes the response as the client asks.
 pub(crate) async fn pipeline(
@@ -29,11 +29,11 @@ pub(crate) async fn pipeline(
     );
     let (method, path) = (request.method().clone(), request.uri().path().to_string());
     let id = audit::request_id(request.headers());
-    let trail = Trail::begin(audit, &id, connection.from, &request);
+    let trail = AuditTrail::begin(audit, &id, connection.from, &request);
     request.extensions_mut().insert(trail.clone());
     let (handshake, mut response) = match websocket::handshake(&mut request) {
         Ok(handshake) => (handshake, next.run(request).await),
-        Err(error) => (None, Refusal(error).into_response()),
+        Err(error) => (None, ErrorResponse(error).into_response()),
     };
     let notes: ResponseInfo = response.extensions_mut().remove().unwrap_or_default();
     if let Some(refusal) = &notes.refusal {

@@ -8,7 +8,7 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Kind};
 
 use super::errors::not_found;
-use super::{Query, Refusal};
+use super::{ErrorResponse, Query};
 use crate::auth::{Attributes, PROXY};
 
 /// The objects of a request, and what it does to them (k8s.io/apiserver, pkg/endpoints/request).
@@ -29,9 +29,9 @@ pub(crate) struct RequestInfo {
 
 /// Set by the layer that authenticates, which parses the path.
 impl<S: Sync> FromRequestParts<S> for RequestInfo {
-    type Rejection = Refusal;
+    type Rejection = ErrorResponse;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ErrorResponse> {
         let info = parts.extensions.get::<Self>().cloned();
         info.ok_or_else(|| not_found().into())
     }

@@ -12,8 +12,8 @@ use serde_saphyr::SerializerOptions;
 use svcnet_api::{ApiError, Reason};
 use tokio::sync::mpsc;
 
+pub(crate) use super::body::ChunkedBody;
 use super::body::Gzip;
-pub(crate) use super::body::Pieces;
 use crate::object::warnings;
 
 pub(crate) const JSON: &str = "application/json";
@@ -66,15 +66,15 @@ pub(crate) fn stream(mut chunks: mpsc::Receiver<Bytes>) -> Body {
 
 /// A request that is refused with a Status.
 #[derive(Debug)]
-pub(crate) struct Refusal(pub(crate) ApiError);
+pub(crate) struct ErrorResponse(pub(crate) ApiError);
 
-impl From<ApiError> for Refusal {
+impl From<ApiError> for ErrorResponse {
     fn from(error: ApiError) -> Self {
         Self(error)
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         let Self(error) = self;
         let mut response = json(error.reason.code(), &error.to_status());

@@ -5,13 +5,13 @@ use serde_json::Value;
 
 /// Where duplicates were found, which the warning says: kube-apiserver checks patches only after admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum DuplicateSource {
     InRequest,
     InPatched,
 }
 
 /// Removes duplicates, and returns the warning if there were any. References to one owner that differ in content stay.
-pub(crate) fn dedup(object: &mut Value, found: Found) -> Option<String> {
+pub(crate) fn dedup(object: &mut Value, found: DuplicateSource) -> Option<String> {
     let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?;
     let owners = owners.as_array_mut()?;
     let (mut kept, mut twice): (Vec<Value>, Vec<String>) = (Vec::new(), Vec::new());
@@ -24,8 +24,8 @@ pub(crate) fn dedup(object: &mut Value, found: Found) -> Option<String> {
     }
     *owners = kept;
     let moment = match found {
-        Found::InRequest => "",
-        Found::InPatched => " after mutating admission happens",
+        DuplicateSource::InRequest => "",
+        DuplicateSource::InPatched => " after mutating admission happens",
     };
     (!twice.is_empty()).then(|| {
         format!(
@@ -49,7 +49,7 @@ mod tests {
         controlling["controller"] = true.into();
         let list = json!([owner("1"), owner("2"), owner("1"), controlling, owner("2")]);
         let mut object = json!({"metadata": {"ownerReferences": list}});
-        let warning = dedup(&mut object, Found::InRequest).unwrap();
+        let warning = dedup(&mut object, DuplicateSource::InRequest).unwrap();
         assert_eq!(
             warning,
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such \
@@ -59,7 +59,10 @@ mod tests {
             object["metadata"]["ownerReferences"],
             json!([owner("1"), owner("2"), controlling])
         );
-        assert_eq!(dedup(&mut object, Found::InRequest), None);
-        assert_eq!(dedup(&mut json!({"metadata": {}}), Found::InPatched), None);
+        assert_eq!(dedup(&mut object, DuplicateSource::InRequest), None);
+        assert_eq!(
+            dedup(&mut json!({"metadata": {}}), DuplicateSource::InPatched),
+            None
+        );
     }
 }

@@ -17,7 +17,7 @@ use svcnet_store::{Change, Write};
 use super::Registry;
 use super::garbage_collector::Propagation;
 use super::update::{bump_generation, metadata_generation, preconditions};
-use super::write::{GUARD_TRIES, Outcome, Stop, WriteRequest, Written};
+use super::write::{GUARD_TRIES, Outcome, Stop, WriteRequest, WriteResult};
 use crate::auth;
 use crate::object::{self, text};
 
@@ -57,7 +57,7 @@ impl DeleteOptions {
 
 /// When an object may be deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Grace {
+enum GracePeriod {
     /// Now.
     Over,
     /// At the time that an earlier deletion has set.
@@ -81,19 +81,21 @@ fn deletion_time(object: &Value) -> Option<Timestamp> {
     object::meta_text(object, "deletionTimestamp").parse().ok()
 }
 
-fn grace(kind: &Kind, object: &Value, asked: Option<i64>, now: Timestamp) -> Grace {
+fn grace(kind: &Kind, object: &Value, asked: Option<i64>, now: Timestamp) -> GracePeriod {
     if !kind.graceful {
-        return Grace::Over;
+        return GracePeriod::Over;
     }
     if object::is_terminating(object) {
         let is = grace_period(object);
         let ends = deletion_time(object).unwrap_or(now);
         return match asked {
-            _ if is == 0 => Grace::Over,
+            _ if is == 0 => GracePeriod::Over,
             // A later deletion can only shorten the period.
-            Some(0) => Grace::Over,
-            Some(asked) if asked < is => Grace::Until(ends + SignedDuration::from_secs(asked - is), asked),
-            _ => Grace::Pending,
+            Some(0) => GracePeriod::Over,
+            Some(asked) if asked < is => {
+                GracePeriod::Until(ends + SignedDuration::from_secs(asked - is), asked)
+            }
+            _ => GracePeriod::Pending,
         };
     }
     let own = object["spec"]["terminationGracePeriodSeconds"].as_i64();
@@ -101,21 +103,21 @@ fn grace(kind: &Kind, object: &Value, asked: Option<i64>, now: Timestamp) -> Gra
         || text(object, "/status/startTime").is_empty()
         || matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
     match asked.or(own).unwrap_or_default() {
-        _ if over => Grace::Over,
-        0 => Grace::Over,
+        _ if over => GracePeriod::Over,
+        0 => GracePeriod::Over,
         seconds => {
             let seconds = if seconds < 0 { 1 } else { seconds };
-            Grace::Until(now + SignedDuration::from_secs(seconds), seconds)
+            GracePeriod::Until(now + SignedDuration::from_secs(seconds), seconds)
         }
     }
 }
 
 /// The object with its deletion marked.
-fn marked(mut object: Value, kind: &Kind, grace: &Grace, now: Timestamp) -> Value {
+fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -> Value {
     let first = !object::is_terminating(&object);
     let (at, seconds) = match grace {
-        Grace::Until(at, seconds) => (*at, *seconds),
-        Grace::Over if first || kind.graceful => (now, 0),
+        GracePeriod::Until(at, seconds) => (*at, *seconds),
+        GracePeriod::Over if first || kind.graceful => (now, 0),
         _ => return object,
     };
     let metadata = object::metadata(&mut object);
@@ -137,7 +139,7 @@ impl Registry {
         &self,
         request: WriteRequest,
         options: &DeleteOptions,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         for _ in 0..GUARD_TRIES {
             match self.delete_once(&request, options).await {
                 Err(Stop::Overtaken) => self.catch_up().await?,
@@ -147,7 +149,11 @@ impl Registry {
         Err(Stop::Overtaken.into_error())
     }
 
-    async fn delete_once(&self, request: &WriteRequest, options: &DeleteOptions) -> Result<Written, Stop> {
+    async fn delete_once(
+        &self,
+        request: &WriteRequest,
+        options: &DeleteOptions,
+    ) -> Result<WriteResult, Stop> {
         let key = self.key(request.kind, &request.namespace, &request.name);
         let _lock = self.lock(&key).await;
         let stored = self.stored(request, &key)?;
@@ -164,7 +170,7 @@ impl Registry {
         if !object::is_terminating(&new) {
             options.propagation.mark(&mut new);
         }
-        if grace == Grace::Over && !object::is_held(&new, kind.finalize) {
+        if grace == GracePeriod::Over && !object::is_held(&new, kind.finalize) {
             return self.remove(request, stored, key).await;
         }
         let new = marked(new, kind, &grace, now);
@@ -180,7 +186,7 @@ impl Registry {
             };
             self.commit(request, Operation::Update, write, Vec::new()).await?
         };
-        Ok(Written::new(Outcome::Terminating, object))
+        Ok(WriteResult::new(Outcome::Terminating, object))
     }
 
     /// Deletes objects whose nodes did not confirm their end in time.
@@ -258,43 +264,43 @@ mod tests {
     fn pods_on_nodes_have_a_grace_period() {
         let pods = by_kind("v1", "Pod").unwrap();
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
-        let until = |seconds: i64| Grace::Until(now + SignedDuration::from_secs(seconds), seconds);
+        let until = |seconds: i64| GracePeriod::Until(now + SignedDuration::from_secs(seconds), seconds);
         let bound = pod(json!({"nodeName": "n1", "terminationGracePeriodSeconds": 30}));
         for (object, asked, expect) in [
             (&bound, None, until(30)),
             (&bound, Some(5), until(5)),
-            (&bound, Some(0), Grace::Over),
+            (&bound, Some(0), GracePeriod::Over),
             (
                 &pod(json!({"terminationGracePeriodSeconds": 30})),
                 None,
-                Grace::Over,
+                GracePeriod::Over,
             ),
-            (&pod(json!({"nodeName": "n1"})), None, Grace::Over),
+            (&pod(json!({"nodeName": "n1"})), None, GracePeriod::Over),
         ] {
             assert_eq!(grace(pods, object, asked, now), expect, "{object} {asked:?}");
         }
         let mut by_hand = bound.clone();
         by_hand["status"] = json!({"phase": "Running"});
-        assert_eq!(grace(pods, &by_hand, None, now), Grace::Over);
+        assert_eq!(grace(pods, &by_hand, None, now), GracePeriod::Over);
         let mut done = bound.clone();
         done["status"]["phase"] = "Succeeded".into();
-        assert_eq!(grace(pods, &done, None, now), Grace::Over);
+        assert_eq!(grace(pods, &done, None, now), GracePeriod::Over);
         let dying = marked(bound.clone(), pods, &until(30), now);
         assert_eq!(
             dying["metadata"],
             json!({"name": "p", "deletionTimestamp": "2026-11-27T00:00:30Z", "deletionGracePeriodSeconds": 30})
         );
         let later = now + SignedDuration::from_secs(10);
-        assert_eq!(grace(pods, &dying, None, later), Grace::Pending);
-        assert_eq!(grace(pods, &dying, Some(60), later), Grace::Pending);
-        assert_eq!(grace(pods, &dying, Some(0), later), Grace::Over);
+        assert_eq!(grace(pods, &dying, None, later), GracePeriod::Pending);
+        assert_eq!(grace(pods, &dying, Some(60), later), GracePeriod::Pending);
+        assert_eq!(grace(pods, &dying, Some(0), later), GracePeriod::Over);
         assert_eq!(
             grace(pods, &dying, Some(20), later),
             until(20),
             "counted from the first deletion"
         );
         let services = by_kind("v1", "Service").unwrap();
-        assert_eq!(grace(services, &bound, Some(30), now), Grace::Over);
+        assert_eq!(grace(services, &bound, Some(30), now), GracePeriod::Over);
     }
 
     #[test]
@@ -304,7 +310,7 @@ mod tests {
         let held = json!({"metadata": {"name": "a", "finalizers": ["example.com/a", "example.com/b"]}});
         assert!(object::is_held(&held, false));
         assert!(!is_done(&held, kind), "nobody has deleted it");
-        let mut dying = marked(held, kind, &Grace::Over, now);
+        let mut dying = marked(held, kind, &GracePeriod::Over, now);
         assert_eq!(
             dying["metadata"],
             json!({
@@ -314,7 +320,7 @@ mod tests {
         );
         let later = now + SignedDuration::from_secs(10);
         assert_eq!(
-            marked(dying.clone(), kind, &Grace::Over, later),
+            marked(dying.clone(), kind, &GracePeriod::Over, later),
             dying,
             "marked once"
         );
@@ -330,7 +336,7 @@ mod tests {
         let kind = by_kind("v1", "Namespace").unwrap();
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
         let namespace = json!({"metadata": {"name": "a"}, "spec": {"finalizers": ["kubernetes"]}});
-        let mut dying = marked(namespace, kind, &Grace::Over, now);
+        let mut dying = marked(namespace, kind, &GracePeriod::Over, now);
         assert_eq!(dying["status"]["phase"], "Terminating");
         assert!(!is_done(&dying, kind));
         dying["spec"]["finalizers"] = json!([]);

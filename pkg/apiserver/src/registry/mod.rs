@@ -28,7 +28,7 @@ pub use self::servers::Advertiser;
 use self::servers::Servers;
 use self::shared_allocations::SharedAllocations;
 pub(crate) use self::update::{no_revision, no_uid};
-pub(crate) use self::write::{Outcome, WriteRequest, Written, unavailable};
+pub(crate) use self::write::{Outcome, WriteRequest, WriteResult, unavailable};
 use crate::auth::TOKEN_COLLECTION;
 use crate::config::Config;
 use crate::object;

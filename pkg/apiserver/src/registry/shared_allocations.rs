@@ -25,17 +25,17 @@ pub(crate) const COLLECTION: &str = "claims.svcnet.io";
 pub(super) struct SharedAllocations {
     records: Records,
     config: Arc<Config>,
-    known: Mutex<Known>,
+    known: Mutex<KnownRecords>,
 }
 
 /// The records that the allocators know.
 #[derive(Debug, Default)]
-struct Known {
+struct KnownRecords {
     watcher: Option<Watcher>,
     paths: HashSet<Arc<str>>,
 }
 
-impl Known {
+impl KnownRecords {
     /// The records that changed since the last call, and whether each exists now.
     fn changes(&mut self, records: &Records) -> Vec<(Arc<str>, bool)> {
         let mut changes = Vec::new();

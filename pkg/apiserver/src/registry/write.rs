@@ -44,7 +44,7 @@ pub(crate) struct WriteRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct WriteResult {
     pub(crate) outcome: Outcome,
     /// The object as stored, or as it was when it was deleted.
     pub(crate) object: Bytes,
@@ -123,7 +123,7 @@ impl WriteRequest {
     }
 }
 
-impl Written {
+impl WriteResult {
     pub(super) fn new(outcome: Outcome, object: Bytes) -> Self {
         Self {
             outcome,
@@ -138,7 +138,7 @@ impl Registry {
         &self,
         mut request: WriteRequest,
         mut new: Value,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         if let Some(why) = request.kind.always_empty {
             return Err(ApiError::new(Reason::MethodNotAllowed, why));
         }
@@ -171,7 +171,7 @@ impl Registry {
         Err(ApiError::already_exists(request.kind, &request.name))
     }
 
-    async fn create_named(&self, request: &WriteRequest, mut new: Value) -> Result<Written, ApiError> {
+    async fn create_named(&self, request: &WriteRequest, mut new: Value) -> Result<WriteResult, ApiError> {
         let metadata = object::metadata(&mut new);
         for field in [
             "deletionTimestamp",
@@ -214,7 +214,7 @@ impl Registry {
         &self,
         request: WriteRequest,
         mut change: impl FnMut(&Value) -> Result<Value, ApiError>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         for _ in 0..GUARD_TRIES {
             match self.modify_once(&request, &mut change).await {
                 Err(Stop::Overtaken) => self.catch_up().await?,
@@ -228,7 +228,7 @@ impl Registry {
         &self,
         request: &WriteRequest,
         change: &mut impl FnMut(&Value) -> Result<Value, ApiError>,
-    ) -> Result<Written, Stop> {
+    ) -> Result<WriteResult, Stop> {
         let key = self.key(request.kind, &request.namespace, &request.name);
         let _lock = self.lock(&key).await;
         let stored = self.stored(request, &key)?;
@@ -256,7 +256,7 @@ impl Registry {
         mut new: Value,
         key: Key,
         guards: Vec<(Key, u64)>,
-    ) -> Result<Written, Stop> {
+    ) -> Result<WriteResult, Stop> {
         let old = stored.as_ref().map(|s| &s.object);
         auth::may_object(&request.user, &request.attributes(), old, Some(&new))?;
         self.allocations.follow();
@@ -278,8 +278,8 @@ impl Registry {
         if let Some(stored) = &stored
             && managed::is_same(&stored.object, &new)
         {
-            let unchanged = Written::new(Outcome::Unchanged, stored.entry.value.clone());
-            return Ok(Written { before, ..unchanged });
+            let unchanged = WriteResult::new(Outcome::Unchanged, stored.entry.value.clone());
+            return Ok(WriteResult { before, ..unchanged });
         }
         let object = if request.dry_run {
             new.to_string().into()
@@ -292,7 +292,7 @@ impl Registry {
             };
             self.commit(request, operation, write, reservations).await?
         };
-        Ok(Written {
+        Ok(WriteResult {
             outcome,
             object,
             before,
@@ -365,7 +365,7 @@ impl Registry {
         request: &WriteRequest,
         stored: Stored,
         key: Key,
-    ) -> Result<Written, Stop> {
+    ) -> Result<WriteResult, Stop> {
         let admission = request.admission(Operation::Delete, Some(&stored.object));
         let reservations = self.admit(&admission, None)?;
         let object = if request.dry_run {
@@ -380,7 +380,7 @@ impl Registry {
             self.commit(request, Operation::Delete, write, reservations)
                 .await?
         };
-        Ok(Written::new(Outcome::Deleted, object))
+        Ok(WriteResult::new(Outcome::Deleted, object))
     }
 
     fn stop(&self, request: &WriteRequest, operation: Operation, error: CommitError) -> Stop {

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::serve::{Network, Server, lock, not_yet};
 use crate::ipam::{self, AddressRequest, Lease, RangeSet, Unsynced};
-use crate::isolation::Subject;
+use crate::isolation::IsolatedContainer;
 use crate::link::{self, CreatedLink, PodLink, default_route};
 use crate::protocol::{
     AddResult, Attachment, CniError, Context, Dns, Interface, IpConfig, PodRef, Request, Route, code,
@@ -174,9 +174,9 @@ impl Server {
     ) -> Result<CreatedLink, CniError> {
         if let Some(isolation) = &self.isolation {
             let is_late = |pod: &PodRef| !isolation.knows(pod) && self.is_unknown(pod);
-            let subject = Subject {
+            let subject = IsolatedContainer {
                 late: lease.pod.as_ref().is_some_and(is_late),
-                ..Subject::from(lease)
+                ..IsolatedContainer::from(lease)
             };
             isolation
                 .enforce(subject)

@@ -10,7 +10,7 @@ use svcnet_netlink::netns::NetNs;
 
 use super::serve::{Server, lock};
 use crate::ipam::Lease;
-use crate::isolation::Subject;
+use crate::isolation::IsolatedContainer;
 use crate::protocol::{Attachment, CniError, Context, Request, code};
 use crate::{bandwidth, hostport, ipam, link};
 
@@ -40,7 +40,7 @@ impl Server {
             bandwidth::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
         }
         if let (Some(isolation), Some(lease)) = (&self.isolation, &lease) {
-            isolation.release(Subject::from(lease));
+            isolation.release(IsolatedContainer::from(lease));
         }
         self.unmap_and_release(attachment, lease.as_ref())?;
         Ok(lease)
@@ -96,7 +96,7 @@ impl Server {
     pub(super) fn restore_isolation(&self) {
         let Some(isolation) = &self.isolation else { return };
         let leases: Vec<Lease> = self.ipam().leases().cloned().collect();
-        let all: Vec<Subject<'_>> = leases.iter().map(Subject::from).collect();
+        let all: Vec<IsolatedContainer<'_>> = leases.iter().map(IsolatedContainer::from).collect();
         isolation.restore(&all);
     }
 

@@ -47,7 +47,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Changes by other programs come in bursts.
 const SETTLE: Duration = Duration::from_millis(50);
 /// The delay before empty tables are removed, because the next container may need them.
-const TIDY: Duration = Duration::from_secs(2);
+const EMPTY_TABLE_DELAY: Duration = Duration::from_secs(2);
 /// Interval of checks for changes without an event: files of plugins and runtimes, and a parameter of the host.
 const POLL: Duration = Duration::from_secs(1);
 /// Upper bound between reconciliations.
@@ -148,8 +148,8 @@ impl CniDaemon {
                     let pause = self.maintainer.pass().await;
                     next_pass = Instant::now() + pause;
                 }
-                () = self.server.untidy.notified() => {
-                    next_pass = next_pass.min(Instant::now() + TIDY);
+                () = self.server.table_emptied.notified() => {
+                    next_pass = next_pass.min(Instant::now() + EMPTY_TABLE_DELAY);
                 }
                 _ = poll.tick() => {
                     if self.maintainer.is_disturbed(&mut listener) {

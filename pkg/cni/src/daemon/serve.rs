@@ -58,7 +58,7 @@ pub(super) struct Server {
     /// Locked before `ipam`, so that an older state never overwrites a newer one.
     host_ports: Mutex<HostPorts>,
     /// Notified when a table of host ports becomes empty.
-    pub(super) untidy: Notify,
+    pub(super) table_emptied: Notify,
     /// Links of containers without a lease that were logged already.
     pub(super) unleased: Mutex<BTreeSet<String>>,
     pub(super) container_locks: ContainerLocks,
@@ -91,7 +91,7 @@ impl Server {
             network: Mutex::new(None),
             trouble: Mutex::new(None),
             host_ports: Mutex::new(HostPorts::new(&config.cluster_dns)),
-            untidy: Notify::new(),
+            table_emptied: Notify::new(),
             unleased: Mutex::default(),
             container_locks: ContainerLocks::default(),
             isolation: config.isolation.clone(),
@@ -190,7 +190,7 @@ impl Server {
             sync(host_ports, &desired, EmptyTables::Keep)
                 .context(code::KERNEL, "failed to unmap host ports")?;
             if host_ports.has_empty() {
-                self.untidy.notify_one();
+                self.table_emptied.notify_one();
             }
         }
         let released = self.ipam().release(attachment);

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 
 use svcnet_api::types::ObjectKey;
 
-use super::{Cidr, Plan, Recorded};
-use crate::versioned::Version;
+use super::{Cidr, IpAddressView, Plan};
+use crate::versioned_index::Version;
 
 /// `holder` is the Service that has the address, `present` the existing IPAddress of that name.
 pub(super) fn address(
     address: IpAddr,
     holder: Option<&ObjectKey>,
-    present: Option<(&Version, &Recorded)>,
+    present: Option<(&Version, &IpAddressView)>,
 ) -> Option<Plan> {
     let Some((version, present)) = present else {
         return holder.map(|service| Plan::Create {
@@ -63,8 +63,8 @@ mod tests {
         ObjectKey::new("default", name)
     }
 
-    fn recorded(service: Option<&str>) -> Recorded {
-        Recorded {
+    fn recorded(service: Option<&str>) -> IpAddressView {
+        IpAddressView {
             address: "10.96.0.7".parse().unwrap(),
             service: service.map(key),
             has_former_label: false,
@@ -87,7 +87,7 @@ mod tests {
             assert_eq!(address(ip, other.as_ref(), Some((&version, &foreign))), None);
         }
         assert_eq!(address(ip, None, None), None);
-        let previous = Recorded {
+        let previous = IpAddressView {
             has_former_label: true,
             ..recorded(Some("web"))
         };

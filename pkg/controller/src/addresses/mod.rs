@@ -27,8 +27,8 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 use tokio::time::Instant;
 
-use crate::groups::remove_member;
-use crate::versioned::{Version, VersionedIndex};
+use crate::multimap::remove_member;
+use crate::versioned_index::{Version, VersionedIndex};
 
 /// Label of the IPAddresses that this controller maintains, the same as kube-apiserver's.
 const LABEL_MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
@@ -42,13 +42,13 @@ pub(crate) struct AddressController {
     services: Index<Vec<IpAddr>>,
     /// The Services with each address. Stored Services may share one.
     holders: HashMap<IpAddr, BTreeSet<ObjectKey>>,
-    addresses: VersionedIndex<Recorded>,
+    addresses: VersionedIndex<IpAddressView>,
     cidrs: VersionedIndex<Cidr>,
 }
 
 /// An IPAddress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Recorded {
+struct IpAddressView {
     address: IpAddr,
     /// The Service that it names; `None` if another owner maintains it.
     service: Option<ObjectKey>,
@@ -173,7 +173,7 @@ impl Controller for AddressController {
         let is_changed = match event {
             Event::Service(change) => self.observe_services(change, mark),
             Event::Address(change) => {
-                let updates = self.addresses.take(change, Recorded::of);
+                let updates = self.addresses.take(change, IpAddressView::of);
                 let is_changed = !updates.is_empty();
                 for Update { key, old } in updates {
                     let new = self.addresses.get(&key).map(|(_, recorded)| recorded);
@@ -227,7 +227,7 @@ impl Controller for AddressController {
     }
 }
 
-impl Recorded {
+impl IpAddressView {
     fn of(object: &IPAddress) -> Option<Self> {
         let labels = object.metadata.labels.as_ref();
         let manager = labels

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::range::{NumberRange, Refusal};
+use super::number_range::{NumberRange, RangeRejection};
 use crate::family::{add, to_bits};
 
 /// The shortest IPv6 prefix, so that offsets fit into 64 bits.
@@ -52,12 +52,12 @@ impl AddressAllocator {
         Ok(allocator)
     }
 
-    pub(super) fn take(&mut self, address: IpAddr) -> Result<(), Refusal> {
+    pub(super) fn take(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
         self.numbers
-            .take(self.offset(address).ok_or(Refusal::OutOfRange)?)
+            .take(self.offset(address).ok_or(RangeRejection::OutOfRange)?)
     }
 
-    pub(super) fn take_any(&mut self, random: u64) -> Result<IpAddr, Refusal> {
+    pub(super) fn take_any(&mut self, random: u64) -> Result<IpAddr, RangeRejection> {
         self.numbers.take_any(random).map(|offset| self.address(offset))
     }
 
@@ -128,11 +128,11 @@ mod tests {
         let given: Vec<IpAddr> = std::iter::from_fn(|| small.take_any(5).ok()).collect();
         assert_eq!(given.len(), 6);
         assert!(!given.contains(&address("10.0.0.0")) && !given.contains(&address("10.0.0.7")));
-        assert_eq!(small.take_any(0), Err(Refusal::Full));
-        assert_eq!(small.take(address("10.0.0.0")), Err(Refusal::OutOfRange));
-        assert_eq!(small.take(address("10.0.0.7")), Err(Refusal::OutOfRange));
-        assert_eq!(small.take(address("10.0.0.8")), Err(Refusal::OutOfRange));
-        assert_eq!(small.take(address("10.0.0.3")), Err(Refusal::Taken));
+        assert_eq!(small.take_any(0), Err(RangeRejection::Full));
+        assert_eq!(small.take(address("10.0.0.0")), Err(RangeRejection::OutOfRange));
+        assert_eq!(small.take(address("10.0.0.7")), Err(RangeRejection::OutOfRange));
+        assert_eq!(small.take(address("10.0.0.8")), Err(RangeRejection::OutOfRange));
+        assert_eq!(small.take(address("10.0.0.3")), Err(RangeRejection::Taken));
     }
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(allocator("fd00::/112").take(address("fd00::ffff")), Ok(()));
         let mut subnet = allocator("fd00::/64");
         let some = subnet.take_any(u64::MAX / 3).unwrap();
-        assert_eq!(subnet.take(some), Err(Refusal::Taken));
+        assert_eq!(subnet.take(some), Err(RangeRejection::Taken));
         subnet.release(some);
         assert_eq!((subnet.take(some), subnet.taken()), (Ok(()), 1));
     }

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 use svcnet_api::types::legacy;
 use svcnet_api::{FieldError, FieldPath};
 
-use super::fields::{FamilyPolicy, Fields, HEADLESS};
+use super::fields::{FamilyPolicy, HEADLESS, ServiceFields};
 use crate::family::Family;
 
 /// Sets policy and families of a Service that is not an ExternalName. `configured` are the cluster's families, the default
 /// one first.
 pub(super) fn resolve(
-    new: &mut Fields,
-    old: Option<&Fields>,
+    new: &mut ServiceFields,
+    old: Option<&ServiceFields>,
     configured: &[Family],
 ) -> Result<(), Vec<FieldError>> {
     let policy = new.policy.unwrap_or_else(|| default_policy(new, old));
@@ -47,7 +47,7 @@ pub(super) fn resolve(
 
 /// Whether an unchanged Service prefers two families. It then stays unchanged, even if the cluster's families have
 /// changed.
-pub(super) fn is_settled(new: &Fields, old: &Fields) -> bool {
+pub(super) fn is_settled(new: &ServiceFields, old: &ServiceFields) -> bool {
     new.policy == Some(FamilyPolicy::Prefer)
         && new.policy == old.policy
         && new.type_ == old.type_
@@ -56,7 +56,7 @@ pub(super) fn is_settled(new: &Fields, old: &Fields) -> bool {
 }
 
 /// Whether addresses and families parse and match. If not, validation has a better error message.
-pub(super) fn is_plausible(new: &Fields) -> bool {
+pub(super) fn is_plausible(new: &ServiceFields) -> bool {
     let ips = &new.cluster_ips;
     if new.cluster_ip != ips.first().map(String::as_str).unwrap_or_default() {
         return false;
@@ -74,7 +74,7 @@ pub(super) fn is_plausible(new: &Fields) -> bool {
         && parsed.iter().zip(&new.families).all(fits)
 }
 
-fn default_policy(new: &Fields, old: Option<&Fields>) -> FamilyPolicy {
+fn default_policy(new: &ServiceFields, old: Option<&ServiceFields>) -> FamilyPolicy {
     if let Some(policy) = old.and_then(|old| old.policy) {
         policy
     } else if new.is_headless() && !new.has_selector {
@@ -84,7 +84,12 @@ fn default_policy(new: &Fields, old: Option<&Fields>) -> FamilyPolicy {
     }
 }
 
-fn release_secondary(new: &mut Fields, old: &Fields, policy: FamilyPolicy, errors: &mut Vec<FieldError>) {
+fn release_secondary(
+    new: &mut ServiceFields,
+    old: &ServiceFields,
+    policy: FamilyPolicy,
+    errors: &mut Vec<FieldError>,
+) {
     if policy == FamilyPolicy::Single {
         // With unchanged lists, the new policy alone removes the second entries. The first address never changes.
         if new.cluster_ips == old.cluster_ips {
@@ -104,7 +109,7 @@ fn release_secondary(new: &mut Fields, old: &Fields, policy: FamilyPolicy, error
     }
 }
 
-fn check_policy(new: &Fields, policy: FamilyPolicy, errors: &mut Vec<FieldError>) {
+fn check_policy(new: &ServiceFields, policy: FamilyPolicy, errors: &mut Vec<FieldError>) {
     if policy != FamilyPolicy::Single {
         return;
     }
@@ -118,7 +123,7 @@ fn check_policy(new: &Fields, policy: FamilyPolicy, errors: &mut Vec<FieldError>
     }
 }
 
-fn infer_from_addresses(new: &mut Fields, configured: &[Family], errors: &mut Vec<FieldError>) {
+fn infer_from_addresses(new: &mut ServiceFields, configured: &[Family], errors: &mut Vec<FieldError>) {
     for (index, text) in new.cluster_ips.iter().enumerate().skip(new.families.len()) {
         let Some(address) = legacy::address(text) else {
             break;
@@ -134,7 +139,11 @@ fn infer_from_addresses(new: &mut Fields, configured: &[Family], errors: &mut Ve
     }
 }
 
-fn check_cluster(new: &Fields, policy: FamilyPolicy, configured: &[Family]) -> Result<(), Vec<FieldError>> {
+fn check_cluster(
+    new: &ServiceFields,
+    policy: FamilyPolicy,
+    configured: &[Family],
+) -> Result<(), Vec<FieldError>> {
     let mut errors = Vec::new();
     if policy == FamilyPolicy::Require && configured.len() < 2 {
         errors.push(policy_error(
@@ -167,8 +176,8 @@ mod tests {
     const V4: &[Family] = &[Family::V4];
     const DUAL: &[Family] = &[Family::V4, Family::V6];
 
-    fn fields(spec: Value) -> Fields {
-        let mut fields = Fields::read(&json!({"spec": spec})).unwrap();
+    fn fields(spec: Value) -> ServiceFields {
+        let mut fields = ServiceFields::read(&json!({"spec": spec})).unwrap();
         if let (Some(first), true) = (fields.cluster_ips.first(), fields.cluster_ip.is_empty()) {
             fields.cluster_ip = first.clone();
         }

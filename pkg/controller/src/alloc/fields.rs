@@ -37,7 +37,7 @@ pub(super) struct Port {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fields {
+pub(super) struct ServiceFields {
     pub(super) type_: ServiceType,
     /// Empty if not allocated yet.
     pub(super) cluster_ip: String,
@@ -80,7 +80,7 @@ impl ServiceType {
     }
 }
 
-impl Fields {
+impl ServiceFields {
     /// `None` if a field is malformed.
     pub(super) fn read(service: &Value) -> Option<Self> {
         let empty = Map::new();
@@ -282,7 +282,7 @@ mod tests {
                 "ports": [{"port": 80, "nodePort": 30001, "protocol": "TCP"}, {"name": "x", "port": 81}],
             },
         });
-        let fields = Fields::read(&service).unwrap();
+        let fields = ServiceFields::read(&service).unwrap();
         let mut written = service.clone();
         fields.write(&mut written);
         assert_eq!(written, service);
@@ -298,8 +298,8 @@ mod tests {
             json!({"ipFamilies": ["IPv5"]}),
             json!("no"),
         ] {
-            assert_eq!(Fields::read(&json!({"spec": spec})), None);
+            assert_eq!(ServiceFields::read(&json!({"spec": spec})), None);
         }
-        assert!(Fields::read(&json!({})).is_some());
+        assert!(ServiceFields::read(&json!({})).is_some());
     }
 }

@@ -5,13 +5,13 @@
 //! for other objects that affect the ranges: ServiceCIDRs, IPAddresses and Nodes.
 
 mod addresses;
+mod allocators;
 mod families;
 mod fields;
 mod networks;
+mod node_ports;
+mod number_range;
 mod objects;
-mod ports;
-mod range;
-mod ranges;
 mod service;
 pub(crate) mod slots;
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::addresses::{AddressAllocator, AddressRangeError};
-use super::range::Refusal;
+use super::number_range::RangeRejection;
 use crate::family::Family;
 
 /// The source of a network.
@@ -140,32 +140,32 @@ impl Networks {
     }
 
     /// Allocates a specific address.
-    pub(super) fn take(&mut self, address: IpAddr) -> Result<(), Refusal> {
+    pub(super) fn take(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
         let mut open = self.networks.iter().filter(|n| n.is_open());
         if !open.any(|n| n.allocator.contains(address)) {
-            return Err(Refusal::OutOfRange);
+            return Err(RangeRejection::OutOfRange);
         }
         self.claim(address)
     }
 
     /// Allocates an address that may be outside all networks.
-    pub(super) fn claim(&mut self, address: IpAddr) -> Result<(), Refusal> {
+    pub(super) fn claim(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
         if self.held.contains_key(&address) {
-            return Err(Refusal::Taken);
+            return Err(RangeRejection::Taken);
         }
         self.hold(address);
         Ok(())
     }
 
     /// Allocates any address of a family, from the first network with a free one. The search starts at `random`.
-    pub(super) fn take_any(&mut self, family: Family, random: u64) -> Result<IpAddr, Refusal> {
+    pub(super) fn take_any(&mut self, family: Family, random: u64) -> Result<IpAddr, RangeRejection> {
         let mut open = self
             .networks
             .iter_mut()
             .filter(|n| n.is_open() && n.is_of(family));
         let address = open
             .find_map(|n| n.allocator.take_any(random).ok())
-            .ok_or(Refusal::Full)?;
+            .ok_or(RangeRejection::Full)?;
         self.hold(address);
         Ok(address)
     }
@@ -181,13 +181,13 @@ impl Networks {
     }
 
     /// Marks an address of a stored object as allocated, even if it is outside all networks or taken.
-    pub(super) fn restore(&mut self, address: IpAddr) -> Result<(), Refusal> {
+    pub(super) fn restore(&mut self, address: IpAddr) -> Result<(), RangeRejection> {
         let taken = self.held.contains_key(&address);
         let outside = !self.networks.iter().any(|n| n.allocator.contains(address));
         self.hold(address);
         match (outside, taken) {
-            (true, _) => Err(Refusal::OutOfRange),
-            (false, true) => Err(Refusal::Taken),
+            (true, _) => Err(RangeRejection::OutOfRange),
+            (false, true) => Err(RangeRejection::Taken),
             (false, false) => Ok(()),
         }
     }
@@ -260,9 +260,9 @@ mod tests {
     fn when_a_range_is_full_the_next_one_is_used() {
         let mut all = networks("10.0.0.0/30");
         let drawn: Vec<IpAddr> = (0..2).map(|_| all.take_any(Family::V4, 0).unwrap()).collect();
-        assert_eq!(all.take_any(Family::V4, 0), Err(Refusal::Full));
-        assert_eq!(all.take_any(Family::V6, 0), Err(Refusal::Full));
-        assert_eq!(all.take(address("10.1.0.1")), Err(Refusal::OutOfRange));
+        assert_eq!(all.take_any(Family::V4, 0), Err(RangeRejection::Full));
+        assert_eq!(all.take_any(Family::V6, 0), Err(RangeRejection::Full));
+        assert_eq!(all.take(address("10.1.0.1")), Err(RangeRejection::OutOfRange));
         all.open(&object("more"), "10.1.0.0/28".parse().unwrap()).unwrap();
         assert_eq!(all.take(address("10.1.0.1")), Ok(()));
         assert_eq!(all.take_any(Family::V4, 0), Ok(address("10.1.0.2")));
@@ -273,9 +273,9 @@ mod tests {
     #[test]
     fn addresses_outside_all_ranges_count_once_a_range_contains_them() {
         let mut all = networks("10.0.0.0/24");
-        assert_eq!(all.restore(address("10.1.0.1")), Err(Refusal::OutOfRange));
+        assert_eq!(all.restore(address("10.1.0.1")), Err(RangeRejection::OutOfRange));
         all.open(&object("old"), "10.1.0.0/30".parse().unwrap()).unwrap();
-        assert_eq!(all.take(address("10.1.0.1")), Err(Refusal::Taken));
+        assert_eq!(all.take(address("10.1.0.1")), Err(RangeRejection::Taken));
         assert_eq!(all.needed_for(&object("old")), Some(address("10.1.0.1")));
         all.release(address("10.1.0.1"));
         assert_eq!(all.needed_for(&object("old")), None);
@@ -288,14 +288,14 @@ mod tests {
         all.open(&more, "10.1.0.0/24".parse().unwrap()).unwrap();
         assert_eq!(all.take(address("10.1.0.7")), Ok(()));
         assert!(all.set_terminating(&more, true) && !all.set_terminating(&more, true));
-        assert_eq!(all.take(address("10.1.0.8")), Err(Refusal::OutOfRange));
+        assert_eq!(all.take(address("10.1.0.8")), Err(RangeRejection::OutOfRange));
         assert_eq!(all.needed_for(&more), Some(address("10.1.0.7")));
         // A wider range replaces it.
         all.open(&object("wider"), "10.1.0.0/16".parse().unwrap())
             .unwrap();
         assert_eq!(all.needed_for(&more), None);
         all.close(&more);
-        assert_eq!(all.take(address("10.1.0.7")), Err(Refusal::Taken));
+        assert_eq!(all.take(address("10.1.0.7")), Err(RangeRejection::Taken));
         assert_eq!(all.take(address("10.1.0.8")), Ok(()));
     }
 
@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(all.needed_for(&object("kubernetes")), None);
         assert_eq!(all.needed_for(&Owner::Flag), None);
         all.close(&object("kubernetes"));
-        assert_eq!(all.take(held), Err(Refusal::Taken));
+        assert_eq!(all.take(held), Err(RangeRejection::Taken));
     }
 
     #[derive(Debug, Clone)]
@@ -370,7 +370,7 @@ mod tests {
                 };
                 let given = match given {
                     Ok(given) => given,
-                    Err(Refusal::Full) => {
+                    Err(RangeRejection::Full) => {
                         for net in all.open_nets(Family::V4) {
                             let last = net.hosts().count();
                             prop_assert_eq!(net.hosts().take(last).filter(|a| held.contains(a)).count(), last);

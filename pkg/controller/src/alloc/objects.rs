@@ -20,8 +20,8 @@ use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, FINALIZER_SERVICE_CIDR};
 use svcnet_api::{ApiError, Claims, FieldError, FieldPath, Kind, Operation, Request, Reservation, meta};
 
 use super::addresses::AddressRangeError;
+use super::allocators::{Allocations, Allocators, address_claim, listening_claim, network_claim};
 use super::networks::Owner;
-use super::ranges::{Allocations, Ranges, address_claim, listening_claim, network_claim};
 
 /// The text of Kubernetes' ServiceCIDR controller.
 pub(crate) const STILL_IN_USE: &str =
@@ -50,19 +50,19 @@ impl AllocationKind {
 
 /// The effect of a write on the ranges.
 pub(super) fn admit(
-    ranges: &mut Ranges,
+    allocators: &mut Allocators,
     subject: AllocationKind,
     request: &Request<'_>,
     new: Option<&mut Value>,
-) -> Result<Option<Step>, ApiError> {
+) -> Result<Option<AllocationChange>, ApiError> {
     match subject {
         AllocationKind::Service => Ok(None),
-        AllocationKind::ServiceCidr => admit_cidr(ranges, request, new).map(Some),
-        AllocationKind::IpAddress => admit_address(ranges, request, new.as_deref()),
+        AllocationKind::ServiceCidr => admit_cidr(allocators, request, new).map(Some),
+        AllocationKind::IpAddress => admit_address(allocators, request, new.as_deref()),
         AllocationKind::Node => {
             let ports = new.as_deref().map(host_ports).unwrap_or_default();
             let previous = request.old.map(host_ports).unwrap_or_default();
-            Ok((ports != previous).then(|| Step::Report {
+            Ok((ports != previous).then(|| AllocationChange::Report {
                 node: request.name.to_string(),
                 ports,
                 previous,
@@ -72,7 +72,7 @@ pub(super) fn admit(
 }
 
 /// Applies a stored object.
-pub(super) fn restore(ranges: &mut Ranges, subject: AllocationKind, object: &Value) {
+pub(super) fn restore(allocators: &mut Allocators, subject: AllocationKind, object: &Value) {
     let name = meta::name(object);
     match subject {
         AllocationKind::Service => {}
@@ -80,42 +80,46 @@ pub(super) fn restore(ranges: &mut Ranges, subject: AllocationKind, object: &Val
             let owner = Owner::Object(name.to_string());
             for net in networks(object) {
                 // An earlier release may have stored a range that would now be rejected.
-                if let Err(error) = ranges.addresses.open(&owner, net) {
+                if let Err(error) = allocators.addresses.open(&owner, net) {
                     tracing::warn!(object.kind = "ServiceCIDR", object.name = name, reason = %error, "cannot allocate from a stored range");
                 }
             }
             if is_terminating(object) {
-                ranges.addresses.set_terminating(&owner, true);
+                allocators.addresses.set_terminating(&owner, true);
             }
         }
         AllocationKind::IpAddress => {
             if let Some(address) = foreign_address(object) {
-                _ = ranges.addresses.restore(address);
+                _ = allocators.addresses.restore(address);
             }
         }
-        AllocationKind::Node => ranges.ports.report(name, host_ports(object)),
+        AllocationKind::Node => allocators.ports.reserve_host_ports(name, host_ports(object)),
     }
 }
 
-fn admit_cidr(ranges: &mut Ranges, request: &Request<'_>, new: Option<&mut Value>) -> Result<Step, ApiError> {
+fn admit_cidr(
+    allocators: &mut Allocators,
+    request: &Request<'_>,
+    new: Option<&mut Value>,
+) -> Result<AllocationChange, ApiError> {
     let owner = Owner::Object(request.name.to_string());
     let new = match (request.operation, new) {
         (Operation::Delete, _) | (_, None) => {
-            if ranges.addresses.needed_for(&owner).is_some() {
+            if allocators.addresses.needed_for(&owner).is_some() {
                 return Err(ApiError::conflict(request.kind, request.name, STILL_IN_USE));
             }
             // No address may need it until the write.
-            let was_open = ranges.addresses.set_terminating(&owner, true);
-            return Ok(Step::Close { owner, was_open });
+            let was_open = allocators.addresses.set_terminating(&owner, true);
+            return Ok(AllocationChange::Close { owner, was_open });
         }
         (_, Some(new)) => new,
     };
     if is_terminating(new) {
-        return Ok(Step::Terminate(owner));
+        return Ok(AllocationChange::Terminate(owner));
     }
     let nets = networks(new);
     for (index, net) in nets.iter().enumerate() {
-        if let Err(error) = ranges.addresses.check(*net) {
+        if let Err(error) = allocators.addresses.check(*net) {
             let path = FieldPath::new("spec").child("cidrs").index(index);
             let why = match error {
                 AddressRangeError::TooLarge(_) => format!(
@@ -132,7 +136,7 @@ fn admit_cidr(ranges: &mut Ranges, request: &Request<'_>, new: Option<&mut Value
     if request.operation == Operation::Create {
         set_ready(new);
     }
-    Ok(Step::Open(owner, nets))
+    Ok(AllocationChange::Open(owner, nets))
 }
 
 fn add_finalizer(cidr: &mut Value) {
@@ -155,23 +159,26 @@ fn set_ready(cidr: &mut Value) {
 }
 
 fn admit_address(
-    ranges: &mut Ranges,
+    allocators: &mut Allocators,
     request: &Request<'_>,
     new: Option<&Value>,
-) -> Result<Option<Step>, ApiError> {
+) -> Result<Option<AllocationChange>, ApiError> {
     match (request.operation, new) {
         (Operation::Create, Some(new)) => {
             let Some(address) = foreign_address(new) else {
                 return Ok(None);
             };
             // A Service may have the address before its IPAddress exists.
-            let claimed = ranges.addresses.claim(address);
+            let claimed = allocators.addresses.claim(address);
             claimed.map_err(|_| ApiError::already_exists(request.kind, request.name))?;
-            Ok(Some(Step::Claim(address)))
+            Ok(Some(AllocationChange::Claim(address)))
         }
         // The owner of an IPAddress is immutable.
         (Operation::Update, _) | (Operation::Create, None) => Ok(None),
-        (Operation::Delete, _) => Ok(request.old.and_then(foreign_address).map(Step::Release)),
+        (Operation::Delete, _) => Ok(request
+            .old
+            .and_then(foreign_address)
+            .map(AllocationChange::Release)),
     }
 }
 
@@ -202,7 +209,7 @@ fn host_ports(node: &Value) -> Vec<u16> {
 }
 
 /// The effect of a write.
-pub(super) enum Step {
+pub(super) enum AllocationChange {
     Service {
         taken: Allocations,
         freed: Allocations,
@@ -223,9 +230,9 @@ pub(super) enum Step {
     },
 }
 
-impl Step {
+impl AllocationChange {
     /// Its records in a datastore that several servers share.
-    fn claims(&self, ranges: &Ranges) -> Claims {
+    fn claims(&self, allocators: &Allocators) -> Claims {
         let of = |owner: &Owner, net| match owner {
             Owner::Flag => None,
             Owner::Object(name) => Some(network_claim(name, net)),
@@ -237,11 +244,13 @@ impl Step {
                 claims.freed = freed.claims();
             }
             Self::Open(owner, nets) => {
-                let new = nets.iter().filter(|net| !ranges.addresses.is_owner(owner, **net));
+                let new = nets
+                    .iter()
+                    .filter(|net| !allocators.addresses.is_owner(owner, **net));
                 claims.taken = new.filter_map(|net| of(owner, *net)).collect();
             }
             Self::Terminate(owner) | Self::Close { owner, .. } => {
-                let nets = ranges.addresses.of(owner).into_iter();
+                let nets = allocators.addresses.of(owner).into_iter();
                 claims.freed = nets.filter_map(|net| of(owner, net)).collect();
             }
             Self::Claim(address) => claims.taken.push(address_claim(*address)),
@@ -274,18 +283,18 @@ pub(super) fn claims(subject: AllocationKind, object: &Value) -> Vec<String> {
 
 /// A pending write. Dropping it applies its effect after a commit, and reverts its allocations otherwise.
 pub(super) struct Pending {
-    ranges: Arc<Mutex<Ranges>>,
-    step: Step,
+    allocators: Arc<Mutex<Allocators>>,
+    change: AllocationChange,
     claims: Claims,
     committed: bool,
 }
 
 impl Pending {
-    pub(super) fn new(ranges: Arc<Mutex<Ranges>>, step: Step) -> Self {
-        let claims = step.claims(&ranges.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(super) fn new(allocators: Arc<Mutex<Allocators>>, change: AllocationChange) -> Self {
+        let claims = change.claims(&allocators.lock().unwrap_or_else(PoisonError::into_inner));
         Self {
-            ranges,
-            step,
+            allocators,
+            change,
             claims,
             committed: false,
         }
@@ -304,31 +313,41 @@ impl Reservation for Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        let mut ranges = self.ranges.lock().unwrap_or_else(PoisonError::into_inner);
-        let addresses = &mut ranges.addresses;
-        match (&self.step, self.committed) {
-            (Step::Service { freed, .. }, true) => ranges.release(freed),
-            (Step::Service { taken, .. }, false) => ranges.release(taken),
-            (Step::Open(owner, nets), true) => {
+        let mut allocators = self.allocators.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = &mut allocators.addresses;
+        match (&self.change, self.committed) {
+            (AllocationChange::Service { freed, .. }, true) => allocators.release(freed),
+            (AllocationChange::Service { taken, .. }, false) => allocators.release(taken),
+            (AllocationChange::Open(owner, nets), true) => {
                 for net in nets {
                     // Checked before the write.
                     _ = addresses.open(owner, *net);
                 }
                 addresses.set_terminating(owner, false);
             }
-            (Step::Terminate(owner), true) => {
+            (AllocationChange::Terminate(owner), true) => {
                 addresses.set_terminating(owner, true);
             }
-            (Step::Close { owner, .. }, true) => addresses.close(owner),
-            (Step::Close { owner, was_open }, false) => {
+            (AllocationChange::Close { owner, .. }, true) => addresses.close(owner),
+            (AllocationChange::Close { owner, was_open }, false) => {
                 if *was_open {
                     addresses.set_terminating(owner, false);
                 }
             }
-            (Step::Claim(address), false) | (Step::Release(address), true) => addresses.release(*address),
-            (Step::Report { node, ports, .. }, true) => ranges.ports.report(node, ports.clone()),
-            (Step::Open(..) | Step::Terminate(_) | Step::Release(_) | Step::Report { .. }, false)
-            | (Step::Claim(_), true) => {}
+            (AllocationChange::Claim(address), false) | (AllocationChange::Release(address), true) => {
+                addresses.release(*address)
+            }
+            (AllocationChange::Report { node, ports, .. }, true) => {
+                allocators.ports.reserve_host_ports(node, ports.clone())
+            }
+            (
+                AllocationChange::Open(..)
+                | AllocationChange::Terminate(_)
+                | AllocationChange::Release(_)
+                | AllocationChange::Report { .. },
+                false,
+            )
+            | (AllocationChange::Claim(_), true) => {}
         }
     }
 }

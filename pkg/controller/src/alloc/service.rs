@@ -14,18 +14,18 @@ use svcnet_api::types::{CidrList, NodePortRange};
 use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation, meta};
 
 use super::addresses::AddressRangeError;
+use super::allocators::{Allocations, Allocators, Failure};
 use super::families;
-use super::fields::Fields;
+use super::fields::ServiceFields;
 use super::networks::Networks;
-use super::objects::{self, AllocationKind, Pending, Step};
-use super::ports::PortAllocator;
-use super::ranges::{Allocations, Failure, Ranges};
+use super::node_ports::NodePortAllocator;
+use super::objects::{self, AllocationChange, AllocationKind, Pending};
 use crate::family::Family;
 
 /// Allocates ClusterIPs and node ports. Cheap to clone.
 #[derive(Clone)]
 pub struct ServiceAllocator {
-    ranges: Arc<Mutex<Ranges>>,
+    allocators: Arc<Mutex<Allocators>>,
     families: Vec<Family>,
     warnings: Arc<Mutex<Vec<Restored>>>,
 }
@@ -108,12 +108,12 @@ impl ServiceAllocator {
             .iter()
             .map(|net| Family::of(net.network()))
             .collect();
-        let ranges = Ranges {
+        let allocators = Allocators {
             addresses: Networks::new(service_cidrs.iter(), reserved)?,
-            ports: PortAllocator::new(node_ports),
+            ports: NodePortAllocator::new(node_ports),
         };
         Ok(Self {
-            ranges: Arc::new(Mutex::new(ranges)),
+            allocators: Arc::new(Mutex::new(allocators)),
             families,
             warnings: Arc::default(),
         })
@@ -125,12 +125,16 @@ impl ServiceAllocator {
         std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Ranges> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Allocators> {
+        self.allocators.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Allocates what `new` needs and `old` does not have. Defaults have already copied the numbers of `old` into `new`.
-    fn allocate(&self, new: &mut Fields, old: Option<&Fields>) -> Result<Option<Step>, Failure> {
+    fn allocate(
+        &self,
+        new: &mut ServiceFields,
+        old: Option<&ServiceFields>,
+    ) -> Result<Option<AllocationChange>, Failure> {
         if new.needs_cluster_ip() {
             if !families::is_plausible(new) {
                 return Ok(None);
@@ -140,28 +144,28 @@ impl ServiceAllocator {
             }
         }
         let mut taken = Allocations::default();
-        let mut ranges = self.lock();
-        ranges
+        let mut allocators = self.lock();
+        allocators
             .take(new, old, &mut taken)
-            .inspect_err(|_| ranges.release(&taken))?;
+            .inspect_err(|_| allocators.release(&taken))?;
         let before = old.map(Allocations::of).unwrap_or_default();
         let freed = before.without(&Allocations::of(new));
-        Ok(Some(Step::Service { taken, freed }))
+        Ok(Some(AllocationChange::Service { taken, freed }))
     }
 
     fn admit_service(
         &self,
         request: &Request<'_>,
         new: Option<&mut Value>,
-    ) -> Result<Option<Step>, ApiError> {
-        let old = request.old.and_then(Fields::read);
+    ) -> Result<Option<AllocationChange>, ApiError> {
+        let old = request.old.and_then(ServiceFields::read);
         let Some(new) = new.filter(|_| request.operation != Operation::Delete) else {
-            return Ok(old.map(|old| Step::Service {
+            return Ok(old.map(|old| AllocationChange::Service {
                 taken: Allocations::default(),
                 freed: Allocations::of(&old),
             }));
         };
-        let Some(mut fields) = Fields::read(new) else {
+        let Some(mut fields) = ServiceFields::read(new) else {
             return Ok(None);
         };
         let step = self
@@ -183,7 +187,7 @@ impl Admission for ServiceAllocator {
             Some(subject) => objects::admit(&mut self.lock(), subject, request, new)?,
             None => None,
         };
-        let pending = step.map(|step| Box::new(Pending::new(self.ranges.clone(), step)));
+        let pending = step.map(|step| Box::new(Pending::new(self.allocators.clone(), step)));
         // Dropping it releases what a dry run took.
         Ok(pending
             .filter(|_| !request.dry_run)
@@ -193,7 +197,7 @@ impl Admission for ServiceAllocator {
     fn claims(&self, kind: &'static Kind, object: &Value) -> Vec<String> {
         match AllocationKind::of(kind) {
             Some(AllocationKind::Service) => {
-                let fields = Fields::read(object);
+                let fields = ServiceFields::read(object);
                 fields.map_or_else(Vec::new, |fields| Allocations::of(&fields).claims())
             }
             Some(subject) => objects::claims(subject, object),
@@ -211,7 +215,7 @@ impl Admission for ServiceAllocator {
             Some(subject) => return objects::restore(&mut self.lock(), subject, object),
             None => return,
         }
-        let Some(fields) = Fields::read(object) else {
+        let Some(fields) = ServiceFields::read(object) else {
             return;
         };
         let found = self.lock().restore(&Allocations::of(&fields));

@@ -13,9 +13,9 @@ use svcnet_runtime::controller::Writer;
 
 use super::Event;
 use super::model::ANNOTATION_TRIGGER_TIME;
-use super::plan::{Op, Plan};
+use super::plan::{Operation, Plan};
 use crate::requests::delete;
-use crate::versioned::Version;
+use crate::versioned_index::Version;
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let (namespace, service) = (&plan.service.namespace, &plan.service.name);
@@ -25,7 +25,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     let metadata = |name: &str, over: Option<&Version>| metadata(namespace, name, plan.trigger, over);
     for op in plan.ops {
         match op {
-            Op::WriteSlice { name, slice, over } => {
+            Operation::WriteSlice { name, slice, over } => {
                 let object = slice.to_object(metadata(&name, over.as_ref()));
                 let stored = match over {
                     None => slices.create(&params, &object).await?,
@@ -33,7 +33,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 };
                 writer.stored(Event::Slice, stored);
             }
-            Op::DeleteSlice { name, version } => {
+            Operation::DeleteSlice { name, version } => {
                 delete(&slices, &name, &version.uid, DeleteParams::default()).await?;
                 let deleted = EndpointSlice {
                     metadata: metadata(&name, Some(&version)),
@@ -43,7 +43,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                     .stored
                     .push(Event::Slice(Change::Delete(Arc::new(deleted))));
             }
-            Op::WriteEndpoints {
+            Operation::WriteEndpoints {
                 endpoints: content,
                 over,
             } => {
@@ -54,7 +54,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 };
                 writer.stored(Event::Endpoints, stored);
             }
-            Op::DeleteEndpoints { version } => {
+            Operation::DeleteEndpoints { version } => {
                 delete(&endpoints, service, &version.uid, DeleteParams::default()).await?;
                 let deleted = Endpoints {
                     metadata: metadata(service, Some(&version)),

@@ -12,7 +12,7 @@ use super::model::{
     Endpoints, Family, Hints, LABEL_ENDPOINTS_MANAGED_BY, LABEL_HEADLESS, LABEL_SKIP_MIRROR, Labels,
     MANAGER_MIRRORED, MANAGER_SELECTED, Pod, Port, Service, Subset,
 };
-use super::subsets::{self, Serving};
+use super::subsets::{self, SubsetEntry};
 use super::topology::NoHints;
 
 /// Mirrored addresses of one subset of an Endpoints object.
@@ -189,6 +189,11 @@ fn ports_on(service: &Service, pod: &Pod) -> Vec<Port> {
     service.ports.iter().filter_map(|port| port.on(pod)).collect()
 }
 
+/// The condition `ready` of a pod's endpoint.
+fn is_ready_endpoint(service: &Service, pod: &Pod) -> bool {
+    service.publish_not_ready || (pod.ready && !pod.terminating)
+}
+
 fn groups_of<'a>(
     service: &Service,
     pods: &[&'a Pod],
@@ -206,7 +211,7 @@ fn groups_of<'a>(
             ports,
             endpoints: Vec::new(),
         });
-        let ready = service.publish_not_ready || (pod.ready && !pod.terminating);
+        let ready = is_ready_endpoint(service, pod);
         let zone = pod.node.as_deref().and_then(zone_of);
         group.endpoints.push(Endpoint {
             address,
@@ -226,7 +231,7 @@ fn groups_of<'a>(
 /// Endpoints have neither terminating pods nor a second family. Clients that need those read slices.
 fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
     let family = service.families.first().copied().unwrap_or(Family::V4);
-    let mut serving = Vec::new();
+    let mut entries = Vec::new();
     for pod in pods
         .iter()
         .filter(|pod| service.publish_not_ready || !pod.terminating)
@@ -238,9 +243,9 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             node: pod.node.clone(),
             target: Some(pod.target()),
         };
-        let ready = service.publish_not_ready || pod.ready;
+        let ready = is_ready_endpoint(service, pod);
         if service.headless && service.ports.is_empty() {
-            serving.push(Serving {
+            entries.push(SubsetEntry {
                 address,
                 port: None,
                 ready,
@@ -248,12 +253,12 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             continue;
         }
         for port in ports_on(service, pod) {
-            serving.push(Serving {
+            entries.push(SubsetEntry {
                 address: address.clone(),
                 port: Some(port),
                 ready,
             });
         }
     }
-    subsets::repack(serving)
+    subsets::repack(entries)
 }

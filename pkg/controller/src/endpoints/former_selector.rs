@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::desired::refuses_mirror;
 use super::model::{ANNOTATION_OVER_CAPACITY, Endpoints, Family, MANAGER_SELECTED, Port, Service, Slice};
-use crate::versioned::Version;
+use crate::versioned_index::Version;
 
 type Versioned<'a> = (&'a Version, &'a Slice);
 

@@ -26,9 +26,9 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 
-use crate::groups::remove_member;
+use crate::multimap::remove_member;
 use crate::pods::node_key;
-use crate::versioned::VersionedIndex;
+use crate::versioned_index::VersionedIndex;
 
 use desired::Desired;
 use index::LabelIndex;

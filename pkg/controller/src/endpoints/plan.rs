@@ -11,7 +11,7 @@ use super::desired::{Desired, Group, sorted};
 use super::model::{ANNOTATION_OVER_CAPACITY, Endpoint, Endpoints, Family, Labels, Slice};
 use super::model::{MANAGER_MIRRORED, MANAGER_SELECTED};
 use super::pack::pack;
-use crate::versioned::Version;
+use crate::versioned_index::Version;
 
 /// Length of a generated name without its suffix (client-go's names.SimpleNameGenerator).
 const NAME_BASE_MAX: usize = 57;
@@ -29,7 +29,7 @@ pub(super) struct Observed<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Op {
+pub(super) enum Operation {
     /// Creates a slice, or replaces one (`over`).
     WriteSlice {
         name: String,
@@ -56,7 +56,7 @@ pub(crate) struct Plan {
     pub(super) service: ObjectKey,
     /// Time of the change that caused these writes, which is written as an annotation of each object.
     pub(super) trigger: Option<Timestamp>,
-    pub(super) ops: Vec<Op>,
+    pub(super) ops: Vec<Operation>,
 }
 
 impl fmt::Display for Plan {
@@ -71,7 +71,7 @@ impl fmt::Display for Plan {
     }
 }
 
-impl fmt::Display for Op {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WriteSlice { name, slice, over } => {
@@ -105,7 +105,7 @@ impl fmt::Display for Op {
 }
 
 /// The writes that turn `observed` into `desired`; empty if they are equal.
-pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'_>) -> Vec<Op> {
+pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'_>) -> Vec<Operation> {
     let mut ops = match desired {
         Desired::Nothing => Slices::new(service, "", observed).finish(),
         Desired::Selected {
@@ -135,19 +135,19 @@ pub(super) fn plan(service: &ObjectKey, desired: &Desired, observed: &Observed<'
 }
 
 /// Deletes the slices of a deleted Service with the same name.
-fn delete_previous(owner: &str, observed: &Observed<'_>) -> Vec<Op> {
+fn delete_previous(owner: &str, observed: &Observed<'_>) -> Vec<Operation> {
     let previous = observed.slices.iter().filter(|(_, (_, slice))| {
         let present = slice.owner.as_ref();
         present.is_some_and(|present| present.kind == "Service" && present.uid != owner)
     });
-    let delete = previous.map(|(name, (version, _))| Op::DeleteSlice {
+    let delete = previous.map(|(name, (version, _))| Operation::DeleteSlice {
         name: (*name).to_string(),
         version: (*version).clone(),
     });
     delete.collect()
 }
 
-fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Op> {
+fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation> {
     let Desired::Selected {
         endpoints,
         over_capacity,
@@ -158,7 +158,7 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Op> {
         // Endpoints from a selector outlive the selector, but not the Service.
         let without_service = *desired == Desired::Nothing && endpoints.is_managed();
         let is_orphan = without_service || observed.orphan == Some(version.uid.as_str());
-        return is_orphan.then(|| Op::DeleteEndpoints {
+        return is_orphan.then(|| Operation::DeleteEndpoints {
             version: version.clone(),
         });
     };
@@ -175,7 +175,7 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Op> {
     }
     match observed.endpoints {
         Some((_, present)) if *present == endpoints => None,
-        present => Some(Op::WriteEndpoints {
+        present => Some(Operation::WriteEndpoints {
             endpoints,
             over: present.map(|(version, _)| version.clone()),
         }),
@@ -190,7 +190,7 @@ struct Slices<'a> {
     /// Slices of the other manager: they are deleted, and their names are not reused.
     foreign: Vec<(&'a str, &'a Version)>,
     names: HashSet<String>,
-    writes: Vec<Op>,
+    writes: Vec<Operation>,
 }
 
 impl<'a> Slices<'a> {
@@ -283,7 +283,7 @@ impl<'a> Slices<'a> {
             same.ports.clone_from(&slice.ports);
         }
         if slice != same {
-            self.writes.push(Op::WriteSlice {
+            self.writes.push(Operation::WriteSlice {
                 name: name.to_string(),
                 slice,
                 over: Some(version.clone()),
@@ -301,7 +301,7 @@ impl<'a> Slices<'a> {
         let owner = slice.owner.as_ref().map_or("", |owner| &owner.uid);
         let name = free_name(&self.service.name, owner, slice.family, &self.names);
         self.names.insert(name.clone());
-        self.writes.push(Op::WriteSlice {
+        self.writes.push(Operation::WriteSlice {
             name,
             slice,
             over: None,
@@ -309,13 +309,16 @@ impl<'a> Slices<'a> {
     }
 
     /// Writes come before deletions, so that a client sees an endpoint twice rather than not at all.
-    fn finish(self) -> Vec<Op> {
+    fn finish(self) -> Vec<Operation> {
         let mut ops = self.writes;
         let open = self.open.into_iter().map(|(name, (version, _))| (name, version));
-        ops.extend(open.chain(self.foreign).map(|(name, version)| Op::DeleteSlice {
-            name: name.to_string(),
-            version: version.clone(),
-        }));
+        ops.extend(
+            open.chain(self.foreign)
+                .map(|(name, version)| Operation::DeleteSlice {
+                    name: name.to_string(),
+                    version: version.clone(),
+                }),
+        );
         ops
     }
 }

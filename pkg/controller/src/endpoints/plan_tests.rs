@@ -52,7 +52,7 @@ struct Held {
 }
 
 impl Held {
-    fn plan(&self, desired: &Desired) -> Vec<Op> {
+    fn plan(&self, desired: &Desired) -> Vec<Operation> {
         let slices = self
             .slices
             .iter()
@@ -84,7 +84,7 @@ impl Held {
                 revision: self.writes.to_string(),
             };
             match op {
-                Op::WriteSlice { name, slice, over } => {
+                Operation::WriteSlice { name, slice, over } => {
                     assert_eq!(
                         self.slices.get(&name).map(|(version, _)| version),
                         over.as_ref(),
@@ -96,17 +96,17 @@ impl Held {
                         "the family cannot change"
                     );
                 }
-                Op::DeleteSlice { name, version } => {
+                Operation::DeleteSlice { name, version } => {
                     assert_eq!(
                         self.slices.remove(&name).map(|(version, _)| version),
                         Some(version)
                     );
                 }
-                Op::WriteEndpoints { endpoints, over } => {
+                Operation::WriteEndpoints { endpoints, over } => {
                     assert_eq!(self.endpoints.as_ref().map(|(version, _)| version), over.as_ref());
                     self.endpoints = Some((version, endpoints));
                 }
-                Op::DeleteEndpoints { version } => {
+                Operation::DeleteEndpoints { version } => {
                     assert_eq!(self.endpoints.take().map(|(version, _)| version), Some(version));
                 }
             }

@@ -9,7 +9,7 @@ use super::model::{Address, Port, Subset};
 pub(super) const ADDRESSES_MAX: usize = 1000;
 
 /// One address that serves one port, or none.
-pub(super) struct Serving {
+pub(super) struct SubsetEntry {
     pub(super) address: Address,
     pub(super) port: Option<Port>,
     pub(super) ready: bool,
@@ -18,10 +18,10 @@ pub(super) struct Serving {
 type AddressId = (std::net::IpAddr, String);
 
 /// Groups addresses by the ports that they serve.
-pub(super) fn repack(serving: impl IntoIterator<Item = Serving>) -> Vec<Subset> {
+pub(super) fn repack(serving: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subset> {
     let mut addresses: BTreeMap<AddressId, Address> = BTreeMap::new();
     let mut by_port: BTreeMap<Option<Port>, BTreeMap<AddressId, bool>> = BTreeMap::new();
-    for Serving { address, port, ready } in serving {
+    for SubsetEntry { address, port, ready } in serving {
         let id = (
             address.ip,
             address
@@ -107,10 +107,10 @@ mod tests {
         }
     }
 
-    fn serving(last: u16, number: i32, ready: bool) -> Serving {
+    fn serving(last: u16, number: i32, ready: bool) -> SubsetEntry {
         let [high, low] = last.to_be_bytes();
         let ip = std::net::IpAddr::from([10, 0, high, low]);
-        Serving {
+        SubsetEntry {
             address: Address {
                 ip,
                 hostname: None,

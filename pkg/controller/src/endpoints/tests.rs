@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::endpoints::plan::Op;
-use crate::versioned::Version;
+use crate::endpoints::plan::Operation;
+use crate::versioned_index::Version;
 
 /// The controller against a server that answers at once.
 struct World {
@@ -92,7 +92,7 @@ impl World {
         worked
     }
 
-    fn write(&mut self, key: &ObjectKey, op: Op) -> Event {
+    fn write(&mut self, key: &ObjectKey, op: Operation) -> Event {
         let revision = self.revision();
         let meta = |name: String, over: Option<Version>| ObjectMeta {
             namespace: Some(key.namespace.clone()),
@@ -102,11 +102,11 @@ impl World {
             ..ObjectMeta::default()
         };
         match op {
-            Op::WriteSlice { name, slice, over } => {
+            Operation::WriteSlice { name, slice, over } => {
                 self.slices.insert(name.clone(), slice.clone());
                 Event::Slice(Change::Apply(Arc::new(slice.to_object(meta(name, over)))))
             }
-            Op::DeleteSlice { name, version } => {
+            Operation::DeleteSlice { name, version } => {
                 self.slices.remove(&name);
                 let metadata = meta(name, Some(version));
                 Event::Slice(Change::Delete(Arc::new(EndpointSlice {
@@ -114,11 +114,11 @@ impl World {
                     ..EndpointSlice::default()
                 })))
             }
-            Op::WriteEndpoints { endpoints, over } => {
+            Operation::WriteEndpoints { endpoints, over } => {
                 let object = endpoints.to_object(meta(key.name.clone(), over));
                 Event::Endpoints(Change::Apply(Arc::new(object)))
             }
-            Op::DeleteEndpoints { version } => {
+            Operation::DeleteEndpoints { version } => {
                 let metadata = meta(key.name.clone(), Some(version));
                 Event::Endpoints(Change::Delete(Arc::new(core::Endpoints {
                     metadata,

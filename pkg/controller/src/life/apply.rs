@@ -12,11 +12,11 @@ use svcnet_api::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_METALLB, NAMESPACE_N
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
 
-use super::liveness::{Renewal, Verdict};
+use super::liveness::{LeaseStatus, Renewal};
 use super::{Event, Plan, REASON_NEVER_UPDATED, REASON_NODE_NOT_READY, REASON_READY, REASON_UNKNOWN};
 use crate::pods::node_key;
 use crate::requests::{condition, patch_status};
-use crate::versioned::Version;
+use crate::versioned_index::Version;
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     match plan {
@@ -35,7 +35,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 return Ok(());
             }
             let (reason, message) = match verdict {
-                Verdict::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
+                LeaseStatus::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
                 _ => (REASON_UNKNOWN, "Kubelet stopped posting node status."),
             };
             patch_node(writer, &node, &uid, "Unknown", reason, message).await?;

@@ -23,7 +23,7 @@ const RENEWED_WITHIN: Duration = Duration::from_secs(6);
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum LeaseStatus {
     Alive,
     LeaseExpired,
     /// It never had a Lease.
@@ -57,11 +57,11 @@ pub(super) struct Liveness {
 #[derive(Debug)]
 struct Record {
     since: Instant,
-    last: Option<Seen>,
+    last: Option<ObservedRenewal>,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct ObservedRenewal {
     renewal: Renewal,
     at: Instant,
     /// Whether the renewal was observed, rather than found in a list.
@@ -90,7 +90,7 @@ impl Liveness {
             Some(seen) if seen.renewal.time == renewal.time => seen.renewal = renewal,
             last => {
                 let is_proof = last.is_some() || is_new;
-                *last = Some(Seen {
+                *last = Some(ObservedRenewal {
                     renewal,
                     at: now,
                     is_proof,
@@ -105,19 +105,19 @@ impl Liveness {
     }
 
     /// A node that is marked as down (`is_suspect`) needs proof: an observed renewal.
-    pub(super) fn verdict(&self, node: &str, is_suspect: bool, now: Instant) -> Verdict {
+    pub(super) fn verdict(&self, node: &str, is_suspect: bool, now: Instant) -> LeaseStatus {
         let Some(record) = self.nodes.get(node) else {
-            return Verdict::Undecided;
+            return LeaseStatus::Undecided;
         };
         let passed = |since: Instant| now.saturating_duration_since(since);
         match &record.last {
-            None if passed(record.since) > FIRST_LEASE_WITHIN => Verdict::NeverRenewed,
-            None => Verdict::Undecided,
+            None if passed(record.since) > FIRST_LEASE_WITHIN => LeaseStatus::NeverRenewed,
+            None => LeaseStatus::Undecided,
             Some(last) if passed(last.at) > last.renewal.duration.unwrap_or(LEASE_DURATION) => {
-                Verdict::LeaseExpired
+                LeaseStatus::LeaseExpired
             }
-            Some(last) if is_suspect && !last.is_proof => Verdict::Undecided,
-            Some(_) => Verdict::Alive,
+            Some(last) if is_suspect && !last.is_proof => LeaseStatus::Undecided,
+            Some(_) => LeaseStatus::Alive,
         }
     }
 
@@ -167,21 +167,27 @@ mod tests {
     fn a_node_without_renewals_is_dead() {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
         liveness.node_seen("n1", start);
-        assert_eq!(liveness.verdict("n1", false, start), Verdict::Undecided);
+        assert_eq!(liveness.verdict("n1", false, start), LeaseStatus::Undecided);
         liveness.lease_seen("n1", renewal(1), false, start + SECOND);
         liveness.lease_seen("n1", renewal(3), false, start + 3 * SECOND);
         liveness.lease_seen("n1", renewal(3), false, start + 8 * SECOND);
-        assert_eq!(liveness.verdict("n1", false, start + 9 * SECOND), Verdict::Alive);
+        assert_eq!(
+            liveness.verdict("n1", false, start + 9 * SECOND),
+            LeaseStatus::Alive
+        );
         assert_eq!(
             liveness.verdict("n1", false, start + 10 * SECOND),
-            Verdict::LeaseExpired
+            LeaseStatus::LeaseExpired
         );
         liveness.lease_seen("n1", renewal(11), false, start + 11 * SECOND);
-        assert_eq!(liveness.verdict("n1", true, start + 11 * SECOND), Verdict::Alive);
+        assert_eq!(
+            liveness.verdict("n1", true, start + 11 * SECOND),
+            LeaseStatus::Alive
+        );
         liveness.node_deleted("n1");
         assert_eq!(
             liveness.verdict("n1", true, start + 60 * SECOND),
-            Verdict::Undecided
+            LeaseStatus::Undecided
         );
     }
 
@@ -190,10 +196,10 @@ mod tests {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
         liveness.lease_seen("n1", renewal(1), false, start);
         liveness.node_seen("n1", start);
-        assert_eq!(liveness.verdict("n1", true, start), Verdict::Undecided);
-        assert_eq!(liveness.verdict("n1", false, start), Verdict::Alive);
+        assert_eq!(liveness.verdict("n1", true, start), LeaseStatus::Undecided);
+        assert_eq!(liveness.verdict("n1", false, start), LeaseStatus::Alive);
         liveness.lease_seen("n1", renewal(2), false, start + SECOND);
-        assert_eq!(liveness.verdict("n1", true, start + SECOND), Verdict::Alive);
+        assert_eq!(liveness.verdict("n1", true, start + SECOND), LeaseStatus::Alive);
     }
 
     #[test]
@@ -202,11 +208,11 @@ mod tests {
         liveness.node_seen("n1", start);
         assert_eq!(
             liveness.verdict("n1", false, start + 20 * SECOND),
-            Verdict::Undecided
+            LeaseStatus::Undecided
         );
         assert_eq!(
             liveness.verdict("n1", false, start + 21 * SECOND),
-            Verdict::NeverRenewed
+            LeaseStatus::NeverRenewed
         );
     }
 
@@ -215,17 +221,20 @@ mod tests {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
         liveness.lease_seen("n1", renewal(1), true, start);
         let failed = start + 30 * SECOND;
-        assert_eq!(liveness.verdict("n1", false, failed), Verdict::LeaseExpired);
+        assert_eq!(liveness.verdict("n1", false, failed), LeaseStatus::LeaseExpired);
         liveness.server_failed(failed);
-        assert_eq!(liveness.verdict("n1", false, failed + 6 * SECOND), Verdict::Alive);
+        assert_eq!(
+            liveness.verdict("n1", false, failed + 6 * SECOND),
+            LeaseStatus::Alive
+        );
         // Died before the failure.
         assert_eq!(
             liveness.verdict("n1", true, failed + 6 * SECOND),
-            Verdict::Undecided
+            LeaseStatus::Undecided
         );
         assert_eq!(
             liveness.verdict("n1", false, failed + 7 * SECOND),
-            Verdict::LeaseExpired
+            LeaseStatus::LeaseExpired
         );
     }
 
@@ -237,10 +246,10 @@ mod tests {
         liveness.tick(start + SECOND, SECOND);
         let late = start + 100 * SECOND;
         liveness.tick(late, SECOND);
-        assert_eq!(liveness.verdict("n1", false, late), Verdict::Alive);
+        assert_eq!(liveness.verdict("n1", false, late), LeaseStatus::Alive);
         assert_eq!(
             liveness.verdict("n1", false, late + 6 * SECOND),
-            Verdict::LeaseExpired
+            LeaseStatus::LeaseExpired
         );
     }
 }

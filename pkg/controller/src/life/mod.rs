@@ -17,11 +17,11 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Informers, Scope, Update};
 use tokio::time::Instant;
 
-use crate::groups::remove_member;
+use crate::multimap::remove_member;
 use crate::pods::{Key, node_of};
-use crate::versioned::{Version, VersionedIndex};
+use crate::versioned_index::{Version, VersionedIndex};
 
-use liveness::{Liveness, Renewal, Verdict};
+use liveness::{LeaseStatus, Liveness, Renewal};
 
 /// Reason of the Ready condition of a pod on a node that is down. Only pods with this reason are marked as
 /// ready again.
@@ -64,7 +64,7 @@ pub(crate) enum Plan {
         uid: String,
         /// The last known renewal. The Lease is read again first, because the watch may lag behind.
         renewal: Option<Renewal>,
-        verdict: Verdict,
+        verdict: LeaseStatus,
     },
     NodeReady {
         node: String,
@@ -103,7 +103,7 @@ pub(crate) struct NodeLifeController {
 }
 
 impl NodeLifeController {
-    fn verdict(&self, node: &ObjectKey, now: Instant) -> Option<(Verdict, Ready)> {
+    fn verdict(&self, node: &ObjectKey, now: Instant) -> Option<(LeaseStatus, Ready)> {
         let (_, ready) = self.nodes.get(node)?;
         let verdict = self.liveness.verdict(&node.name, *ready == Ready::Revoked, now);
         Some((verdict, *ready))
@@ -157,7 +157,7 @@ impl NodeLifeController {
         let (version, _) = self.nodes.get(node)?;
         let (node, uid) = (node.name.clone(), version.uid.clone());
         match (verdict, ready) {
-            (Verdict::LeaseExpired | Verdict::NeverRenewed, Ready::Yes | Ready::No) => {
+            (LeaseStatus::LeaseExpired | LeaseStatus::NeverRenewed, Ready::Yes | Ready::No) => {
                 Some(Plan::NodeUnknown {
                     renewal: self.liveness.renewal(&node),
                     node,
@@ -165,7 +165,7 @@ impl NodeLifeController {
                     verdict,
                 })
             }
-            (Verdict::Alive, Ready::Revoked) => Some(Plan::NodeReady { node, uid }),
+            (LeaseStatus::Alive, Ready::Revoked) => Some(Plan::NodeReady { node, uid }),
             _ => None,
         }
     }
@@ -180,10 +180,10 @@ impl NodeLifeController {
             }
             // A node that is up will soon be ready again itself: its runtime determines the state of its
             // pods.
-            (Some((verdict, Ready::Revoked)), Ready::Yes) if verdict != Verdict::Alive => {
+            (Some((verdict, Ready::Revoked)), Ready::Yes) if verdict != LeaseStatus::Alive => {
                 Some(Plan::PodNotReady { pod, version })
             }
-            (Some((Verdict::Alive, Ready::Yes | Ready::No)), Ready::Revoked) => {
+            (Some((LeaseStatus::Alive, Ready::Yes | Ready::No)), Ready::Revoked) => {
                 Some(Plan::PodReady { pod, version })
             }
             _ => None,

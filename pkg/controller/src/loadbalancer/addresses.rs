@@ -11,7 +11,7 @@ use svcnet_api::types::{ObjectKey, Protocol};
 
 use super::pool::Pool;
 use super::pools::PoolSet;
-use crate::groups::remove_member;
+use crate::multimap::remove_member;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct UsedPort {
@@ -41,7 +41,7 @@ pub(super) struct Usage {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum UnassignedReason {
     #[error("no available IPs")]
     NoneLeft,
     #[error("no available IPs: {0}")]
@@ -112,7 +112,7 @@ impl Addresses {
         addresses: &[IpAddr],
         usage: &Usage,
         pools: &PoolSet,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), UnassignedReason> {
         self.check_all(service, addresses, usage, pools)?;
         self.put(service, addresses.to_vec(), usage);
         Ok(())
@@ -125,9 +125,9 @@ impl Addresses {
         addresses: &[IpAddr],
         usage: &Usage,
         pools: &PoolSet,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), UnassignedReason> {
         if addresses.iter().any(|address| pools.of(*address).is_none()) {
-            return Err(Refusal::NotInConfig(addresses.to_vec()));
+            return Err(UnassignedReason::NotInConfig(addresses.to_vec()));
         }
         addresses
             .iter()
@@ -250,7 +250,7 @@ impl Addresses {
         None
     }
 
-    fn check(&self, service: &ObjectKey, address: IpAddr, usage: &Usage) -> Result<(), Refusal> {
+    fn check(&self, service: &ObjectKey, address: IpAddr, usage: &Usage) -> Result<(), UnassignedReason> {
         let others: Vec<_> = self
             .users(address)
             .filter(|(other, _)| *other != service)
@@ -260,7 +260,7 @@ impl Addresses {
         };
         may_share(&first.key, &usage.key).map_err(|why| {
             let others: Vec<String> = others.iter().map(|(other, _)| other.to_string()).collect();
-            Refusal::NotShared {
+            UnassignedReason::NotShared {
                 service: service.to_string(),
                 others: others.join(","),
                 why,
@@ -269,7 +269,7 @@ impl Addresses {
         let is_taken = |port: &&UsedPort| others.iter().any(|(_, other)| other.ports.contains(port));
         usage.ports.iter().find(is_taken).map_or(Ok(()), |port| {
             let port = port.clone();
-            Err(Refusal::PortInUse { port, address })
+            Err(UnassignedReason::PortInUse { port, address })
         })
     }
 }

@@ -11,8 +11,8 @@ use svcnet_api::types::ObjectKey;
 
 use super::Event;
 use super::configuration::Configuration;
-use super::notes::reset;
 use super::pool::{Pool, Requester};
+use super::pool_warnings::reset;
 use super::pools::PoolSet;
 use super::service::{AddressRequest, LbService, Request};
 

@@ -7,8 +7,8 @@ mod addresses;
 mod apply;
 mod configuration;
 mod explain;
-mod notes;
 mod pool;
+mod pool_warnings;
 mod pools;
 mod service;
 mod usage;
@@ -25,13 +25,13 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 
-use crate::versioned::{Version, VersionedIndex};
+use crate::versioned_index::{Version, VersionedIndex};
 
-use addresses::{Addresses, Refusal, listed};
+use addresses::{Addresses, UnassignedReason, listed};
 use configuration::{Configuration, config_map_key};
 pub use explain::{AddressObjects, MissingAddress, missing_addresses};
-pub use notes::{Note, notes};
 use pool::{Pool, Requester};
+pub use pool_warnings::{Note, notes};
 use pools::{INVALID, Member, PoolSet, ReportedObject, Warning};
 use service::{AddressRequest, LbService, Record, Request};
 pub(crate) use usage::UsageController;
@@ -312,11 +312,13 @@ fn allocate(
     }
     let mut from = |candidates: &[&Pool]| allocate_from(all, key, service, request, (candidates, pools));
     let refusal = if let Some(name) = &request.pool {
-        let member = pools.get(name).ok_or_else(|| Refusal::UnknownPool(name.clone()));
+        let member = pools
+            .get(name)
+            .ok_or_else(|| UnassignedReason::UnknownPool(name.clone()));
         let pool = member.and_then(|member| check(member, requester).map(|()| &member.pool));
         match pool.map(|pool| from(&[pool])) {
             Ok(Some(addresses)) => return Ok(addresses),
-            Ok(None) => Refusal::PoolEmpty(name.clone()),
+            Ok(None) => UnassignedReason::PoolEmpty(name.clone()),
             Err(refusal) => refusal,
         }
     } else {
@@ -327,8 +329,8 @@ fn allocate(
         // Without candidates, the cause may be an invalid configuration.
         let is_empty = candidates.iter().all(Vec::is_empty);
         match pools.warnings().first().filter(|_| is_empty) {
-            Some(warning) => Refusal::NoneUsable(format!("{}: {}", warning.about, warning.message)),
-            None => Refusal::NoneLeft,
+            Some(warning) => UnassignedReason::NoneUsable(format!("{}: {}", warning.about, warning.message)),
+            None => UnassignedReason::NoneLeft,
         }
     };
     Err(refusal.to_string())
@@ -365,11 +367,11 @@ fn assign(
         let Some(owner) = pools.of(address) else { continue };
         if let Some(node) = pools.node_at(address) {
             let node = node.to_string();
-            return Err(Refusal::OfANode { address, node }.to_string());
+            return Err(UnassignedReason::OfANode { address, node }.to_string());
         }
         check(owner, requester).map_err(|refusal| refusal.to_string())?;
     }
-    let text = |refusal: Refusal| refusal.to_string();
+    let text = |refusal: UnassignedReason| refusal.to_string();
     all.check_all(key, &request.addresses, &service.usage, pools)
         .map_err(text)?;
     if fits(request, &request.addresses, pools) {
@@ -385,12 +387,12 @@ fn assign(
 }
 
 /// Whether a Service may get a new address from the pool.
-fn check(member: &Member, requester: &Requester<'_>) -> Result<(), Refusal> {
+fn check(member: &Member, requester: &Requester<'_>) -> Result<(), UnassignedReason> {
     let name = || member.pool.name().to_string();
     match &member.idle {
-        Some(why) => Err(Refusal::PoolIdle(name(), why.clone())),
+        Some(why) => Err(UnassignedReason::PoolIdle(name(), why.clone())),
         None if member.pool.admits(requester) => Ok(()),
-        None => Err(Refusal::PoolNotAllowed(name())),
+        None => Err(UnassignedReason::PoolNotAllowed(name())),
     }
 }
 

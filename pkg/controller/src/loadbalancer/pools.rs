@@ -256,7 +256,7 @@ impl fmt::Display for ReportedObject {
 #[cfg(test)]
 pub(super) fn set_of(objects: &[svcnet_api::metallb::IPAddressPool]) -> PoolSet {
     let mut configuration = super::configuration::Configuration::default();
-    configuration.observe(super::Event::Pool(super::notes::reset(objects)));
+    configuration.observe(super::Event::Pool(super::pool_warnings::reset(objects)));
     configuration.pool_set()
 }
 

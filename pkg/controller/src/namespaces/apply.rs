@@ -8,7 +8,7 @@ use kube::discovery::{Discovery, Scope};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use super::conditions::Remaining;
+use super::conditions::RemainingContent;
 use super::{FINALIZER, Plan};
 use crate::requests::{merge_status, unless_gone};
 
@@ -16,7 +16,7 @@ use crate::requests::{merge_status, unless_gone};
 const PAGE: u32 = 500;
 
 pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Error> {
-    let mut remaining = Remaining::default();
+    let mut remaining = RemainingContent::default();
     for kind in deletable(client).await? {
         if let Err(error) = empty(client, &plan.namespace, &kind, &mut remaining).await {
             // Continue with the other kinds.
@@ -74,7 +74,7 @@ async fn empty(
     client: &Client,
     namespace: &str,
     kind: &ApiResource,
-    remaining: &mut Remaining,
+    remaining: &mut RemainingContent,
 ) -> Result<(), kube::Error> {
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, kind);
     let mut page = ListParams::default().limit(PAGE);

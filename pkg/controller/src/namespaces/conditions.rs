@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 /// The remaining content of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Remaining {
+pub(super) struct RemainingContent {
     /// Number of objects by `resource.group`.
     pub(super) objects: BTreeMap<String, usize>,
     /// Number of objects by finalizer.
@@ -17,7 +17,7 @@ pub(super) struct Remaining {
     pub(super) failures: Vec<String>,
 }
 
-impl Remaining {
+impl RemainingContent {
     pub(super) fn is_empty(&self) -> bool {
         self.objects.is_empty() && self.failures.is_empty()
     }
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn conditions_keep_their_time_until_they_change() {
-        let mut remaining = Remaining {
+        let mut remaining = RemainingContent {
             objects: [("configmaps.".to_string(), 2)].into(),
             finalizers: [("example.com/hold".to_string(), 2)].into(),
             failures: Vec::new(),

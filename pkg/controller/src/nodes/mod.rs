@@ -25,7 +25,7 @@ use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Informers, Scope, Update};
 
 use crate::requests::{condition, merge, patch_status};
-use crate::versioned::{Version, VersionedIndex};
+use crate::versioned_index::{Version, VersionedIndex};
 
 pub use admission::PodNetworkAdmission;
 pub use networks::NetworkTooSmall;

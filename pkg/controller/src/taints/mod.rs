@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::pods::{self, Event, Key, node_of};
 use crate::requests::{condition, delete, merge, patch_status, unless_gone};
-use crate::versioned::Version;
+use crate::versioned_index::Version;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Plan {

@@ -26,21 +26,21 @@ const LOOP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What came of reading the list of upstreams.
 #[derive(Default)]
-pub(crate) struct Loaded {
+pub(crate) struct UpstreamListStatus {
     once: bool,
     error: Option<std::io::ErrorKind>,
 }
 
 impl Forwarder {
     /// Reads the list of upstreams, after which questions can be forwarded.
-    pub(crate) fn start(&self) -> Loaded {
-        let mut loaded = Loaded::default();
+    pub(crate) fn start(&self) -> UpstreamListStatus {
+        let mut loaded = UpstreamListStatus::default();
         self.load(&mut loaded);
         loaded
     }
 
     /// Follows the list and the state of the upstreams until shutdown.
-    pub(crate) async fn monitor(&self, mut loaded: Loaded, shutdown: CancellationToken) {
+    pub(crate) async fn monitor(&self, mut loaded: UpstreamListStatus, shutdown: CancellationToken) {
         let mut reread = tokio::time::interval(REREAD_INTERVAL);
         let mut loops = tokio::time::interval(LOOP_INTERVAL);
         loops.tick().await;
@@ -67,7 +67,7 @@ impl Forwarder {
         }
     }
 
-    fn load(&self, loaded: &mut Loaded) {
+    fn load(&self, loaded: &mut UpstreamListStatus) {
         let desired = match &self.0.configured {
             Some(configured) => configured.clone(),
             None => match ResolvConf::read(&self.0.resolv_conf) {

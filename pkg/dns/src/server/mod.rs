@@ -125,9 +125,9 @@ impl Server {
                 Some(serve(handler, sockets, address, &binder.shutdown).await)
             });
         }
-        let stopped: Vec<Stopped> = servers.join_all().await.into_iter().flatten().collect();
+        let stopped: Vec<ReleasedSockets> = servers.join_all().await.into_iter().flatten().collect();
         if let Some(handover) = &self.config.handover {
-            let sockets: Vec<_> = stopped.iter().flat_map(Stopped::descriptors).collect();
+            let sockets: Vec<_> = stopped.iter().flat_map(ReleasedSockets::descriptors).collect();
             if !sockets.is_empty()
                 && let Err(error) = handover.give(&sockets)
             {
@@ -172,12 +172,12 @@ impl Publisher {
 }
 
 /// The sockets of an address after shutdown.
-struct Stopped {
+struct ReleasedSockets {
     udp: Vec<Arc<UdpSocket>>,
     tcp: Option<(TcpListener, tcp::Connections)>,
 }
 
-impl Stopped {
+impl ReleasedSockets {
     fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let udp = self.udp.iter().map(|socket| socket.as_fd());
         udp.chain(self.tcp.iter().map(|(listener, _)| listener.as_fd()))
@@ -189,7 +189,7 @@ async fn serve(
     sockets: Sockets,
     address: SocketAddr,
     shutdown: &CancellationToken,
-) -> Stopped {
+) -> ReleasedSockets {
     let threads = udp::spawn(&handler, sockets.udp, address, shutdown);
     let tcp = match tcp::serve(handler, sockets.tcp, address, shutdown).await {
         Ok(tcp) => Some(tcp),
@@ -199,7 +199,7 @@ async fn serve(
             None
         }
     };
-    Stopped {
+    ReleasedSockets {
         udp: threads.stop().await,
         tcp,
     }

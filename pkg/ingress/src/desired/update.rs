@@ -31,7 +31,7 @@ pub struct Changes {
 }
 
 /// Hosts, and all Ingresses that have one of them.
-struct Affected<'v> {
+struct AffectedHosts<'v> {
     names: HashSet<String>,
     ingresses: Vec<Listed<'v>>,
 }
@@ -85,7 +85,7 @@ impl Changes {
     }
 
     /// `None` if every Ingress may be affected.
-    fn affected<'v>(&self, view: &'v View) -> Option<Affected<'v>> {
+    fn affected<'v>(&self, view: &'v View) -> Option<AffectedHosts<'v>> {
         let global_auth = &view.defaults.global_auth;
         let for_all = view.default_service.iter().cloned().chain(
             global_auth
@@ -138,7 +138,7 @@ impl Changes {
         let passes_tls = old
             .chain(now)
             .any(|ingress| ingress.annotations.settings.ssl_passthrough);
-        (!passes_tls || !view.defaults.ssl_passthrough).then_some(Affected { names, ingresses })
+        (!passes_tls || !view.defaults.ssl_passthrough).then_some(AffectedHosts { names, ingresses })
     }
 
     /// Whether the routes of an Ingress depend on a changed Service or Secret.
@@ -184,7 +184,12 @@ impl Desired {
         }
     }
 
-    fn replace(&mut self, view: &View, changes: &Changes, Affected { names, ingresses }: Affected<'_>) {
+    fn replace(
+        &mut self,
+        view: &View,
+        changes: &Changes,
+        AffectedHosts { names, ingresses }: AffectedHosts<'_>,
+    ) {
         let mut builder = Builder::new(view);
         builder.add_all(&served(view, ingresses.iter().copied()));
         self.updates += 1;

@@ -34,7 +34,7 @@ struct Assertion {
 }
 
 /// What the search does when it returns to a choice.
-enum Step {
+enum BacktrackFrame {
     Visit(StateID, usize),
     Restore(usize, Option<usize>),
 }
@@ -100,11 +100,11 @@ impl LookAround {
         } else {
             nfa.start_unanchored()
         };
-        let mut steps = vec![Step::Visit(start, 0)];
+        let mut steps = vec![BacktrackFrame::Visit(start, 0)];
         while let Some(step) = steps.pop() {
             let (id, at) = match step {
-                Step::Visit(id, at) => (id, at),
-                Step::Restore(slot, old) => {
+                BacktrackFrame::Visit(id, at) => (id, at),
+                BacktrackFrame::Restore(slot, old) => {
                     slots[slot] = old;
                     continue;
                 }
@@ -129,13 +129,18 @@ impl LookAround {
                     };
                     if marked.is_none_or(holds) {
                         let old = slots[slot.as_usize()].replace(at);
-                        steps.extend([Step::Restore(slot.as_usize(), old), Step::Visit(*next, at)]);
+                        steps.extend([
+                            BacktrackFrame::Restore(slot.as_usize(), old),
+                            BacktrackFrame::Visit(*next, at),
+                        ]);
                     }
                 }
                 state => {
-                    follow(nfa, state, text, at, |next| steps.push(Step::Visit(next, at)));
+                    follow(nfa, state, text, at, |next| {
+                        steps.push(BacktrackFrame::Visit(next, at))
+                    });
                     let next = text.get(at).and_then(|byte| consume(state, *byte));
-                    steps.extend(next.map(|next| Step::Visit(next, at + 1)));
+                    steps.extend(next.map(|next| BacktrackFrame::Visit(next, at + 1)));
                 }
             }
         }

@@ -11,8 +11,8 @@ use http::response::Parts;
 use ring::digest::{SHA256, digest};
 use svcnet_api::types::ObjectKey;
 
-use crate::decide::Found;
 use crate::request::Request;
+use crate::routing::RouteMatch;
 use crate::settings::ExternalAuth;
 use crate::table::AuthService;
 
@@ -40,7 +40,7 @@ struct CachedResponse {
 
 impl Key {
     /// `None` if responses are not cached.
-    pub(super) fn of(auth: &ExternalAuth, found: &Found<'_>, request: &Request<'_>) -> Option<Self> {
+    pub(super) fn of(auth: &ExternalAuth, found: &RouteMatch<'_>, request: &Request<'_>) -> Option<Self> {
         let values = found.identify(auth.cache_key.as_ref()?, request);
         // As in ingress-nginx, each path has its own cache.
         let (host, path) = (&found.route.host, &found.route.path);

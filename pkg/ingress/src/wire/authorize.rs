@@ -3,9 +3,9 @@
 use http::{HeaderValue, StatusCode, header};
 
 use super::Worker;
-use super::external_auth::Granted;
-use crate::decide::{Answer, Found, Reason};
+use super::external_auth::AuthGrant;
 use crate::request::Request;
+use crate::routing::{Answer, Reason, RouteMatch};
 use crate::settings::Settings;
 use crate::table::Table;
 
@@ -14,15 +14,15 @@ impl Worker {
     pub(super) async fn authorize(
         &self,
         table: &Table,
-        found: &Found<'_>,
+        found: &RouteMatch<'_>,
         request: &Request<'_>,
-    ) -> Result<Granted, Answer> {
+    ) -> Result<AuthGrant, Answer> {
         let (route, settings) = (found.route, &found.route.settings);
-        let mut refusals = Refusals::default();
+        let mut refusals = AuthResponse::default();
         if !route.access.is_empty() {
             match found.refuse_source(request.client) {
                 Some(answer) => refusals.add(answer, settings)?,
-                None if settings.satisfy_any => return Ok(Granted::default()),
+                None if settings.satisfy_any => return Ok(AuthGrant::default()),
                 None => {}
             }
         }
@@ -33,7 +33,7 @@ impl Worker {
             if !self.shared.passwords.verify(request.headers, users).await {
                 refusals.add(no_password(settings), settings)?;
             } else if settings.satisfy_any {
-                return Ok(Granted::default());
+                return Ok(AuthGrant::default());
             }
         }
         if let Some(service) = &route.auth_service {
@@ -58,9 +58,9 @@ fn no_password(settings: &Settings) -> Answer {
 
 /// The response if no check passes. As in nginx, a request to authenticate takes precedence.
 #[derive(Default)]
-struct Refusals(Option<Answer>);
+struct AuthResponse(Option<Answer>);
 
-impl Refusals {
+impl AuthResponse {
     /// Fails if the client must pass this check.
     fn add(&mut self, answer: Answer, settings: &Settings) -> Result<(), Answer> {
         // The service made no decision, so the other checks cannot decide either.
@@ -74,7 +74,7 @@ impl Refusals {
         Ok(())
     }
 
-    fn outcome(self) -> Result<Granted, Answer> {
-        self.0.map_or_else(|| Ok(Granted::default()), Err)
+    fn outcome(self) -> Result<AuthGrant, Answer> {
+        self.0.map_or_else(|| Ok(AuthGrant::default()), Err)
     }
 }

@@ -13,9 +13,9 @@ use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::http1::{self, Connection};
-use super::pace::Pace;
+use super::rate_limiter::RateLimiter;
 use super::telemetry::Record;
-use super::upgrade::Switched;
+use super::upgrade::UpgradedBackend;
 use crate::settings::Rate;
 
 /// Where a body comes from.
@@ -33,7 +33,7 @@ pub(super) enum Source {
 
 /// The body of a request to a backend.
 pub(super) struct Upload {
-    incoming: Option<Timed>,
+    incoming: Option<TimeoutBody>,
     /// The maximum number of bytes that may still arrive.
     left: u64,
     progress: Arc<Progress>,
@@ -56,20 +56,20 @@ pub(super) struct Body {
     /// Written to the log when the body ends or is dropped.
     record: Option<Record>,
     /// Allocated only with `limit-rate`.
-    pace: Option<Box<Pace>>,
+    limiter: Option<Box<RateLimiter>>,
     /// `keep-alive` is 0.
     pub(super) ends_connection: bool,
 }
 
 enum Content {
     Text(Option<Bytes>),
-    Relayed(Timed),
+    Relayed(TimeoutBody),
     /// No body; the upgraded connection follows the response.
-    Switched(Option<Switched>),
+    Switched(Option<UpgradedBackend>),
 }
 
 /// A body that fails if its sender pauses too long.
-struct Timed {
+struct TimeoutBody {
     incoming: Source,
     pause_max: Duration,
     /// Allocated for the first pause.
@@ -130,7 +130,7 @@ impl HttpBody for Source {
     }
 }
 
-impl Timed {
+impl TimeoutBody {
     fn new(incoming: Source, pause_max: Duration) -> Self {
         Self {
             incoming,
@@ -159,7 +159,7 @@ impl Upload {
     pub(super) fn new(incoming: Source, max: u64, pause_max: Duration) -> Self {
         let finished = incoming.is_end_stream();
         Self {
-            incoming: (!finished).then(|| Timed::new(incoming, pause_max)),
+            incoming: (!finished).then(|| TimeoutBody::new(incoming, pause_max)),
             left: if max == 0 { u64::MAX } else { max },
             progress: Arc::new(Progress::new(finished)),
         }
@@ -287,31 +287,31 @@ impl Body {
         Self {
             content: Content::Text(text),
             record: None,
-            pace: None,
+            limiter: None,
             ends_connection: false,
         }
     }
 
     pub(super) fn relayed(incoming: Source, pause_max: Duration) -> Self {
         Self {
-            content: Content::Relayed(Timed::new(incoming, pause_max)),
+            content: Content::Relayed(TimeoutBody::new(incoming, pause_max)),
             record: None,
-            pace: None,
+            limiter: None,
             ends_connection: false,
         }
     }
 
-    pub(super) fn switch(switched: Switched) -> Self {
+    pub(super) fn switch(switched: UpgradedBackend) -> Self {
         Self {
             content: Content::Switched(Some(switched)),
             record: None,
-            pace: None,
+            limiter: None,
             ends_connection: false,
         }
     }
 
     /// Takes the connection to relay after the response.
-    pub(super) fn switched(&mut self) -> Option<Switched> {
+    pub(super) fn switched(&mut self) -> Option<UpgradedBackend> {
         match &mut self.content {
             Content::Switched(switched) => switched.take(),
             Content::Text(_) | Content::Relayed(_) => None,
@@ -329,7 +329,7 @@ impl Body {
     }
 
     pub(super) fn paced(mut self, rate: Rate) -> Self {
-        self.pace = Pace::new(rate).map(Box::new);
+        self.limiter = RateLimiter::new(rate).map(Box::new);
         self
     }
 
@@ -351,8 +351,8 @@ impl HttpBody for Body {
         let body = &mut *self;
         let frame = match &mut body.content {
             Content::Text(text) => text.take().map(|text| Ok(Frame::data(text))),
-            Content::Relayed(timed) => match &mut body.pace {
-                Some(pace) => ready!(pace.poll_frame(context, |context| timed.poll_frame(context))),
+            Content::Relayed(timed) => match &mut body.limiter {
+                Some(limiter) => ready!(limiter.poll_frame(context, |context| timed.poll_frame(context))),
                 None => ready!(timed.poll_frame(context)),
             },
             Content::Switched(_) => None,
@@ -367,7 +367,7 @@ impl HttpBody for Body {
         match &self.content {
             Content::Text(text) => text.is_none(),
             Content::Relayed(timed) => {
-                let is_sent = self.pace.as_ref().is_none_or(|pace| pace.is_empty());
+                let is_sent = self.limiter.as_ref().is_none_or(|limiter| limiter.is_empty());
                 is_sent && timed.incoming.is_end_stream()
             }
             Content::Switched(_) => true,

@@ -9,9 +9,9 @@ use super::balance::Order;
 use super::body::{Body, Upload};
 use super::exchange::strip;
 use super::forward::{Head, Route};
-use crate::decide::Found;
 use crate::headers;
 use crate::request::Request;
+use crate::routing::RouteMatch;
 use crate::settings::Settings;
 use crate::table::{Backend, Table};
 
@@ -20,7 +20,7 @@ impl Worker {
     pub(super) async fn error_page(
         &self,
         table: &Table,
-        found: &Found<'_>,
+        found: &RouteMatch<'_>,
         request: &Request<'_>,
         backend: &Backend,
         status: StatusCode,
@@ -50,7 +50,7 @@ impl Worker {
 /// The headers that error pages for ingress-nginx read.
 pub(super) fn describe(
     headers: &mut HeaderMap,
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
     status: StatusCode,
 ) {

@@ -13,18 +13,18 @@ use jiff::Timestamp;
 use super::Worker;
 use super::balance::{self, Order};
 use super::body::{Body, Source, Upload};
-use super::external_auth::{Granted, GrantedHeaders};
+use super::external_auth::{AuthGrant, GrantedHeaders};
 use super::forward::{ConnectTime, Head, Route};
 use super::head::{self, Connection};
-use super::limits::Exceeded;
+use super::limits::LimitExceeded;
 use super::telemetry::{Record, Trace};
-use super::upgrade::{SILENCE_MAX, Switched, Upgrade};
+use super::upgrade::{SILENCE_MAX, Upgrade, UpgradedBackend};
 use super::{compression, error_page};
-use crate::decide::{Answer, Found, Reason, SelectedBackend};
 use crate::defaults::{Defaults, Headers};
 use crate::gateway_view::backend_ref::HeaderChanges;
 use crate::headers;
 use crate::request::Request;
+use crate::routing::{Answer, Reason, RouteMatch, SelectedBackend};
 use crate::settings::Affinity;
 use crate::table::{Canary, Endpoints, Table};
 
@@ -108,7 +108,7 @@ impl Worker {
     async fn handle<'t>(
         self: &Arc<Self>,
         table: &Table,
-        found: &Found<'t>,
+        found: &RouteMatch<'t>,
         request: &Request<'_>,
         upload: Upload,
         upgrade: Option<Upgrade>,
@@ -169,7 +169,7 @@ impl Worker {
         }
         let (mut parts, body) = response.into_parts();
         let body = match body {
-            Source::Switched(backend) if upgrade.is_some() => Body::switch(Switched {
+            Source::Switched(backend) if upgrade.is_some() => Body::switch(UpgradedBackend {
                 backend,
                 endpoint,
                 silence_max: settings.timeouts.read.unwrap_or(SILENCE_MAX),
@@ -188,10 +188,10 @@ impl Worker {
     async fn admit(
         &self,
         table: &Table,
-        found: &Found<'_>,
+        found: &RouteMatch<'_>,
         request: &Request<'_>,
         trace: &mut Trace<'_>,
-    ) -> Result<Granted, Answer> {
+    ) -> Result<AuthGrant, Answer> {
         if let Some(answer) = found.answer(table, request) {
             return Err(answer);
         }
@@ -202,13 +202,13 @@ impl Worker {
                 .admit(&settings.limits, &route.ingress, request.client, trace.started);
         trace.permit = admitted.map_err(|exceeded| {
             let status = match exceeded {
-                Exceeded::Rate => table.defaults.limit_status,
-                Exceeded::Connections => table.defaults.limit_connections_status,
+                LimitExceeded::Rate => table.defaults.limit_status,
+                LimitExceeded::Connections => table.defaults.limit_connections_status,
             };
             Answer::new(status, Reason::Limit)
         })?;
         if route.is_open() {
-            return Ok(Granted::default());
+            return Ok(AuthGrant::default());
         }
         Box::pin(self.authorize(table, found, request)).await
     }
@@ -218,7 +218,7 @@ impl Worker {
 fn filter(
     response: &mut Response<Source>,
     filters: Option<&HeaderChanges>,
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
 ) {
     if let Some(urls) = &found.route.settings.backend_urls {
@@ -233,7 +233,7 @@ fn filter(
 }
 
 /// Sets the cookie that keeps the client at its endpoint.
-fn pin(response: &mut Response<Source>, found: &Found<'_>, request: &Request<'_>, endpoint: SocketAddr) {
+fn pin(response: &mut Response<Source>, found: &RouteMatch<'_>, request: &Request<'_>, endpoint: SocketAddr) {
     let (affinity, path) = (&found.route.settings.affinity, &found.route.path);
     let cookie = affinity.set_cookie(endpoint, path, request.scheme, Timestamp::now());
     let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
@@ -242,7 +242,7 @@ fn pin(response: &mut Response<Source>, found: &Found<'_>, request: &Request<'_>
 
 /// The body of a backend's response, compressed and paced as the options ask for.
 fn relayed(
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
     defaults: &Defaults,
     parts: &mut Parts,
@@ -291,7 +291,7 @@ fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&U
 }
 
 /// The backend and the order in which its endpoints are tried. A cookie of `affinity` also decides about canaries.
-fn choose<'t>(found: &Found<'t>, request: &Request<'_>) -> Result<(SelectedBackend<'t>, Order), Answer> {
+fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(SelectedBackend<'t>, Order), Answer> {
     let (route, settings) = (found.route, &found.route.settings);
     let affinity = &settings.affinity;
     let cookie = affinity

@@ -15,10 +15,10 @@ use super::balance::Order;
 use super::body::{Source, Upload};
 use super::forward::{Head, Route};
 use super::target::Target;
-use crate::decide::{Answer, Found, Reason};
 use crate::defaults::Defaults;
 use crate::headers::{change, end_to_end, strip_body};
 use crate::request::{Request, escape};
+use crate::routing::{Answer, Reason, RouteMatch};
 use crate::settings::ExternalAuth;
 use crate::table::AuthService;
 use crate::template::Template;
@@ -32,7 +32,7 @@ pub(super) type GrantedHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
 
 /// The headers that the authentication service adds.
 #[derive(Debug, Default)]
-pub(super) struct Granted {
+pub(super) struct AuthGrant {
     pub(super) headers: GrantedHeaders,
     /// For the client.
     pub(super) cookies: Vec<HeaderValue>,
@@ -44,10 +44,10 @@ impl Worker {
     pub(super) async fn ask(
         &self,
         service: &Arc<AuthService>,
-        found: &Found<'_>,
+        found: &RouteMatch<'_>,
         request: &Request<'_>,
         defaults: &Defaults,
-    ) -> Result<Granted, Answer> {
+    ) -> Result<AuthGrant, Answer> {
         let auth = &service.settings;
         let url = found.render(&service.url, request);
         let target = Target::of(&url);
@@ -111,16 +111,16 @@ impl Worker {
 fn judge(
     response: &Parts,
     auth: &ExternalAuth,
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
-) -> Result<Granted, Answer> {
+) -> Result<AuthGrant, Answer> {
     let (status, headers) = (response.status, &response.headers);
     let cookies: Vec<HeaderValue> = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
     if status.is_success() {
         let header = |name: &HeaderName| (name.clone(), headers.get(name).cloned());
         let copied = found.route.settings.external_auth.copied_headers.iter();
         let copied = copied.map(|(name, source)| (name.clone(), headers.get(source).cloned()));
-        return Ok(Granted {
+        return Ok(AuthGrant {
             headers: auth.response_headers.iter().map(header).chain(copied).collect(),
             cookies,
             always_set_cookie: auth.always_set_cookie,
@@ -157,7 +157,12 @@ async fn drain(body: Source) {
 }
 
 /// The URL of the login page, with the URL to return to unless the annotation contains one.
-fn signin_url(signin: &Template, auth: &ExternalAuth, found: &Found<'_>, request: &Request<'_>) -> String {
+fn signin_url(
+    signin: &Template,
+    auth: &ExternalAuth,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+) -> String {
     let parameter = auth.signin_redirect_param.as_deref().unwrap_or("rd");
     let url = found.render(signin, request);
     if signin.contains(&format!("{parameter}=")) {
@@ -175,7 +180,7 @@ fn signin_url(signin: &Template, auth: &ExternalAuth, found: &Found<'_>, request
 fn head(
     target: &Target,
     auth: &ExternalAuth,
-    found: &Found<'_>,
+    found: &RouteMatch<'_>,
     request: &Request<'_>,
     defaults: &Defaults,
 ) -> Option<Head> {

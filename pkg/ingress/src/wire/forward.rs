@@ -18,9 +18,9 @@ use super::balance::{self, Order};
 use super::body::{Progress, Source, Upload};
 use super::pool::{Peer, PoolReturn, Sender};
 use crate::backend_tls::BackendTls;
-use crate::decide::{Answer, Reason};
 use crate::defaults::Defaults;
 use crate::request::Scheme;
+use crate::routing::{Answer, Reason};
 use crate::settings::{BackendProtocol, RetryOn, Settings};
 use crate::table::{Endpoints, Unavailable};
 

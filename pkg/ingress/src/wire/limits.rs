@@ -35,7 +35,7 @@ pub(super) struct Permit {
 
 /// The client is over a limit.
 #[derive(Debug)]
-pub(super) enum Exceeded {
+pub(super) enum LimitExceeded {
     /// `limit-rps` or `limit-rpm`
     Rate,
     Connections,
@@ -48,7 +48,7 @@ impl Limits {
         ingress: &ObjectKey,
         client: IpAddr,
         now: Instant,
-    ) -> Result<Option<Permit>, Exceeded> {
+    ) -> Result<Option<Permit>, LimitExceeded> {
         let none = limits.per_second.is_none() && limits.per_minute.is_none() && limits.connections.is_none();
         if none || limits.exempt.iter().any(|network| network.contains(&client)) {
             return Ok(None);
@@ -71,7 +71,7 @@ impl Limits {
         };
         let open = clients.open.entry(key.clone()).or_default();
         if *open >= most {
-            return Err(Exceeded::Connections);
+            return Err(LimitExceeded::Connections);
         }
         *open += 1;
         Ok(Some(Permit {
@@ -83,7 +83,13 @@ impl Limits {
 
 impl Clients {
     /// Each request pays for one interval, and a client may pay for `burst` of them in advance: nginx's leaky bucket.
-    fn count(&mut self, key: &Key, interval: Duration, burst: u32, now: Instant) -> Result<(), Exceeded> {
+    fn count(
+        &mut self,
+        key: &Key,
+        interval: Duration,
+        burst: u32,
+        now: Instant,
+    ) -> Result<(), LimitExceeded> {
         if self.rates.len() >= CLIENTS_MAX {
             self.rates.retain(|_, paid_until| *paid_until > now);
         }
@@ -93,7 +99,7 @@ impl Clients {
         let paid_until = self.rates.entry((key.clone(), interval)).or_insert(now);
         let ahead = paid_until.saturating_duration_since(now);
         if ahead > interval.saturating_mul(burst) {
-            return Err(Exceeded::Rate);
+            return Err(LimitExceeded::Rate);
         }
         *paid_until = now + ahead + interval;
         Ok(())

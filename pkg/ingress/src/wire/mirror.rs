@@ -19,10 +19,10 @@ use super::forward::{Head, Route};
 use super::target::Target;
 use super::{Worker, tee};
 use crate::backend_tls::BackendTls;
-use crate::decide::Found;
 use crate::defaults::Defaults;
 use crate::headers::{strip_body, strip_connection};
 use crate::request::{Request, Scheme};
+use crate::routing::RouteMatch;
 use crate::settings::{Retries, Settings};
 use crate::table::routes::Weighted;
 use crate::table::{Destination, Endpoints, Mirror};
@@ -51,7 +51,7 @@ struct Permit {
 }
 
 /// A copy of a request without its body.
-struct Copied {
+struct MirroredRequest {
     head: Head,
     endpoints: Endpoints,
     turn: usize,
@@ -99,7 +99,7 @@ impl Worker {
     /// Sends copies of a request to the mirrors of its route and backend. Returns the body, which fills the copies as it is read.
     pub(super) fn mirror(
         self: &Arc<Self>,
-        found: &Found<'_>,
+        found: &RouteMatch<'_>,
         share: Option<&Weighted>,
         request: &Request<'_>,
         head: &Head,
@@ -119,7 +119,7 @@ impl Worker {
                 missed(key, "busy");
                 continue;
             };
-            let Some(copy) = Copied::new(mirror, found, request, head) else {
+            let Some(copy) = MirroredRequest::new(mirror, found, request, head) else {
                 missed(key, "unavailable");
                 continue;
             };
@@ -140,7 +140,7 @@ impl Worker {
         }
     }
 
-    async fn send_copy(&self, copy: Copied, body: Upload, permit: Permit) {
+    async fn send_copy(&self, copy: MirroredRequest, body: Upload, permit: Permit) {
         let route = Route {
             endpoints: &copy.endpoints,
             order: Order::Turn(copy.turn),
@@ -173,9 +173,9 @@ fn missed(key: &ObjectKey, reason: &'static str) {
     .increment(1);
 }
 
-impl Copied {
+impl MirroredRequest {
     /// `head` is the head for the backend. `None` if the mirror has no endpoint, or an invalid URL.
-    fn new(mirror: &Mirror, found: &Found<'_>, request: &Request<'_>, head: &Head) -> Option<Self> {
+    fn new(mirror: &Mirror, found: &RouteMatch<'_>, request: &Request<'_>, head: &Head) -> Option<Self> {
         let mut headers = head.headers.clone();
         // Only the client's request is upgraded.
         strip_connection(&mut headers);

@@ -41,9 +41,9 @@ pub(super) struct Pool {
     peers: Mutex<Peers>,
 }
 
-type Peers = HashMap<Peer, Vec<Idle>, RandomState>;
+type Peers = HashMap<Peer, Vec<IdleConnection>, RandomState>;
 
-struct Idle {
+struct IdleConnection {
     sender: Sender,
     since: Instant,
 }
@@ -66,10 +66,10 @@ impl Pool {
     pub(super) fn take(&self, peer: &Peer, surely: bool) -> Option<Sender> {
         let mut peers = self.peers();
         let idle = peers.get_mut(peer)?;
-        while let Some(Idle { mut sender, .. }) = idle.pop() {
+        while let Some(IdleConnection { mut sender, .. }) = idle.pop() {
             if sender.is_open(surely) {
                 if let Sender::Http2(shared) = &sender {
-                    idle.push(Idle::new(Sender::Http2(shared.clone())));
+                    idle.push(IdleConnection::new(Sender::Http2(shared.clone())));
                 }
                 return Some(sender);
             }
@@ -84,7 +84,7 @@ impl Pool {
             None => peers.entry(peer.clone()).or_default(),
         };
         if idle.len() < IDLE_CONNECTIONS_MAX {
-            idle.push(Idle::new(sender));
+            idle.push(IdleConnection::new(sender));
         }
     }
 
@@ -103,7 +103,7 @@ impl Pool {
     }
 }
 
-impl Idle {
+impl IdleConnection {
     fn new(sender: Sender) -> Self {
         Self {
             sender,

@@ -22,17 +22,17 @@ pub(super) struct Tee {
 }
 
 /// Fills a copy. Dropping it before the end breaks the copy.
-pub(super) struct Writer(Arc<Copied>);
+pub(super) struct Writer(Arc<BodyCopy>);
 
 /// A copy as a body.
 pub(super) struct Reader {
-    copied: Arc<Copied>,
+    copied: Arc<BodyCopy>,
     length: SizeHint,
     /// The space for the part that is being sent.
     room: Option<OwnedSemaphorePermit>,
 }
 
-struct Copied {
+struct BodyCopy {
     /// The number of bytes that all copies together may still buffer.
     free: Arc<Semaphore>,
     state: Mutex<State>,
@@ -48,7 +48,7 @@ struct State {
 
 /// A copy of a body of this length, with space from `free`.
 pub(super) fn copy(length: SizeHint, free: &Arc<Semaphore>) -> (Writer, Reader) {
-    let copied = Arc::new(Copied {
+    let copied = Arc::new(BodyCopy {
         free: free.clone(),
         state: Mutex::default(),
     });
@@ -127,7 +127,7 @@ impl Drop for Writer {
     }
 }
 
-impl Copied {
+impl BodyCopy {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -25,7 +25,7 @@ pub(super) struct Upgrade {
 }
 
 /// The other end of an upgraded connection.
-pub(super) struct Switched {
+pub(super) struct UpgradedBackend {
     pub(super) backend: Box<Connection>,
     pub(super) endpoint: SocketAddr,
     /// The idle timeout.

@@ -4,12 +4,12 @@ use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 use svcnet_ingress::annotations::PREFIX;
-use svcnet_ingress::decide::{Answer, Found};
 use svcnet_ingress::defaults::Defaults;
 use svcnet_ingress::desired::{Desired, desired};
 use svcnet_ingress::gateway::Entrance;
 use svcnet_ingress::headers;
 use svcnet_ingress::request::{Request, Scheme};
+use svcnet_ingress::routing::{Answer, RouteMatch};
 use svcnet_ingress::table::Endpoints;
 use svcnet_ingress::view::{Class, Ingress, Secret, Service, Slice, View};
 
@@ -265,7 +265,7 @@ impl<'c> Get<'c> {
         }
     }
 
-    fn found(&self) -> Result<(Found<'c>, String), Answer> {
+    fn found(&self) -> Result<(RouteMatch<'c>, String), Answer> {
         let request = self.request();
         let found = self.desired.table.find(&request)?;
         if let Some(answer) = found.answer(&self.desired.table, &request) {

@@ -14,12 +14,12 @@ pub(crate) struct PodEntry {
     pub(crate) files: PodFiles,
     /// Name of its network namespace; none on the host's network.
     pub(crate) netns: Option<String>,
-    latest: Mutex<Latest>,
+    latest: Mutex<LatestPod>,
     containers: Mutex<BTreeMap<String, Arc<dyn Container>>>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Latest {
+pub(crate) struct LatestPod {
     pub(crate) object: Arc<WholeObject>,
     pub(crate) view: Arc<PodView>,
 }
@@ -29,7 +29,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl PodEntry {
-    pub(crate) fn new(files: PodFiles, netns: Option<String>, latest: Latest) -> Self {
+    pub(crate) fn new(files: PodFiles, netns: Option<String>, latest: LatestPod) -> Self {
         Self {
             files,
             netns,
@@ -38,11 +38,11 @@ impl PodEntry {
         }
     }
 
-    pub(crate) fn latest(&self) -> Latest {
+    pub(crate) fn latest(&self) -> LatestPod {
         lock(&self.latest).clone()
     }
 
-    pub(crate) fn set_latest(&self, latest: Latest) {
+    pub(crate) fn set_latest(&self, latest: LatestPod) {
         *lock(&self.latest) = latest;
     }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use svcnet_api::types::pod::Amounts;
 
 use super::services::ServiceTable;
-use super::sources::{Content, Found, Sources};
+use super::sources::{Content, SourceState, Sources};
 use super::view::{Container, FieldRef, KeyRef, PodView, ResourceFieldRef, Source, ValueFrom};
 
 /// What pods may use of a node.
@@ -22,7 +22,7 @@ pub struct Capacity {
 
 /// What a pod can learn besides its own object.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct PodContext<'a> {
     pub(crate) view: &'a PodView,
     pub(crate) pod_ips: &'a [IpAddr],
     pub(crate) node_ips: &'a [IpAddr],
@@ -32,11 +32,11 @@ pub(crate) struct Surroundings<'a> {
 
 /// The variables of a container, in the order in which it declares them. The error says what is missing.
 pub(crate) fn variables(
-    surroundings: &Surroundings<'_>,
+    context: &PodContext<'_>,
     container: &Container,
     services: &ServiceTable,
 ) -> Result<Vec<(String, String)>, String> {
-    let view = surroundings.view;
+    let view = context.view;
     let links = view.spec.enable_service_links.unwrap_or(true);
     let services = services.variables(&view.key.namespace, links);
     let mut variables = Variables::default();
@@ -50,7 +50,7 @@ pub(crate) fn variables(
                 .map(|of| (Source::Secret(of.name.clone()), of.optional)),
         ];
         for (source, is_optional) in sources.into_iter().flatten() {
-            let Some(content) = surroundings.content(&source, is_optional)? else {
+            let Some(content) = context.content(&source, is_optional)? else {
                 continue;
             };
             for (key, value) in content.iter().filter(|(key, _)| is_variable(key)) {
@@ -64,7 +64,7 @@ pub(crate) fn variables(
             None => Some(expand(&variable.value, |name| {
                 variables.get(name).or_else(|| services.get(name)).cloned()
             })),
-            Some(from) => surroundings.value(container, from)?,
+            Some(from) => context.value(container, from)?,
         };
         if let Some(value) = value {
             variables.set(variable.name.clone(), value);
@@ -83,19 +83,19 @@ pub(crate) fn variables(
 #[derive(Debug, Default)]
 struct Variables {
     list: Vec<(String, String)>,
-    places: BTreeMap<String, usize>,
+    indices: BTreeMap<String, usize>,
 }
 
 impl Variables {
     fn get(&self, name: &str) -> Option<&String> {
-        self.places.get(name).map(|place| &self.list[*place].1)
+        self.indices.get(name).map(|index| &self.list[*index].1)
     }
 
     fn set(&mut self, name: String, value: String) {
-        if let Some(place) = self.places.get(&name) {
-            self.list[*place].1 = value;
+        if let Some(index) = self.indices.get(&name) {
+            self.list[*index].1 = value;
         } else {
-            self.places.insert(name.clone(), self.list.len());
+            self.indices.insert(name.clone(), self.list.len());
             self.list.push((name, value));
         }
     }
@@ -129,17 +129,17 @@ pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> Stri
     expanded + rest
 }
 
-impl Surroundings<'_> {
+impl PodContext<'_> {
     /// The content of an object; `None` if it is missing and optional.
     pub(crate) fn content(&self, source: &Source, is_optional: bool) -> Result<Option<&Content>, String> {
         match self.sources.get(source) {
-            Some(Found::Content(content)) => Ok(Some(content)),
-            Some(Found::Missing) | None if is_optional => Ok(None),
-            Some(Found::Missing) | None => Err(match source {
+            Some(SourceState::Content(content)) => Ok(Some(content)),
+            Some(SourceState::Missing) | None if is_optional => Ok(None),
+            Some(SourceState::Missing) | None => Err(match source {
                 Source::ConfigMap(name) => format!("configmap {name:?} not found"),
                 Source::Secret(name) => format!("secret {name:?} not found"),
             }),
-            Some(Found::Unreadable(why)) => Err(why.clone()),
+            Some(SourceState::Unreadable(why)) => Err(why.clone()),
         }
     }
 
@@ -265,7 +265,7 @@ mod tests {
     fn resolved(spec: Value, sources: &Sources) -> Result<String, String> {
         let mut view = view(spec);
         view.labels = [("app".to_string(), "web".to_string())].into();
-        let surroundings = Surroundings {
+        let context = PodContext {
             view: &view,
             pod_ips: &["10.244.1.2".parse().unwrap()],
             node_ips: &["172.30.0.11".parse().unwrap()],
@@ -275,7 +275,7 @@ mod tests {
             },
             sources,
         };
-        let found = variables(&surroundings, &view.spec.containers[0], &ServiceTable::default())?;
+        let found = variables(&context, &view.spec.containers[0], &ServiceTable::default())?;
         let texts: Vec<String> = found
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
@@ -329,7 +329,7 @@ mod tests {
             ("a b".to_string(), Vec::new()),
         ]
         .into();
-        let sources: Sources = [(Source::Secret("login".to_string()), Found::Content(content))].into();
+        let sources: Sources = [(Source::Secret("login".to_string()), SourceState::Content(content))].into();
         let key = |name: &str, key: &str, optional: bool| {
             let of = json!({"name": name, "key": key, "optional": optional});
             json!([{"name": "V", "valueFrom": {"secretKeyRef": of}}])

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_netlink::netns::{self, NetNs};
 
-use super::environment::Surroundings;
+use super::environment::PodContext;
 use super::files::PodFiles;
 use super::payload;
 use super::shared::Shared;
@@ -24,7 +24,7 @@ use super::status::CONDITION_ORDER;
 use super::view::{PodView, TokenFile, Volume};
 use super::volumes::{self, Tokens};
 use crate::cni::{self, Attachment, CniError};
-use crate::place::Place;
+use crate::confined_path::ConfinedPath;
 
 /// Any user may write to a volume.
 const VOLUME_MODE: u32 = 0o777;
@@ -61,8 +61,8 @@ struct TokenStatus {
 }
 
 impl Job {
-    pub(crate) fn surroundings<'a>(&'a self, sources: &'a Sources) -> Surroundings<'a> {
-        Surroundings {
+    pub(crate) fn context<'a>(&'a self, sources: &'a Sources) -> PodContext<'a> {
+        PodContext {
             view: &self.view,
             pod_ips: &self.addresses,
             node_ips: &self.shared.config.node_ips,
@@ -92,12 +92,12 @@ impl Job {
         let dir = self.files.volume(&volume.name);
         let text = |error: io::Error| error.to_string();
         let group = self.view.spec.security_context.fs_group;
-        if let Some(files) = volumes::files(volume, &self.surroundings(sources), tokens)? {
+        if let Some(files) = volumes::files(volume, &self.context(sources), tokens)? {
             let write = move || payload::write(&dir, &files, group, Timestamp::now());
             return blocking(write).await.map_err(text);
         }
         if volume.empty_dir.is_some() {
-            return Place::open(Path::new("/"), &dir, Some(VOLUME_MODE))
+            return ConfinedPath::open(Path::new("/"), &dir, Some(VOLUME_MODE))
                 .map(drop)
                 .map_err(text);
         }
@@ -106,8 +106,8 @@ impl Job {
         }
         if let Some(claim) = &volume.persistent_volume_claim {
             let path = self.claimed_path(&claim.claim_name).await?;
-            let place = Place::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(text)?;
-            drop(place);
+            let opened = ConfinedPath::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(text)?;
+            drop(opened);
             return super::files::write_shared(&self.files.claim(&volume.name), &path.display().to_string())
                 .map_err(text);
         }
@@ -115,7 +115,7 @@ impl Job {
     }
 
     /// A path of `hostPath`. It is below a directory of the lab's node: pods must not reach the files of the machine.
-    pub(crate) fn open_node_path(&self, path: &str, type_: &str) -> Result<Place, String> {
+    pub(crate) fn open_node_path(&self, path: &str, type_: &str) -> Result<ConfinedPath, String> {
         let create = match type_ {
             "" | "DirectoryOrCreate" => Some(HOST_PATH_MODE),
             "Directory" | "File" => None,
@@ -124,7 +124,7 @@ impl Job {
                 let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
                     return Err(format!("{} is not a file", path.display()));
                 };
-                let parent = Place::open(&self.shared.node_dir, parent, Some(HOST_PATH_MODE));
+                let parent = ConfinedPath::open(&self.shared.node_dir, parent, Some(HOST_PATH_MODE));
                 let parent = parent.map_err(|error| error.to_string())?;
                 parent.create_file(name).map_err(|error| error.to_string())?;
                 None
@@ -135,7 +135,7 @@ impl Job {
                 ));
             }
         };
-        let opened = Place::open(&self.shared.node_dir, Path::new(path), create);
+        let opened = ConfinedPath::open(&self.shared.node_dir, Path::new(path), create);
         opened.map_err(|error| format!("hostPath type check failed: {path}: {error}"))
     }
 

@@ -13,16 +13,16 @@ const NAMESPACE_DEFAULT: &str = "default";
 const API: &str = "kubernetes";
 
 #[derive(Debug, Default)]
-pub(crate) struct ServiceTable(Index<Addressed>);
+pub(crate) struct ServiceTable(Index<ServiceAddress>);
 
 /// A Service with an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Addressed {
+struct ServiceAddress {
     address: IpAddr,
     ports: Vec<(String, Protocol, u16)>,
 }
 
-impl Addressed {
+impl ServiceAddress {
     fn of(service: &Service) -> Option<Self> {
         let ports = service::ports(service).map(|port| (port.name.to_string(), port.protocol, port.number));
         Some(Self {
@@ -34,7 +34,7 @@ impl Addressed {
 
 impl ServiceTable {
     pub(crate) fn take(&mut self, change: Change<Service>) {
-        self.0.take(change, Addressed::of);
+        self.0.take(change, ServiceAddress::of);
     }
 
     pub(crate) fn is_synced(&self) -> bool {
@@ -57,15 +57,15 @@ impl ServiceTable {
     }
 }
 
-fn describe(name: &str, service: &Addressed, variables: &mut BTreeMap<String, String>) {
+fn describe(name: &str, service: &ServiceAddress, variables: &mut BTreeMap<String, String>) {
     let upper = |text: &str| text.to_uppercase().replace('-', "_");
     let (name, address) = (upper(name), service.address);
     let mut set = |suffix: &str, value: String| _ = variables.insert(format!("{name}_{suffix}"), value);
     set("SERVICE_HOST", address.to_string());
-    for (place, (port, protocol, number)) in service.ports.iter().enumerate() {
+    for (index, (port, protocol, number)) in service.ports.iter().enumerate() {
         let protocol = protocol.to_string();
         let url = format!("{protocol}://{}", SocketAddr::new(address, *number));
-        if place == 0 {
+        if index == 0 {
             set("SERVICE_PORT", number.to_string());
             set("PORT", url.clone());
         }

@@ -23,10 +23,10 @@ use super::view::Source;
 const FIRST_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) type Content = BTreeMap<String, Vec<u8>>;
-pub(crate) type Sources = BTreeMap<Source, Found>;
+pub(crate) type Sources = BTreeMap<Source, SourceState>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum SourceState {
     Missing,
     Content(Content),
     Unreadable(String),
@@ -39,7 +39,7 @@ pub(crate) struct SourceWatches {
 
 struct SourceWatch {
     /// `None` before the first state.
-    found: watch::Receiver<Option<Found>>,
+    found: watch::Receiver<Option<SourceState>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -52,7 +52,7 @@ struct PodSource {
     source: Source,
     /// Whether its first state has arrived, which is no change: [`PodSources::all`] waits for it.
     is_known: bool,
-    found: watch::Receiver<Option<Found>>,
+    found: watch::Receiver<Option<SourceState>>,
     _watch: Arc<SourceWatch>,
 }
 
@@ -125,7 +125,7 @@ impl PodSources {
                 Ok(Ok(found)) => found.clone(),
                 _ => None,
             };
-            let silent = || Found::Unreadable("the API server does not answer".to_string());
+            let silent = || SourceState::Unreadable("the API server does not answer".to_string());
             all.insert(source.clone(), first.unwrap_or_else(silent));
         }
         all
@@ -158,7 +158,7 @@ impl PodSources {
 }
 
 impl Object {
-    fn content(self, source: &Source) -> Found {
+    fn content(self, source: &Source) -> SourceState {
         let mut content: Content = self
             .binary_data
             .into_iter()
@@ -169,12 +169,14 @@ impl Object {
                 Source::ConfigMap(_) => text.into_bytes(),
                 Source::Secret(name) => match serde_json::from_value::<ByteString>(text.into()) {
                     Ok(value) => value.0,
-                    Err(error) => return Found::Unreadable(format!("secret {name:?}, key {key}: {error}")),
+                    Err(error) => {
+                        return SourceState::Unreadable(format!("secret {name:?}, key {key}: {error}"));
+                    }
                 },
             };
             content.insert(key, value);
         }
-        Found::Content(content)
+        SourceState::Content(content)
     }
 }
 
@@ -182,7 +184,7 @@ impl Object {
 async fn follow(
     client: kube::Client,
     (namespace, source): (String, Source),
-    sender: watch::Sender<Option<Found>>,
+    sender: watch::Sender<Option<SourceState>>,
 ) {
     let (plural, name) = match &source {
         Source::ConfigMap(name) => ("configmaps", name),
@@ -191,7 +193,7 @@ async fn follow(
     let request = Request::new(format!("/api/v1/namespaces/{namespace}/{plural}"));
     let fields = format!("metadata.name={name}");
     let mut backoff = Backoff::default();
-    let send = |found: Found| {
+    let send = |found: SourceState| {
         sender.send_if_modified(|known| {
             let is_new = known.as_ref() != Some(&found);
             if is_new {
@@ -204,17 +206,19 @@ async fn follow(
         match list(&client, &request, &fields).await {
             Ok(listed) => {
                 let found = listed.items.into_iter().next();
-                send(found.map_or(Found::Missing, |object| object.content(&source)));
+                send(found.map_or(SourceState::Missing, |object| object.content(&source)));
                 let version = listed.metadata.resource_version.unwrap_or_default();
                 backoff.reset();
                 let watched = watch_from(&client, &request, &fields, &version, |found| {
-                    send(found.map_or(Found::Missing, |object| object.content(&source)));
+                    send(found.map_or(SourceState::Missing, |object| object.content(&source)));
                 });
                 if let Err(error) = watched.await {
                     tracing::debug!(object.name = name, %error, "the watch of an object of a pod has ended");
                 }
             }
-            Err(kube::Error::Api(status)) if status.is_forbidden() => send(Found::Unreadable(status.message)),
+            Err(kube::Error::Api(status)) if status.is_forbidden() => {
+                send(SourceState::Unreadable(status.message))
+            }
             Err(error) => tracing::debug!(object.name = name, %error, "cannot read an object of a pod"),
         }
         tokio::time::sleep(backoff.next_delay()).await;

@@ -12,14 +12,14 @@ use super::environment::{amount, expand, variables};
 use super::files::write_shared;
 use super::job::{Job, blocking};
 use super::resolver;
-use super::state::Refusal;
+use super::state::StartRejection;
 use super::transition::StartError;
 use super::view::{Container as ContainerView, VolumeMount};
+use crate::confined_path::ConfinedPath;
 use crate::container::{Container, ContainerSpec, Limits, Mount, User};
 use crate::images::engine::{Engine, PullError, RealImage};
 use crate::images::reference::Reference;
 use crate::images::{ImageProgram, ImageRequest, Images};
-use crate::place::Place;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
@@ -37,7 +37,7 @@ pub(crate) struct StartedProgram {
 }
 
 fn refused(message: impl Into<String>) -> StartError {
-    StartError::Refused(Refusal {
+    StartError::Refused(StartRejection {
         reason: "CreateContainerConfigError".to_string(),
         message: message.into(),
     })
@@ -50,10 +50,10 @@ impl Job {
             return Err(refused(format!("the pod has no container {name}")));
         };
         let sources = self.sources.all().await;
-        let surroundings = self.surroundings(&sources);
+        let context = self.context(&sources);
         let found = self
             .shared
-            .with_services(|services| variables(&surroundings, container, services));
+            .with_services(|services| variables(&context, container, services));
         let own = found.map_err(refused)?;
         let program = match self.real_image(container).await? {
             Some(image) => image.program(&self.request(container, &own)),
@@ -151,7 +151,7 @@ impl Job {
                 PullError::BackOff(_) => ("ImagePullBackOff", "Back-off pulling"),
                 PullError::Failed(_) => ("ErrImagePull", "Failed to pull"),
             };
-            StartError::Refused(Refusal {
+            StartError::Refused(StartRejection {
                 reason: reason.to_string(),
                 message: format!("{what} image {:?}: {error}", container.image),
             })
@@ -186,7 +186,7 @@ impl Job {
     ) -> Result<ImageProgram, StartError> {
         let images = self.images().map_err(|error| refused(format!("{error:#}")))?;
         images.program(&self.request(container, own)).map_err(|error| {
-            StartError::Refused(Refusal {
+            StartError::Refused(StartRejection {
                 reason: "InvalidImageName".to_string(),
                 message: format!("Failed to apply default image tag {:?}: {error}", container.image),
             })
@@ -255,29 +255,29 @@ impl Job {
         container: &ContainerView,
         program: &ImageProgram,
         own: &[(String, String)],
-    ) -> Result<(Vec<Mount>, Vec<Place>), String> {
+    ) -> Result<(Vec<Mount>, Vec<ConfinedPath>), String> {
         let mut mounts = program.mounts.clone();
         let shared = self.shared_files(container).map_err(|error| error.to_string())?;
         mounts.extend(shared);
-        let mut places = Vec::new();
+        let mut sources = Vec::new();
         let mut volumes: Vec<&VolumeMount> = container.volume_mounts.iter().collect();
         // A volume may lie within another.
         volumes.sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
         for mount in volumes {
-            let place = self.place(mount, own)?;
+            let source = self.open_volume(mount, own)?;
             let to = PathBuf::from(&mount.mount_path);
             mounts.retain(|known| known.to != to);
             mounts.push(Mount {
-                from: place.path(),
+                from: source.path(),
                 to,
                 read_only: mount.read_only,
             });
-            places.push(place);
+            sources.push(source);
         }
-        Ok((mounts, places))
+        Ok((mounts, sources))
     }
 
-    fn place(&self, mount: &VolumeMount, own: &[(String, String)]) -> Result<Place, String> {
+    fn open_volume(&self, mount: &VolumeMount, own: &[(String, String)]) -> Result<ConfinedPath, String> {
         let mut volumes = self.view.spec.volumes.iter();
         let volume = volumes.find(|volume| volume.name == mount.name);
         let volume = volume.ok_or_else(|| format!("the pod has no volume {:?}", mount.name))?;
@@ -300,7 +300,7 @@ impl Job {
             (self.files.volume(&volume.name), PathBuf::new())
         };
         let mode = (!below.is_empty()).then_some(0o777);
-        Place::open(&root, &path.join(&below), mode).map_err(|error| {
+        ConfinedPath::open(&root, &path.join(&below), mode).map_err(|error| {
             format!(
                 "failed to prepare subPath for volumeMount {:?}: {error}",
                 mount.name

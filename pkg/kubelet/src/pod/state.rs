@@ -25,27 +25,27 @@ pub(crate) struct PodState {
     /// `status.startTime`
     pub(crate) since: Timestamp,
     /// Writes the files of ConfigMaps, Secrets and tokens. Due again when these change.
-    pub(crate) volumes: Step,
+    pub(crate) volumes: RetriedAction,
     /// Whether all volumes exist.
     pub(crate) is_mounted: bool,
     /// When a token has to be renewed.
     pub(crate) renewal: Option<Timestamp>,
-    pub(crate) network: Step,
+    pub(crate) network: RetriedAction,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) containers: BTreeMap<String, ContainerState>,
     /// Why the node has ended the pod.
     pub(crate) failure: Option<PodFailure>,
     /// When the end of the pod began.
     pub(crate) ending: Option<Timestamp>,
-    pub(crate) disconnection: Step,
-    pub(crate) removal: Step,
+    pub(crate) disconnection: RetriedAction,
+    pub(crate) removal: RetriedAction,
     /// The conditions, and since when they are as they are.
     pub(crate) conditions: BTreeMap<String, (bool, Timestamp)>,
 }
 
 /// Something that is done once, and again after a failure.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Step {
+pub(crate) struct RetriedAction {
     phase: Phase,
     /// Whether it was ever begun.
     is_begun: bool,
@@ -75,7 +75,7 @@ pub(crate) enum PodFailure {
 pub(crate) struct ContainerState {
     pub(crate) run: Run,
     /// Why it cannot start, for example because a ConfigMap is missing.
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) refusal: Option<StartRejection>,
     /// What runs in place of its image.
     pub(crate) image_id: String,
     pub(crate) restarts: u32,
@@ -97,7 +97,7 @@ pub(crate) enum Run {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refusal {
+pub(crate) struct StartRejection {
     /// As in `CreateContainerConfigError`.
     pub(crate) reason: String,
     pub(crate) message: String,
@@ -173,7 +173,7 @@ pub(crate) struct Termination {
     pub(crate) finished: Timestamp,
 }
 
-impl Step {
+impl RetriedAction {
     /// When to begin; `None` if it runs or is done.
     pub(crate) fn due(self) -> Option<Timestamp> {
         (self.phase == Phase::Due).then_some(self.again)

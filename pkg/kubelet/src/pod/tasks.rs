@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::access::Pods;
-use super::entry::{Latest, PodEntry};
+use super::entry::{LatestPod, PodEntry};
 use super::files::{PodFiles, read_json, replace};
 use super::shared::{Config, Shared};
 use super::view::PodView;
@@ -141,7 +141,7 @@ impl PodTasks {
                 return;
             }
         };
-        let latest = Latest {
+        let latest = LatestPod {
             object: object.clone(),
             view: view.clone(),
         };
@@ -190,11 +190,11 @@ impl PodTasks {
         if let (Some(object), Some(mut view)) = (object, view) {
             view.deletion = Some(GRACE_GONE);
             let (object, view) = (Arc::new(object), Arc::new(view));
-            self.start(files, Latest { object, view });
+            self.start(files, LatestPod { object, view });
         }
     }
 
-    fn start(&mut self, files: PodFiles, latest: Latest) {
+    fn start(&mut self, files: PodFiles, latest: LatestPod) {
         let created = files
             .create()
             .and_then(|()| replace(&files.object(), &serde_json::to_vec(&*latest.object)?));

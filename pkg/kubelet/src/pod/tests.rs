@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::plan::{Operation, is_started, plan};
-use super::state::{PodState, Refusal, Run, StopSignal, later};
+use super::state::{PodState, Run, StartRejection, StopSignal, later};
 use super::status::status;
 use super::transition::{ContainerExit, Notice, Observation, StartError, StartedContainer};
 use super::view::tests::view;
@@ -399,7 +399,7 @@ fn a_missing_object_is_named_and_its_arrival_starts_the_container() {
     let mut pod = Simulation::new(web(json!({})));
     pod.complete(&Operation::WriteVolumes, true);
     pod.complete(&Operation::Connect, true);
-    let refusal = Refusal {
+    let refusal = StartRejection {
         reason: "CreateContainerConfigError".to_string(),
         message: "configmap \"conf\" not found".to_string(),
     };

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 
 use super::plan::{Operation, StopReason, is_ending};
 use super::state::{
-    ContainerState, Hook, PodFailure, PodState, Refusal, Run, Running, Step, Stop, Termination, later,
-    restarts, seconds,
+    ContainerState, Hook, PodFailure, PodState, RetriedAction, Run, Running, StartRejection, Stop,
+    Termination, later, restarts, seconds,
 };
 use super::view::{Container, ContainerKind, PodView, ProbeKind};
 
@@ -45,7 +45,7 @@ pub(crate) struct StartedContainer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartError {
     /// The container cannot start like this.
-    Refused(Refusal),
+    Refused(StartRejection),
     /// It was tried.
     Failed(String),
 }
@@ -287,7 +287,7 @@ pub(crate) fn pod_text(view: &PodView) -> String {
     format!("{}_{}({})", view.key.name, view.key.namespace, view.uid)
 }
 
-impl Step {
+impl RetriedAction {
     fn take(&mut self, result: Result<(), String>, now: Timestamp, reason: &'static str) -> Option<Notice> {
         self.ended(result.is_ok(), now);
         result.err().map(|why| Notice::of_pod(reason, why))

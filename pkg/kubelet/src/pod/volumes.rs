@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
-use super::environment::Surroundings;
+use super::environment::PodContext;
 use super::view::{Container, DownwardApi, ObjectFiles, Projection, Source, TokenFile, Volume};
 
 /// 0644
@@ -22,7 +22,7 @@ pub(crate) struct VolumeFile {
 /// The files of a volume; `None` if it does not show objects.
 pub(crate) fn files(
     volume: &Volume,
-    surroundings: &Surroundings<'_>,
+    context: &PodContext<'_>,
     tokens: &Tokens,
 ) -> Result<Option<Files>, String> {
     let mut files = Files::new();
@@ -45,14 +45,14 @@ pub(crate) fn files(
     for source in sources {
         if let Some(given) = &source.config_map {
             let of = Source::ConfigMap(given.name.clone());
-            add_object(&of, given, mode, surroundings, &mut files)?;
+            add_object(&of, given, mode, context, &mut files)?;
         }
         if let Some(given) = &source.secret {
             let of = Source::Secret(given.name.clone());
-            add_object(&of, given, mode, surroundings, &mut files)?;
+            add_object(&of, given, mode, context, &mut files)?;
         }
         if let Some(given) = &source.downward_api {
-            add_fields(given, mode, surroundings, &mut files)?;
+            add_fields(given, mode, context, &mut files)?;
         }
         if let Some(token) = &source.service_account_token
             && let Some(text) = tokens.get(token)
@@ -86,10 +86,10 @@ fn add_object(
     source: &Source,
     given: &ObjectFiles,
     mode: Option<u32>,
-    surroundings: &Surroundings<'_>,
+    context: &PodContext<'_>,
     files: &mut Files,
 ) -> Result<(), String> {
-    let Some(content) = surroundings.content(source, given.optional)? else {
+    let Some(content) = context.content(source, given.optional)? else {
         return Ok(());
     };
     let mode = given.default_mode.or(mode);
@@ -117,13 +117,13 @@ fn add_object(
 fn add_fields(
     given: &DownwardApi,
     mode: Option<u32>,
-    surroundings: &Surroundings<'_>,
+    context: &PodContext<'_>,
     files: &mut Files,
 ) -> Result<(), String> {
     for item in &given.items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(field), _) => surroundings.field(field)?,
-            (None, Some(resource)) => surroundings.resource(&Container::default(), resource)?,
+            (Some(field), _) => context.field(field)?,
+            (None, Some(resource)) => context.resource(&Container::default(), resource)?,
             (None, None) => continue,
         };
         let mode = item.mode.or(given.default_mode).or(mode);
@@ -137,7 +137,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::environment::Capacity;
-    use super::super::sources::{Content, Found, Sources};
+    use super::super::sources::{Content, SourceState, Sources};
     use super::super::view::tests::view;
     use super::*;
 
@@ -152,13 +152,13 @@ mod tests {
         let sources: Sources = [
             (
                 Source::ConfigMap("conf".to_string()),
-                Found::Content(content.clone()),
+                SourceState::Content(content.clone()),
             ),
-            (Source::Secret("tls".to_string()), Found::Content(content)),
-            (Source::ConfigMap("gone".to_string()), Found::Missing),
+            (Source::Secret("tls".to_string()), SourceState::Content(content)),
+            (Source::ConfigMap("gone".to_string()), SourceState::Missing),
         ]
         .into();
-        let surroundings = Surroundings {
+        let context = PodContext {
             view: &view,
             pod_ips: &[],
             node_ips: &[],
@@ -166,7 +166,7 @@ mod tests {
             sources: &sources,
         };
         let tokens = tokens_needed(&view.spec.volumes).map(|token| (token.clone(), "jwt".to_string()));
-        let found = files(&view.spec.volumes[0], &surroundings, &tokens.collect())?;
+        let found = files(&view.spec.volumes[0], &context, &tokens.collect())?;
         let line = |(path, file): (&String, &VolumeFile)| {
             format!(
                 "{path} {:o} {}",

@@ -16,7 +16,7 @@ use svcnet_runtime::{Change, Context, Health, Informers, WholeObject};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::entry::{Latest, PodEntry};
+use super::entry::{LatestPod, PodEntry};
 use super::files::PodFiles;
 use super::shared::{Config, Lab, Shared};
 use super::view::PodView;
@@ -201,7 +201,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     let view = Arc::new(PodView::of(&object).unwrap());
     let files = PodFiles::new(&context.run_dir, &view.uid);
     files.create().unwrap();
-    let latest = Latest {
+    let latest = LatestPod {
         object: Arc::new(object),
         view: view.clone(),
     };

@@ -18,7 +18,7 @@ use super::program::Streams;
 const READ_MAX: usize = 16 << 10;
 
 /// The supervisor's ends of a container's streams.
-pub(super) enum Ends {
+pub(super) enum StdioEnds {
     Separate {
         input: Option<OwnedFd>,
         output: OwnedFd,
@@ -28,7 +28,7 @@ pub(super) enum Ends {
     Terminal(UnixStream),
 }
 
-impl Ends {
+impl StdioEnds {
     pub(super) fn new(terminal: bool, stdin: bool) -> io::Result<(Streams, Self)> {
         if terminal {
             let (theirs, ours) = UnixStream::pair()?;

@@ -121,11 +121,11 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
 
     let opened = open(&root)?;
     for (volume, of) in volumes.into_iter().zip(&spec.mounts) {
-        place(&opened, &of.to, of.from.is_dir())
-            .and_then(|place| Ok(volume.attach(place)?))
+        mount_point(&opened, &of.to, of.from.is_dir())
+            .and_then(|target| Ok(volume.attach(target)?))
             .with_context(|| format!("mount {} at {}", of.from.display(), of.to.display()))?;
     }
-    place(&opened, &spec.working_dir, true)
+    mount_point(&opened, &spec.working_dir, true)
         .with_context(|| format!("create the working directory {}", spec.working_dir.display()))?;
     if spec.read_only_root {
         for path in programs.iter().chain([&root]) {
@@ -179,7 +179,7 @@ fn prepare_overlays(directory: &Directory) -> anyhow::Result<()> {
     Ok(chdir(directory.path())?)
 }
 
-/// Shows the directories of `lower` at a place. Changes go to `writes/NAME`.
+/// Shows the directories of `lower` at a mount point. Changes go to `writes/NAME`.
 fn mount_overlay(name: &str, lower: &str, to: &Path) -> anyhow::Result<()> {
     let (upper, work) = (format!("writes/{name}/upper"), format!("writes/{name}/work"));
     for path in [to, Path::new(&upper), Path::new(&work)] {
@@ -310,14 +310,14 @@ fn mount_system(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<
     )?)
 }
 
-/// Opens a place for a mount, without access to its content.
+/// Opens a mount point, without access to its content.
 pub(super) fn open(path: &Path) -> nix::Result<OwnedFd> {
     nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
 }
 
 /// Opens a path of the container, and creates what is missing of it. Symbolic links, which an earlier container may have left in a volume,
 /// do not lead out of the root.
-fn place(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Result<OwnedFd> {
+fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);

@@ -24,7 +24,7 @@ use svcnet_netlink::{descriptors, memory, process, sysctl};
 
 use super::directory::{Directory, Record};
 use super::log::Log;
-use super::output::{Attached, Ends, Output};
+use super::output::{Attached, Output, StdioEnds};
 use super::program::{self, Program, Streams};
 use super::protocol::Request;
 use crate::container::Exit;
@@ -352,10 +352,10 @@ fn block_signals() -> nix::Result<SignalFd> {
 }
 
 /// Starts the first process. All later children of this process are in its process namespace too.
-fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pid, Ends)> {
+fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pid, StdioEnds)> {
     unshare(CloneFlags::CLONE_NEWPID).context("create a process namespace")?;
     let (errors, report) = pipe2(OFlag::O_CLOEXEC)?;
-    let (streams, ends) = Ends::new(record.spec.terminal, record.spec.stdin)?;
+    let (streams, ends) = StdioEnds::new(record.spec.terminal, record.spec.stdin)?;
     let program = Program {
         record,
         command: &record.spec.command,

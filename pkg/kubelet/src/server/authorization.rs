@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use svcnet_runtime::reason;
 use tokio::time::timeout;
 
-use super::request::Refusal;
+use super::request::ErrorResponse;
 
 const REVIEW: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 const REVIEW_MAX: Duration = Duration::from_secs(5);
@@ -43,15 +43,15 @@ pub(super) struct Authorizer {
 
 impl Authorizer {
     /// Fails with 401 without a user, and with 403 without the right.
-    pub(super) async fn check(&self, user: Option<&User>, verb: &str) -> Result<(), Refusal> {
-        let user = user.ok_or_else(|| Refusal::new(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
+    pub(super) async fn check(&self, user: Option<&User>, verb: &str) -> Result<(), ErrorResponse> {
+        let user = user.ok_or_else(|| ErrorResponse::new(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
         let answer = timeout(REVIEW_MAX, self.review(user, verb)).await;
         let failed = |why: &str| {
             let why = format!(
                 "cannot ask the API server whether {} may do this: {why}",
                 user.name
             );
-            Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+            ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, why)
         };
         let review = answer.map_err(|_| failed("no answer"))?;
         let review = review.map_err(|error| failed(&reason(&*error)))?;
@@ -62,7 +62,7 @@ impl Authorizer {
             "Forbidden (user={}, verb={verb}, resource=nodes, subresource=proxy)",
             user.name
         );
-        Err(Refusal::new(StatusCode::FORBIDDEN, why))
+        Err(ErrorResponse::new(StatusCode::FORBIDDEN, why))
     }
 
     async fn review(&self, user: &User, verb: &str) -> anyhow::Result<Value> {

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::authorization::{Authorizer, User};
 use super::command::{self, ClientStreams, Version};
-use super::request::{Refusal, Request, Session};
+use super::request::{ErrorResponse, Request, Session};
 use super::{port_forward, spdy, websocket};
 use crate::container::{AccessError, PodAccess};
 
@@ -52,7 +52,7 @@ pub(super) struct Handler {
 
 /// The protocol that both sides speak from then on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Agreement {
+struct NegotiatedProtocol {
     headers: HeaderMap,
     is_websocket: bool,
     version: Version,
@@ -66,7 +66,7 @@ impl Handler {
         permit: Permit,
     ) -> Result<Response<Body>, Infallible> {
         let answer = self.try_answer(request, user, permit).await;
-        Ok(answer.unwrap_or_else(|Refusal { status, why }| {
+        Ok(answer.unwrap_or_else(|ErrorResponse { status, why }| {
             let mut response = text(format!("{why}\n"));
             *response.status_mut() = status;
             response
@@ -78,7 +78,7 @@ impl Handler {
         request: http::Request<Incoming>,
         user: Option<&User>,
         permit: Permit,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, ErrorResponse> {
         let uri = request.uri();
         let asked = Request::parse(uri.path(), uri.query().unwrap_or_default(), Timestamp::now());
         // Who may do nothing learns nothing about paths.
@@ -109,8 +109,8 @@ impl Handler {
         mut request: http::Request<Incoming>,
         session: Session,
         permit: Permit,
-    ) -> Result<Response<Body>, Refusal> {
-        let Agreement {
+    ) -> Result<Response<Body>, ErrorResponse> {
+        let NegotiatedProtocol {
             headers,
             is_websocket,
             version,
@@ -164,10 +164,10 @@ impl Session {
 }
 
 /// Chooses a protocol that both sides speak. kubectl tries another one after any refusal.
-fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Agreement, Refusal> {
+fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<NegotiatedProtocol, ErrorResponse> {
     let headers = request.headers();
     let handshake = svcnet_websocket::handshake(request.method(), headers);
-    if let Some(handshake) = handshake.map_err(|error| Refusal::bad_request(error.to_string()))? {
+    if let Some(handshake) = handshake.map_err(|error| ErrorResponse::bad_request(error.to_string()))? {
         let ours = if is_port_forward {
             &[PORT_FORWARD][..]
         } else {
@@ -175,7 +175,7 @@ fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Agreeme
         };
         let offered: Vec<&str> = handshake.protocols.iter().map(String::as_str).collect();
         let protocol = choose(&offered, ours)?;
-        return Ok(Agreement {
+        return Ok(NegotiatedProtocol {
             headers: handshake.accept(protocol),
             is_websocket: true,
             version: Version::of(protocol.unwrap_or_default()),
@@ -184,7 +184,7 @@ fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Agreeme
     let upgrade = headers.get(UPGRADE).and_then(|value| value.to_str().ok());
     if !upgrade.is_some_and(|protocol| protocol.eq_ignore_ascii_case(SPDY)) {
         let why = "this needs an upgrade of the connection to a WebSocket or to SPDY/3.1";
-        return Err(Refusal::bad_request(why));
+        return Err(ErrorResponse::bad_request(why));
     }
     let offered = headers.get_all(SPDY_PROTOCOL).into_iter();
     let offered = offered
@@ -203,7 +203,7 @@ fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Agreeme
     if let Some(protocol) = protocol {
         headers.insert(SPDY_PROTOCOL, HeaderValue::from_static(protocol));
     }
-    Ok(Agreement {
+    Ok(NegotiatedProtocol {
         headers,
         is_websocket: false,
         version: Version::of(protocol.unwrap_or_default()),
@@ -211,7 +211,7 @@ fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Agreeme
 }
 
 /// The client's first protocol that this side speaks. `None` for a client that names none.
-fn choose(offered: &[&str], ours: &[&'static str]) -> Result<Option<&'static str>, Refusal> {
+fn choose(offered: &[&str], ours: &[&'static str]) -> Result<Option<&'static str>, ErrorResponse> {
     let mut common = offered
         .iter()
         .filter_map(|name| ours.iter().find(|ours| *ours == name));
@@ -224,18 +224,18 @@ fn choose(offered: &[&str], ours: &[&'static str]) -> Result<Option<&'static str
                 offered.join(", "),
                 ours.join(", ")
             );
-            Err(Refusal::new(StatusCode::FORBIDDEN, why))
+            Err(ErrorResponse::new(StatusCode::FORBIDDEN, why))
         }
     }
 }
 
-fn refusal(error: AccessError) -> Refusal {
+fn refusal(error: AccessError) -> ErrorResponse {
     let status = match &error {
         AccessError::NotFound(_) => StatusCode::NOT_FOUND,
         AccessError::BadRequest(_) => StatusCode::BAD_REQUEST,
         AccessError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    Refusal::new(status, format!("{error:#}"))
+    ErrorResponse::new(status, format!("{error:#}"))
 }
 
 fn text(text: impl Into<Bytes>) -> Response<Body> {

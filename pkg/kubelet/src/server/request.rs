@@ -30,12 +30,12 @@ pub(super) enum Session {
 
 /// A response without the expected content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ErrorResponse {
     pub(super) status: StatusCode,
     pub(super) why: String,
 }
 
-impl Refusal {
+impl ErrorResponse {
     pub(super) fn new(status: StatusCode, why: impl Into<String>) -> Self {
         Self {
             status,
@@ -49,7 +49,7 @@ impl Refusal {
 }
 
 impl Request {
-    pub(super) fn parse(path: &str, query: &str, now: Timestamp) -> Result<Self, Refusal> {
+    pub(super) fn parse(path: &str, query: &str, now: Timestamp) -> Result<Self, ErrorResponse> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let query = Query::parse(query);
         let container = |namespace: &str, pod: &str, uid: Option<&str>, container: &str| ContainerRef {
@@ -77,7 +77,7 @@ impl Request {
                     pod: pod.to_string(),
                 }))
             }
-            _ => Err(Refusal::new(StatusCode::NOT_FOUND, "404 page not found")),
+            _ => Err(ErrorResponse::new(StatusCode::NOT_FOUND, "404 page not found")),
         }
     }
 
@@ -110,7 +110,7 @@ impl Query {
         matches!(self.get(name), Some("1" | "true"))
     }
 
-    fn command(&self, action: &str, of: ContainerRef) -> Result<Request, Refusal> {
+    fn command(&self, action: &str, of: ContainerRef) -> Result<Request, ErrorResponse> {
         let terminal = self.is_set("tty");
         let io = Io {
             stdin: self.is_set("input"),
@@ -120,7 +120,7 @@ impl Query {
             terminal,
         };
         if !(io.stdin || io.stdout || io.stderr) {
-            return Err(Refusal::bad_request(
+            return Err(ErrorResponse::bad_request(
                 "you must specify at least 1 of stdin, stdout, stderr",
             ));
         }
@@ -129,18 +129,18 @@ impl Query {
             _ => Command::Exec(self.all("command").map(str::to_string).collect()),
         };
         if command == Command::Exec(Vec::new()) {
-            return Err(Refusal::bad_request("you must specify a command"));
+            return Err(ErrorResponse::bad_request("you must specify a command"));
         }
         Ok(Request::Session(Session::Command { of, command, io }))
     }
 
-    fn log_options(&self, now: Timestamp) -> Result<LogOptions, Refusal> {
+    fn log_options(&self, now: Timestamp) -> Result<LogOptions, ErrorResponse> {
         let number = |name: &str| {
             let value = self.get(name).map(str::parse::<u64>).transpose();
-            value.map_err(|_| Refusal::bad_request(format!("{name} must be a number")))
+            value.map_err(|_| ErrorResponse::bad_request(format!("{name} must be a number")))
         };
         let time = self.get("sinceTime").map(str::parse::<Timestamp>).transpose();
-        let time = time.map_err(|_| Refusal::bad_request("sinceTime must be a time as in RFC 3339"))?;
+        let time = time.map_err(|_| ErrorResponse::bad_request("sinceTime must be a time as in RFC 3339"))?;
         let ago = number("sinceSeconds")?.map(|seconds| {
             let ago = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
             now.checked_sub(ago).unwrap_or(Timestamp::MIN)

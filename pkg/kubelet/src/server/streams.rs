@@ -40,7 +40,7 @@ pub(super) enum Frame {
 /// The client has closed the stream or the connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the client has gone")]
-pub(super) struct Gone;
+pub(super) struct StreamClosed;
 
 /// What this server sends on a stream.
 #[derive(Debug, Clone)]
@@ -52,12 +52,12 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) async fn send(&self, bytes: impl Into<Bytes>) -> Result<(), Gone> {
+    pub(super) async fn send(&self, bytes: impl Into<Bytes>) -> Result<(), StreamClosed> {
         if *self.is_reset.borrow() {
-            return Err(Gone);
+            return Err(StreamClosed);
         }
         let frame = Frame::Data(self.stream, bytes.into());
-        self.frames.send(frame).await.map_err(|_| Gone)
+        self.frames.send(frame).await.map_err(|_| StreamClosed)
     }
 
     pub(super) async fn end(&self) {

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 
 use super::{
-    Connections, Destination, Flags, Forward, Identity, Info, Op, Persistence, Service, Timeouts, Virtual,
+    Connections, Destination, Flags, Forward, Identity, Info, Operation, Persistence, Service, Timeouts,
+    Virtual,
 };
 use crate::attr::{Reader, Writer, text};
 use crate::genl;
@@ -91,27 +92,27 @@ pub(super) fn set_timeouts(family: u16, timeouts: Timeouts) -> Vec<u8> {
     })
 }
 
-pub(super) fn op(family: u16, op: &Op, flags: u16) -> Vec<u8> {
+pub(super) fn op(family: u16, op: &Operation, flags: u16) -> Vec<u8> {
     let command = match op {
-        Op::AddService(_) => NEW_SERVICE,
-        Op::SetService(_) => SET_SERVICE,
-        Op::DeleteService(_) => DEL_SERVICE,
-        Op::AddDestination(..) => NEW_DEST,
-        Op::SetDestination(..) => SET_DEST,
-        Op::DeleteDestination(..) => DEL_DEST,
+        Operation::AddService(_) => NEW_SERVICE,
+        Operation::SetService(_) => SET_SERVICE,
+        Operation::DeleteService(_) => DEL_SERVICE,
+        Operation::AddDestination(..) => NEW_DEST,
+        Operation::SetDestination(..) => SET_DEST,
+        Operation::DeleteDestination(..) => DEL_DEST,
     };
     genl::message(family, (command, VERSION), flags, |w| match op {
-        Op::AddService(service) | Op::SetService(service) => {
+        Operation::AddService(service) | Operation::SetService(service) => {
             w.nest(command::SERVICE, |w| write_service(w, service));
         }
-        Op::DeleteService(of) => {
+        Operation::DeleteService(of) => {
             w.nest(command::SERVICE, |w| identity(w, *of));
         }
-        Op::AddDestination(of, to) | Op::SetDestination(of, to) => {
+        Operation::AddDestination(of, to) | Operation::SetDestination(of, to) => {
             w.nest(command::SERVICE, |w| identity(w, *of));
             w.nest(command::DEST, |w| write_destination(w, to));
         }
-        Op::DeleteDestination(of, at) => {
+        Operation::DeleteDestination(of, at) => {
             w.nest(command::SERVICE, |w| identity(w, *of));
             w.nest(command::DEST, |w| destination_at(w, *at));
         }
@@ -196,9 +197,9 @@ fn write_destination(w: &mut Writer<'_>, to: &Destination) {
 }
 
 /// The attributes of a message, by the width of their values.
-struct Values<'a>(Reader<'a>);
+struct Attributes<'a>(Reader<'a>);
 
-impl Values<'_> {
+impl Attributes<'_> {
     fn host16(&self, kind: u16) -> Option<u16> {
         Some(u16::from_ne_bytes(self.0.find(kind)?.try_into().ok()?))
     }
@@ -225,7 +226,7 @@ impl Values<'_> {
 }
 
 pub(super) fn read_info(body: &[u8]) -> Option<Info> {
-    let values = Values(Reader::new(body));
+    let values = Attributes(Reader::new(body));
     let [_, major, minor, patch] = values.host32(info::VERSION)?.to_be_bytes();
     Some(Info {
         version: (major, minor, patch),
@@ -235,7 +236,7 @@ pub(super) fn read_info(body: &[u8]) -> Option<Info> {
 
 /// The timeouts. A kernel without one of the protocols leaves it out.
 pub(super) fn read_timeouts(body: &[u8]) -> Option<Timeouts> {
-    let values = Values(Reader::new(body));
+    let values = Attributes(Reader::new(body));
     let timeouts = Timeouts {
         tcp: values.host32(command::TIMEOUT_TCP).unwrap_or(0),
         tcp_fin: values.host32(command::TIMEOUT_TCP_FIN).unwrap_or(0),
@@ -245,7 +246,7 @@ pub(super) fn read_timeouts(body: &[u8]) -> Option<Timeouts> {
 }
 
 pub(super) fn read_service(body: &[u8]) -> Option<Service> {
-    let values = Values(Reader::new(Reader::new(body).find(command::SERVICE)?));
+    let values = Attributes(Reader::new(Reader::new(body).find(command::SERVICE)?));
     let family = values.family(service::AF)?;
     let identity = match values.host32(service::FWMARK) {
         Some(mark) if mark != 0 => Identity::Mark { family, mark },
@@ -275,7 +276,7 @@ pub(super) fn read_service(body: &[u8]) -> Option<Service> {
 }
 
 pub(super) fn read_destination(body: &[u8], of: Family) -> Option<(Destination, Connections)> {
-    let values = Values(Reader::new(Reader::new(body).find(command::DEST)?));
+    let values = Attributes(Reader::new(Reader::new(body).find(command::DEST)?));
     // Kernels before 3.18 leave it out; it is that of the service.
     let family = values.family(dest::ADDR_FAMILY).unwrap_or(of);
     let at = SocketAddr::new(values.address(dest::ADDR, family)?, values.port(dest::PORT)?);

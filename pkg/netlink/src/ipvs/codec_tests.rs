@@ -47,7 +47,7 @@ fn messages_are_what_the_kernel_reads() {
     let mut expected = expected;
     let length = u8::try_from(expected.len()).unwrap();
     (expected[0], expected[20]) = (length, length - 20);
-    assert_eq!(op(0x1c, &Op::AddService(service), NLM_F_ACK), expected);
+    assert_eq!(op(0x1c, &Operation::AddService(service), NLM_F_ACK), expected);
 
     let to = Destination::masquerade("[fd00::5]:8080".parse().unwrap(), 3);
     #[rustfmt::skip]
@@ -70,7 +70,7 @@ fn messages_are_what_the_kernel_reads() {
         &[8, 0, 6, 0, 0, 0, 0, 0],
     ].concat();
     expected[0] = u8::try_from(expected.len()).unwrap();
-    let message = op(0x1c, &Op::SetDestination(at("[fd00::1]:53", 17), to), 0);
+    let message = op(0x1c, &Operation::SetDestination(at("[fd00::1]:53", 17), to), 0);
     assert_eq!(message, expected);
 }
 
@@ -83,7 +83,7 @@ fn netmasks_are_masks_for_ipv4_and_lengths_for_ipv6() {
             flags: Flags::default(),
             persistence,
         };
-        let message = op(1, &Op::AddService(service), 0);
+        let message = op(1, &Operation::AddService(service), 0);
         let body = Reader::new(&message[HEADERS..]).find(command::SERVICE).unwrap();
         Reader::new(body).find(service::NETMASK).unwrap().to_vec()
     };
@@ -104,7 +104,7 @@ fn truncated_messages_are_not_read() {
         flags: Flags::SCHED_1,
         persistence: None,
     };
-    let message = op(1, &Op::AddService(service.clone()), 0);
+    let message = op(1, &Operation::AddService(service.clone()), 0);
     let body = &message[HEADERS..];
     assert_eq!(read_service(body), Some(service));
     for length in 0..body.len() {
@@ -136,7 +136,7 @@ proptest! {
             flags: Flags(flags << 2),
             persistence: seconds.map(|seconds| Persistence { seconds, prefix }),
         };
-        let message = op(1, &Op::SetService(service.clone()), 0);
+        let message = op(1, &Operation::SetService(service.clone()), 0);
         prop_assert_eq!(read_service(&message[HEADERS..]), Some(service));
     }
 
@@ -150,7 +150,7 @@ proptest! {
         // Addresses in a message have no scope and flow.
         let at = SocketAddr::new(at.ip(), at.port());
         let to = Destination { weight, upper: bounds.0, lower: bounds.1, ..Destination::masquerade(at, 0) };
-        let message = op(1, &Op::AddDestination(identity, to), 0);
+        let message = op(1, &Operation::AddDestination(identity, to), 0);
         let read = read_destination(&message[HEADERS..], Family::Ip);
         prop_assert_eq!(read, Some((to, Connections::default())));
     }

@@ -1,6 +1,6 @@
 //! IPVS, the kernel's load balancer, over generic netlink. Numbers as in `include/uapi/linux/ip_vs.h`.
 //!
-//! - [`Service`] and [`Destination`] are values; [`Op`] is one change.
+//! - [`Service`] and [`Destination`] are values; [`Operation`] is one change.
 //! - [`Socket::apply`] applies changes in order; IPVS has no transactions.
 //! - [`Socket::services`] and [`Socket::destinations`] read back.
 //!
@@ -33,7 +33,7 @@ pub(crate) fn read_any(body: &[u8]) {
     _ = (codec::read_info(body), codec::read_timeouts(body));
     if let Some(service) = codec::read_service(body) {
         codec::get_destinations(1, service.identity);
-        codec::op(1, &Op::AddService(service), 0);
+        codec::op(1, &Operation::AddService(service), 0);
     }
     for family in [Family::Ip, Family::Ip6] {
         _ = codec::read_destination(body, family);
@@ -200,7 +200,7 @@ pub struct Timeouts {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Op {
+pub enum Operation {
     AddService(Service),
     /// Keeps the service's destinations and connections.
     SetService(Service),
@@ -211,7 +211,10 @@ pub enum Op {
     DeleteDestination(Identity, SocketAddr),
 }
 
-impl Op {
+#[deprecated = "renamed to `Operation`"]
+pub type Op = Operation;
+
+impl Operation {
     /// The service that it changes.
     pub fn identity(&self) -> Identity {
         match self {
@@ -224,7 +227,7 @@ impl Op {
     }
 }
 
-impl fmt::Display for Op {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AddService(service) => write!(f, "add service {service}"),
@@ -290,7 +293,7 @@ impl Socket {
 
     /// Applies changes in order, and returns the number of bytes sent. After a change that the kernel refuses, later ones may
     /// still be applied.
-    pub fn apply(&mut self, ops: &[Op]) -> Result<usize, Error> {
+    pub fn apply(&mut self, ops: &[Operation]) -> Result<usize, Error> {
         let mut bytes = 0;
         for chunk in ops.chunks(REQUESTS_AT_ONCE) {
             let last = chunk.len() - 1;
@@ -299,7 +302,7 @@ impl Socket {
             let requests: Vec<_> = requests
                 .map(|(index, op)| codec::op(self.family, op, flags(index)))
                 .collect();
-            let what = |index| chunk.get(index).map_or_else(String::new, Op::to_string);
+            let what = |index| chunk.get(index).map_or_else(String::new, Operation::to_string);
             bytes += self.socket.request_all(&requests, what)?;
         }
         Ok(bytes)

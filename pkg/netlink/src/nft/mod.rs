@@ -54,6 +54,9 @@ pub use object::{
 pub use rule::{EtherType, Rule};
 pub use ruleset::Ruleset;
 pub use socket::{Error, Socket};
-pub use trace::{Decision, Packet, Step, Tracer};
+pub use trace::{Decision, Packet, TraceEvent, Tracer};
 pub use userdata::{TypeOf, comment_kept};
 pub use watch::{Event, Watch};
+
+#[deprecated = "renamed to `TraceEvent`"]
+pub type Step = TraceEvent;

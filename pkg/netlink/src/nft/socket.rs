@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use super::batch::{self, Batch, Message, SUBSYSTEM, request};
 use super::uapi::*;
 use crate::attr::Reader;
-use crate::exchange::{Exchange, Failure, Received, messages};
+use crate::exchange::{Exchange, Failure, RawMessage, messages};
 
 /// Attempts at an interrupted dump or a busy commit.
 const ATTEMPTS_MAX: u32 = 20;
@@ -156,7 +156,7 @@ impl Socket {
         &mut self,
         request: &mut [u8],
         what: &str,
-        answer: impl Fn(&Received<'_>) -> Option<T>,
+        answer: impl Fn(&RawMessage<'_>) -> Option<T>,
     ) -> Result<T, Error> {
         let outcome = self.exchange.ask(request, |index, message| {
             let refusal = message.refusal(index).map(Err);

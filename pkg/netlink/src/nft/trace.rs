@@ -28,7 +28,7 @@ pub enum Decision {
 
 /// A step of a traced packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct TraceEvent {
     pub table: Table,
     pub chain: String,
     pub by: Decision,
@@ -67,7 +67,7 @@ impl Tracer {
     }
 
     /// Passes all pending steps to `each`; does not wait.
-    pub fn drain(&mut self, mut each: impl FnMut(Step)) -> Result<(), Error> {
+    pub fn drain(&mut self, mut each: impl FnMut(TraceEvent)) -> Result<(), Error> {
         // After an overrun the steps that follow are still useful.
         let drained = self.0.drain(|message| {
             let trace = message.filter(|message| message.kind == TRACE);
@@ -81,7 +81,7 @@ impl Tracer {
 }
 
 /// Reads the body of a trace message; none for the end of a chain that a rule jumped to.
-fn read(body: &[u8]) -> Option<Step> {
+fn read(body: &[u8]) -> Option<TraceEvent> {
     const POLICY: u32 = 1;
     const RULE: u32 = 3;
     let attributes = Reader::new(body.get(MESSAGE_HEADER - NLMSG_HEADER..)?);
@@ -97,7 +97,7 @@ fn read(body: &[u8]) -> Option<Step> {
     let ends = code.cast_signed() >= 0;
     let network = attributes.find(NFTA_TRACE_NETWORK_HEADER).unwrap_or_default();
     let transport = attributes.find(NFTA_TRACE_TRANSPORT_HEADER).unwrap_or_default();
-    Some(Step {
+    Some(TraceEvent {
         table: Table::read(*body.first()?, attributes.text(NFTA_TRACE_TABLE)?)?,
         chain: attributes.text(NFTA_TRACE_CHAIN)?.to_string(),
         by,

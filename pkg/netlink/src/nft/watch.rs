@@ -9,7 +9,7 @@ use super::object::Table;
 use super::socket::Error;
 use super::uapi::*;
 use crate::attr::Reader;
-use crate::exchange::{NLMSG_HEADER, Received};
+use crate::exchange::{NLMSG_HEADER, RawMessage};
 use crate::notifications::Subscription;
 
 /// `NFNLGRP_NFTABLES`
@@ -66,7 +66,7 @@ impl AsFd for Watch {
     }
 }
 
-fn read(message: &Received<'_>) -> Option<Event> {
+fn read(message: &RawMessage<'_>) -> Option<Event> {
     /// `NFT_MSG_NEWGEN`, which ends each transaction and belongs to no table.
     const NEW_GENERATION: u16 = 15;
     if message.kind & 0xff00 != SUBSYSTEM || message.kind & 0xff == NEW_GENERATION {

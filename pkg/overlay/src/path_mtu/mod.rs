@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use echo::{Encapsulated, ProbePath};
-use search::{Outcome, Search, Step};
+use search::{Outcome, Search, SearchProgress};
 
 use crate::desired::Facts;
 use crate::status::Checksums;
@@ -259,18 +259,18 @@ impl Task {
                 continue;
             };
             let step = match peer.search.take() {
-                None => Step::Round(Search::new(peer.target.size, peer.target.path.floor())),
+                None => SearchProgress::Round(Search::new(peer.target.size, peer.target.path.floor())),
                 Some((number, search)) => {
                     self.rounds.remove(&number);
                     search.end_round()
                 }
             };
             let pause = match step {
-                Step::Round(search) => {
+                SearchProgress::Round(search) => {
                     self.send(&name, search);
                     ROUND
                 }
-                Step::Done(outcome) => self.report(&name, outcome).await,
+                SearchProgress::Done(outcome) => self.report(&name, outcome).await,
             };
             if let Some(peer) = self.peers.get_mut(&name) {
                 peer.due = now + pause;

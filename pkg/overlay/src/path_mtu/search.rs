@@ -15,7 +15,7 @@ pub(crate) enum Outcome {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum SearchProgress {
     Round(Search),
     Done(Outcome),
 }
@@ -83,10 +83,10 @@ impl Search {
     }
 
     /// Call when no more answers are expected.
-    pub(crate) fn end_round(mut self) -> Step {
+    pub(crate) fn end_round(mut self) -> SearchProgress {
         let best = self.best.take();
         self.stage = match (self.stage, best) {
-            (SearchStage::Whole { .. }, Some(_)) => return Step::Done(Outcome::Whole),
+            (SearchStage::Whole { .. }, Some(_)) => return SearchProgress::Done(Outcome::Whole),
             (SearchStage::Whole { tries }, None) if tries < TRIES => SearchStage::Whole { tries: tries + 1 },
             (SearchStage::Whole { .. }, None) => SearchStage::Smallest { tries: 1 },
             (SearchStage::Smallest { .. }, Some(_)) => SearchStage::Between {
@@ -96,9 +96,9 @@ impl Search {
             (SearchStage::Smallest { tries }, None) if tries < TRIES => {
                 SearchStage::Smallest { tries: tries + 1 }
             }
-            (SearchStage::Smallest { .. }, None) => return Step::Done(Outcome::Silent),
+            (SearchStage::Smallest { .. }, None) => return SearchProgress::Done(Outcome::Silent),
             (SearchStage::Between { .. }, Some(best)) if best >= self.whole => {
-                return Step::Done(Outcome::Whole);
+                return SearchProgress::Done(Outcome::Whole);
             }
             (SearchStage::Between { low, high }, best) => {
                 let passes = best.unwrap_or(low).max(low);
@@ -107,8 +107,10 @@ impl Search {
             }
         };
         match self.stage {
-            SearchStage::Between { low, high } if high <= low + 1 => Step::Done(Outcome::Limited(low)),
-            _ => Step::Round(self),
+            SearchStage::Between { low, high } if high <= low + 1 => {
+                SearchProgress::Done(Outcome::Limited(low))
+            }
+            _ => SearchProgress::Round(self),
         }
     }
 }
@@ -137,8 +139,8 @@ mod tests {
                 }
             }
             match search.end_round() {
-                Step::Done(outcome) => return (outcome, sent),
-                Step::Round(next) => search = next,
+                SearchProgress::Done(outcome) => return (outcome, sent),
+                SearchProgress::Round(next) => search = next,
             }
         }
     }

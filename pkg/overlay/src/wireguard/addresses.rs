@@ -9,7 +9,7 @@ use svcnet_api::types::PodCidr;
 const NODE_BITS: u8 = 22;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum AddressKind {
     /// Answers probes of the direct channel: 254.0.0.0/10.
     Direct,
     /// Answers probes of the relayed channel: 254.64.0.0/10.
@@ -18,7 +18,7 @@ pub(super) enum Purpose {
     Transit,
 }
 
-impl Purpose {
+impl AddressKind {
     /// The address of the node with this first pod CIDR.
     pub(super) fn address(self, pods: PodCidr) -> IpAddr {
         let net = pods.net();

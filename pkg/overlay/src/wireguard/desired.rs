@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use svcnet_api::wireguard::{PublicKey, Relay, VpnClient};
 use svcnet_netlink::underlay::IPV6_MTU_MIN;
 
-use super::addresses::Purpose;
+use super::addresses::AddressKind;
 use super::endpoints::{is_behind_router, is_foreign};
 use super::peer_state::{Carrier, Health, PeerState};
 use super::view::{Cluster, Member};
@@ -238,7 +238,7 @@ impl Peer<'_> {
 impl Desired {
     fn add_devices(&mut self, cluster: &Cluster, clients: &BTreeMap<&str, Vec<&VpnClient>>) {
         let pods = &cluster.own.pod_cidrs;
-        let mut add = |channel: Channel, purposes: &[Purpose]| {
+        let mut add = |channel: Channel, purposes: &[AddressKind]| {
             let shared = pods.iter().map(|cidr| IpNet::from(vxlan_address(*cidr)));
             let own = purposes
                 .iter()
@@ -248,10 +248,10 @@ impl Desired {
                 .ports
                 .insert(channel, channel.port(cluster.host.settings.port));
         };
-        add(Channel::Direct, &[Purpose::Direct, Purpose::Transit]);
+        add(Channel::Direct, &[AddressKind::Direct, AddressKind::Transit]);
         let has_flannel = |member: &Member| member.flannel.is_some_and(|flannel| flannel.v6.is_some());
         if !cluster.host.settings.is_relay && cluster.has_relay() || cluster.peers.values().any(has_flannel) {
-            add(Channel::Relayed, &[Purpose::Relayed]);
+            add(Channel::Relayed, &[AddressKind::Relayed]);
         }
         let Some(clients) = clients.get(cluster.host.name.as_str()) else {
             return;
@@ -331,13 +331,13 @@ impl Desired {
                 .chain(member.tunnel_address(purpose));
             networks.iter().copied().chain(hosts.map(IpNet::from))
         };
-        self.insert(Channel::Direct, key, initial, allowed(Purpose::Direct));
+        self.insert(Channel::Direct, key, initial, allowed(AddressKind::Direct));
         if let Some(transit) = cluster
             .relay_to(name)
-            .and(member.tunnel_address(Purpose::Transit))
+            .and(member.tunnel_address(AddressKind::Transit))
         {
             let endpoint = Endpoint::Fixed((transit, announced.relayed_port()).into());
-            self.insert(Channel::Relayed, key, endpoint, allowed(Purpose::Relayed));
+            self.insert(Channel::Relayed, key, endpoint, allowed(AddressKind::Relayed));
         }
     }
 
@@ -352,7 +352,7 @@ impl Desired {
         let direct = self.devices.entry(Channel::Direct).or_default();
         if let Some(next) = key.and_then(|key| direct.peers.get_mut(&key)) {
             next.allowed
-                .extend(member.tunnel_address(Purpose::Transit).map(IpNet::from));
+                .extend(member.tunnel_address(AddressKind::Transit).map(IpNet::from));
         }
     }
 

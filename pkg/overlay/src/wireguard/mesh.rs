@@ -43,7 +43,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the rest of the overlay.
 #[derive(Clone, Copy)]
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct OverlayState<'a> {
     pub(crate) config: &'a Config,
     pub(crate) view: &'a View,
     pub(crate) facts: &'a Facts,
@@ -147,10 +147,10 @@ impl Mesh {
     /// Brings the devices into their desired state. Returns `None` when a node with another mode has removed them.
     pub(crate) async fn sync(
         &mut self,
-        around: Surroundings<'_>,
+        overlay: OverlayState<'_>,
         kernel: &mut Kernel<Shared>,
     ) -> anyhow::Result<Option<Tunnels>> {
-        let cluster = self.cluster(around, &mut kernel.rt).await?;
+        let cluster = self.cluster(overlay, &mut kernel.rt).await?;
         let is_replaced = self.replace_key_if_due(&cluster).await?;
         self.observe_devices();
         let renewed = self.update_states(&cluster);
@@ -168,7 +168,7 @@ impl Mesh {
         }
         desired.tunnels.needs_vxlan = self.former_way != FormerWay::Gone;
         let has_vpn = desired.devices.contains_key(&Channel::Vpn);
-        let services: Vec<IpNet> = service_ranges(around.config, around.view).into_iter().collect();
+        let services: Vec<IpNet> = service_ranges(overlay.config, overlay.view).into_iter().collect();
         let rulesets = rules::rulesets(
             &cluster.own.pod_cidrs,
             &cluster.host.cluster_cidr,
@@ -197,14 +197,15 @@ impl Mesh {
             rulesets,
         });
         self.probe_now(|name| is_replaced || renewed.iter().any(|renewed| renewed == name));
-        self.path_mtu.send_from(around.facts, around.config.verify_every);
+        self.path_mtu
+            .send_from(overlay.facts, overlay.config.verify_every);
         self.path_mtu.set_targets(self.path_mtu_targets());
         Ok(Some(tunnels))
     }
 
     /// Reads this host, and adds a state for each new peer.
-    async fn cluster(&mut self, around: Surroundings<'_>, rt: &mut Rtnl<Shared>) -> anyhow::Result<Cluster> {
-        let Surroundings { config, view, facts } = around;
+    async fn cluster(&mut self, overlay: OverlayState<'_>, rt: &mut Rtnl<Shared>) -> anyhow::Result<Cluster> {
+        let OverlayState { config, view, facts } = overlay;
         let routes = rt.routes(RouteFilter::default()).await?;
         let links = rt.links().await?.into_iter();
         let links: BTreeMap<u32, String> = links.map(|link| (link.index, link.name)).collect();

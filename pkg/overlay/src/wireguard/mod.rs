@@ -41,7 +41,7 @@ use svcnet_api::wellknown::WIREGUARD_PORT;
 use svcnet_api::wireguard::ClusterNetwork;
 
 pub use apply::ROUTING_TABLE;
-pub(crate) use mesh::{Mesh, Surroundings};
+pub(crate) use mesh::{Mesh, OverlayState};
 pub use rules::TABLE as NFT_TABLE;
 pub use svcnet_wireguard::Implementation;
 

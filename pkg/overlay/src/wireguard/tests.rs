@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use svcnet_api::wireguard::{Announcement, PublicKey, Relay, VpnClient};
 use svcnet_netlink::wireguard::{Change, Device, Peer};
 
-use super::addresses::Purpose;
+use super::addresses::AddressKind;
 use super::desired::{DesiredDevice, DesiredPeer, Endpoint, States, desired, may_leave, observations};
 use super::endpoints::{candidates, own_port};
 use super::peer_state::{Carrier, ChannelState, PeerState};
@@ -385,7 +385,7 @@ proptest! {
         let address = |subnet: u16| {
             let [high, low] = subnet.to_be_bytes();
             let pods = if is_ipv6 { format!("fd00:10:244:{subnet:x}::/64") } else { format!("10.{high}.{low}.0/24") };
-            Purpose::Direct.address(parse(&pods))
+            AddressKind::Direct.address(parse(&pods))
         };
         prop_assert_eq!(address(a) == address(b), a == b);
     }

@@ -13,7 +13,7 @@ use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
 use svcnet_api::wireguard::{ANNOTATION_REPLACE_KEY, Announcement, PublicKey, Relay, VpnClient, annotation};
 
 use super::Settings;
-use super::addresses::Purpose;
+use super::addresses::AddressKind;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Member {
@@ -64,7 +64,7 @@ impl Member {
     }
 
     /// Its address in the tunnels, if svcnet serves it with WireGuard.
-    pub(super) fn tunnel_address(&self, purpose: Purpose) -> Option<IpAddr> {
+    pub(super) fn tunnel_address(&self, purpose: AddressKind) -> Option<IpAddr> {
         self.announced.as_ref()?;
         Some(purpose.address(*self.pod_cidrs.first()?))
     }

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use svcnet_netlink::Rtnl;
-use svcnet_netlink::ipvs::{self as kernel, Destination, Identity, Op, Virtual};
+use svcnet_netlink::ipvs::{self as kernel, Destination, Identity, Operation, Virtual};
 use svcnet_netlink::nft::{Batch, Family, Socket};
 
 use super::desired::ElementKey;
@@ -40,7 +40,7 @@ impl From<bool> for Drained {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Step {
+pub struct DrainResult {
     pub drained: Drained,
     /// Whether services of UDP or SCTP were deleted: the conntrack entries of their clients are stale.
     pub lost_datagrams: bool,
@@ -52,7 +52,7 @@ struct Plan {
     stay: BTreeSet<Virtual>,
     bound: BTreeSet<IpAddr>,
     unbind: BTreeSet<IpAddr>,
-    ops: Vec<Op>,
+    ops: Vec<Operation>,
 }
 
 /// `listed` are the services in our tables, `open` those with open connections.
@@ -63,7 +63,7 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
         let identity = Identity::Address(*at);
         // Loopback connections would end anyway without our rules.
         if is_of_datagrams(at) || at.ip.is_loopback() || !open.contains(at) {
-            plan.ops.push(Op::DeleteService(identity));
+            plan.ops.push(Operation::DeleteService(identity));
             continue;
         }
         plan.stay.insert(*at);
@@ -74,7 +74,7 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
                 weight: 0,
                 ..destination
             };
-            Op::SetDestination(identity, none)
+            Operation::SetDestination(identity, none)
         }));
     }
     let needed: BTreeSet<IpAddr> = plan.stay.iter().map(|at| at.ip).collect();
@@ -84,10 +84,10 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
 
 /// Deletes everything that no connection needs. Only for a mode that translates packets before IPVS sees
 /// them.
-pub fn drain() -> Result<Step, Error> {
+pub fn drain() -> Result<DrainResult, Error> {
     let (mut links, mut tables) = (Rtnl::open()?, Socket::open()?);
     let Some(mut socket) = kernel::Socket::open()? else {
-        return Ok(Step {
+        return Ok(DrainResult {
             drained: support::cleanup()?.into(),
             lost_datagrams: false,
         });
@@ -100,11 +100,11 @@ pub fn drain() -> Result<Step, Error> {
     let plan = plan(&balancer, &listed, &open);
     tracing::debug!(stay = plan.stay.len(), operations = plan.ops.len(), "drain");
     let lost_datagrams = plan.ops.iter().any(|op| match op {
-        Op::DeleteService(Identity::Address(at)) => is_of_datagrams(at),
+        Operation::DeleteService(Identity::Address(at)) => is_of_datagrams(at),
         _ => false,
     });
     if plan.stay.is_empty() {
-        return Ok(Step {
+        return Ok(DrainResult {
             drained: support::cleanup()?.into(),
             lost_datagrams,
         });
@@ -116,7 +116,7 @@ pub fn drain() -> Result<Step, Error> {
     }
     guard(&mut tables, &plan, &listed)?;
     socket.apply(&plan.ops)?;
-    Ok(Step {
+    Ok(DrainResult {
         drained: Drained::Pending(plan.stay.len()),
         lost_datagrams,
     })
@@ -264,9 +264,9 @@ mod tests {
         assert_eq!(done.unbind, [idle.ip].into());
         let quiet = |at| {
             let to = "10.244.1.1:8080".parse().unwrap();
-            Op::SetDestination(Identity::Address(at), Destination::masquerade(to, 0))
+            Operation::SetDestination(Identity::Address(at), Destination::masquerade(to, 0))
         };
-        let delete = |at| Op::DeleteService(Identity::Address(at));
+        let delete = |at| Operation::DeleteService(Identity::Address(at));
         let wanted = [
             delete(udp),
             delete(sctp),

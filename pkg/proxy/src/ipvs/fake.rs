@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_netlink::ipvs::{Connections, Identity, Op, Virtual};
+use svcnet_netlink::ipvs::{Connections, Identity, Operation, Virtual};
 use svcnet_netlink::nft::Family;
 
 use super::super::desired::{ElementKey, Host};
@@ -41,7 +41,7 @@ enum Step<'a> {
     Tables(&'a BTreeSet<Family>, &'a Elements),
     Link,
     Unbind(IpAddr),
-    Op(&'a Op),
+    Op(&'a Operation),
     Bind(IpAddr),
 }
 
@@ -115,14 +115,14 @@ impl Fake {
         }
     }
 
-    pub(super) fn op(&mut self, op: &Op) {
+    pub(super) fn op(&mut self, op: &Operation) {
         let of = |identity: &Identity| match identity {
             Identity::Address(at) => *at,
             Identity::Mark { .. } => panic!("no service of ours has a mark"),
         };
         let none = Some(Connections::default());
         match op {
-            Op::AddService(service) => {
+            Operation::AddService(service) => {
                 let held = ObservedService {
                     service: service.clone(),
                     destinations: BTreeMap::new(),
@@ -130,19 +130,19 @@ impl Fake {
                 let before = self.services.insert(of(&service.identity), held);
                 assert_eq!(before, None, "{op}: it is there");
             }
-            Op::SetService(service) => {
+            Operation::SetService(service) => {
                 self.services
                     .get_mut(&of(&service.identity))
                     .expect("a service")
                     .service = service.clone();
             }
-            Op::DeleteService(identity) => {
+            Operation::DeleteService(identity) => {
                 assert!(
                     self.services.remove(&of(identity)).is_some(),
                     "{op}: it is not there"
                 );
             }
-            Op::AddDestination(identity, to) => {
+            Operation::AddDestination(identity, to) => {
                 let held = self.services.get_mut(&of(identity)).expect("a service");
                 assert_eq!(
                     held.destinations.insert(to.at, (*to, none)),
@@ -150,11 +150,11 @@ impl Fake {
                     "{op}: it is there"
                 );
             }
-            Op::SetDestination(identity, to) => {
+            Operation::SetDestination(identity, to) => {
                 let held = self.services.get_mut(&of(identity)).expect("a service");
                 held.destinations.get_mut(&to.at).expect("a destination").0 = *to;
             }
-            Op::DeleteDestination(identity, at) => {
+            Operation::DeleteDestination(identity, at) => {
                 let held = self.services.get_mut(&of(identity)).expect("a service");
                 assert!(held.destinations.remove(at).is_some(), "{op}: it is not there");
             }

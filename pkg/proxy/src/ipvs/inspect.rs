@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
 use svcnet_netlink::Rtnl;
-use svcnet_netlink::ipvs::{self as kernel, Connections, Destination, Identity, Info, Op, Service, Virtual};
+use svcnet_netlink::ipvs::{
+    self as kernel, Connections, Destination, Identity, Info, Operation, Service, Virtual,
+};
 use svcnet_netlink::nft::{Family, Listing};
 
 use super::desired::{self, Host};
@@ -55,8 +57,8 @@ impl Ipvs {
 }
 
 /// Whether it deletes a drained destination, which the proxy does once a second anyway.
-fn is_tidying(op: &Op, observed: &Balancer) -> bool {
-    let Op::DeleteDestination(Identity::Address(at), to) = op else {
+fn is_tidying(op: &Operation, observed: &Balancer) -> bool {
+    let Operation::DeleteDestination(Identity::Address(at), to) = op else {
         return false;
     };
     let held = observed

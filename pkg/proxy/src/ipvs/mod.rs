@@ -35,14 +35,14 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use svcnet_netlink::Rtnl;
-use svcnet_netlink::ipvs::{self as kernel, Identity, Op};
+use svcnet_netlink::ipvs::{self as kernel, Identity, Operation};
 use svcnet_netlink::monitor::{self, ChangeKind, Group, Listener};
 use svcnet_netlink::nft::{self, Family, Socket, Watch};
 
 pub use crate::error::{IpvsError as Error, Unavailable};
 pub use crate::tuning::{BadTimeout, Timeouts, Tuning};
 pub use desired::{DesiredService, ElementKey, Host};
-pub use drain::{Drained, Step, drain};
+pub use drain::{DrainResult, Drained, drain};
 pub(crate) use inspect::describe;
 pub use inspect::{ServiceListing, listed, listings};
 pub use plan::{Balancer, Elements, ObservedService, Plan, State, Tables};
@@ -60,6 +60,9 @@ use apply::Kernel;
 use schedule::Lacking;
 use stale::StaleConnections;
 use support::{families, has_scheduler};
+
+#[deprecated = "renamed to `DrainResult`"]
+pub type Step = DrainResult;
 
 /// The link with the service addresses. Other programs know the name from kube-proxy and ignore the link.
 pub const LINK: &str = "kube-ipvs0";
@@ -210,7 +213,7 @@ impl Ipvs {
             .state
             .balance(&balancer, |at| balancer.bound.contains(&at.ip));
         self.verify_at = Some(Instant::now() + VERIFY.max(begin.elapsed() * VERIFY_SHARE));
-        let drained = |op: &Op| matches!(op, Op::DeleteDestination(..));
+        let drained = |op: &Operation| matches!(op, Operation::DeleteDestination(..));
         let only_drained = plan.ops.iter().all(drained) && plan.len() == plan.ops.len();
         if !only_drained {
             tracing::info!(

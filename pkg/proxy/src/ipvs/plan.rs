@@ -15,7 +15,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use svcnet_netlink::ipvs::{Connections, Destination, Identity, Op, Service, Virtual};
+use svcnet_netlink::ipvs::{Connections, Destination, Identity, Operation, Service, Virtual};
 use svcnet_netlink::nft::{Family, comment_kept};
 
 use super::desired::{self, DesiredService, ElementKey, Host};
@@ -41,7 +41,7 @@ pub struct Plan {
     pub add_link: bool,
     /// Addresses to remove from our link.
     pub unbind: Vec<IpAddr>,
-    pub ops: Vec<Op>,
+    pub ops: Vec<Operation>,
     /// Addresses to add to our link, now that their services exist.
     pub bind: Vec<IpAddr>,
     /// Permissions, which must not be in the tables before all that.
@@ -101,7 +101,7 @@ impl Plan {
             .ops
             .iter()
             .filter_map(|op| match op {
-                Op::AddService(service) => Some(service.identity),
+                Operation::AddService(service) => Some(service.identity),
                 _ => None,
             })
             .collect();
@@ -419,7 +419,7 @@ impl State {
     }
 
     /// Deletes the endpoints of a virtual service that have drained, by the connections that the kernel reports.
-    pub fn drained(&mut self, at: Virtual, observed: &[(Destination, Connections)]) -> Vec<Op> {
+    pub fn drained(&mut self, at: Virtual, observed: &[(Destination, Connections)]) -> Vec<Operation> {
         let Some(draining) = self.draining.get_mut(&at) else {
             return Vec::new();
         };
@@ -430,7 +430,7 @@ impl State {
                 .find(|(destination, _)| destination.at == *endpoint);
             match found {
                 Some((_, connections)) if is_idle(connections) => {
-                    ops.push(Op::DeleteDestination(Identity::Address(at), *endpoint));
+                    ops.push(Operation::DeleteDestination(Identity::Address(at), *endpoint));
                     false
                 }
                 found => found.is_some(),
@@ -482,18 +482,18 @@ fn compare(
     at: Virtual,
     held: Option<&ObservedService>,
     wanted: Option<&DesiredService>,
-    ops: &mut Vec<Op>,
+    ops: &mut Vec<Operation>,
 ) -> BTreeSet<SocketAddr> {
     let identity = Identity::Address(at);
     let mut draining = BTreeSet::new();
     let Some(wanted) = wanted else {
-        ops.extend(held.map(|_| Op::DeleteService(identity)));
+        ops.extend(held.map(|_| Operation::DeleteService(identity)));
         return draining;
     };
     let service = service(at, wanted);
     match held {
-        None => ops.push(Op::AddService(service)),
-        Some(held) if held.service != service => ops.push(Op::SetService(service)),
+        None => ops.push(Operation::AddService(service)),
+        Some(held) if held.service != service => ops.push(Operation::SetService(service)),
         Some(_) => {}
     }
     let none = BTreeMap::new();
@@ -501,8 +501,10 @@ fn compare(
     for (endpoint, weight) in &wanted.destinations {
         let right = Destination::masquerade(*endpoint, *weight);
         match there.get(endpoint) {
-            None => ops.push(Op::AddDestination(identity, right)),
-            Some((destination, _)) if *destination != right => ops.push(Op::SetDestination(identity, right)),
+            None => ops.push(Operation::AddDestination(identity, right)),
+            Some((destination, _)) if *destination != right => {
+                ops.push(Operation::SetDestination(identity, right))
+            }
             Some(_) => {}
         }
     }
@@ -514,7 +516,7 @@ fn compare(
         // Counters lag behind, so they only apply if no new connections were sent there.
         let is_idle = !takes_new && connections.as_ref().is_some_and(is_idle);
         if !wanted.drains || is_idle {
-            ops.push(Op::DeleteDestination(identity, *endpoint));
+            ops.push(Operation::DeleteDestination(identity, *endpoint));
             continue;
         }
         draining.insert(*endpoint);
@@ -523,7 +525,7 @@ fn compare(
                 weight: 0,
                 ..*destination
             };
-            ops.push(Op::SetDestination(identity, destination));
+            ops.push(Operation::SetDestination(identity, destination));
         }
     }
     draining

@@ -374,7 +374,7 @@ proptest! {
             let (plan, _) = state.change(batch.into_iter().collect());
             fake.apply(&plan);
             let (verified, _) = state.balance(&fake.balancer(), |_| true);
-            let drained = verified.ops.iter().all(|op| matches!(op, Op::DeleteDestination(..)));
+            let drained = verified.ops.iter().all(|op| matches!(op, Operation::DeleteDestination(..)));
             prop_assert!(drained && verified.len() == verified.ops.len(), "a look finds nothing: {}", verified);
             fake.apply(&verified);
         }

@@ -2,7 +2,7 @@
 
 use nix::errno::Errno;
 use svcnet_netlink::Rtnl;
-use svcnet_netlink::ipvs::{self as kernel, Flags, Identity, Op, Service};
+use svcnet_netlink::ipvs::{self as kernel, Flags, Identity, Operation, Service};
 use svcnet_netlink::nft::{self, Batch, Family, Socket, Table};
 use svcnet_netlink::sysctl;
 
@@ -66,7 +66,7 @@ pub fn cleanup() -> Result<bool, Error> {
             Identity::Address(at) => bound.contains(&at.ip) || listed.contains(at),
             Identity::Mark { mark, .. } => [PROBE_MARK, PROBE_MARK_BESIDE].contains(mark),
         });
-        let ops: Vec<Op> = ours.map(Op::DeleteService).collect();
+        let ops: Vec<Operation> = ours.map(Operation::DeleteService).collect();
         any |= !ops.is_empty();
         socket.apply(&ops)?;
     }
@@ -113,12 +113,12 @@ pub(super) fn has_scheduler(
         flags: Flags::default(),
         persistence: None,
     };
-    match socket.apply(&[Op::AddService(service)]) {
-        Ok(_) => socket.apply(&[Op::DeleteService(identity)]).map(|_| true),
+    match socket.apply(&[Operation::AddService(service)]) {
+        Ok(_) => socket.apply(&[Operation::DeleteService(identity)]).map(|_| true),
         Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(false),
         Err(error) if error.errno() == Some(Errno::EEXIST) => {
             // Left behind by a killed process.
-            socket.apply(&[Op::DeleteService(identity)])?;
+            socket.apply(&[Operation::DeleteService(identity)])?;
             has_scheduler(socket, name, mark)
         }
         Err(error) => Err(error),

@@ -34,14 +34,14 @@ fn routing(desired: &Desired) -> Routing {
 }
 
 /// What [`converge`] found.
-pub(super) struct Found {
+pub(super) struct UplinkState {
     pub(super) uplinks: Desired,
     pub(super) changed: bool,
     /// All links with a default route.
     pub(super) links: BTreeSet<u32>,
 }
 
-pub(super) fn converge() -> anyhow::Result<Found> {
+pub(super) fn converge() -> anyhow::Result<UplinkState> {
     let mut rtnl = Rtnl::open()?;
     let routes = rtnl.default_routes()?;
     let links: BTreeSet<u32> = routes.iter().map(|(_, route)| route.link).collect();
@@ -59,7 +59,7 @@ pub(super) fn converge() -> anyhow::Result<Found> {
         // The kernel would drop the replies, which arrive on a link that does not lead to their source.
         anyhow::bail!("the kernel checks source addresses strictly; set net.ipv4.conf.all.rp_filter=2");
     }
-    Ok(Found {
+    Ok(UplinkState {
         uplinks,
         changed,
         links,

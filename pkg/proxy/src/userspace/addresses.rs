@@ -50,7 +50,7 @@ impl Inner {
 pub(crate) struct Addresses(Arc<Mutex<Inner>>);
 
 /// Keeps an address local until it is dropped.
-pub(crate) struct Hold {
+pub(crate) struct AddressGuard {
     addresses: Addresses,
     ip: IpAddr,
 }
@@ -99,9 +99,9 @@ impl Addresses {
     }
 
     /// `None` if the address was not made local here.
-    pub(crate) fn hold(&self, ip: IpAddr) -> Option<Hold> {
+    pub(crate) fn hold(&self, ip: IpAddr) -> Option<AddressGuard> {
         self.lock().local.get_mut(&ip)?.holds += 1;
-        Some(Hold {
+        Some(AddressGuard {
             addresses: self.clone(),
             ip,
         })
@@ -120,7 +120,7 @@ impl Addresses {
     }
 }
 
-impl Drop for Hold {
+impl Drop for AddressGuard {
     fn drop(&mut self) {
         let mut inner = self.addresses.lock();
         let Some(place) = inner.local.get_mut(&self.ip) else {

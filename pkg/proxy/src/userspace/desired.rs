@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::socket_filter::{From, SocketFilter};
+use super::socket_filter::{AllowedClients, SocketFilter};
 use crate::model::{Action, Endpoint, Frontend, FrontendKey, Protocol};
 use crate::scheduler::Scheduler;
 
@@ -129,11 +129,11 @@ pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[I
     if frontend.key.protocol() == Protocol::Sctp {
         return DesiredFrontend::Impossible("userspace mode relays TCP and UDP, not SCTP");
     }
-    let mut from = From::AllClients;
+    let mut from = AllowedClients::AllClients;
     let inside = match &frontend.action {
         Action::Reject => return DesiredFrontend::Refuse,
         Action::Drop => {
-            from = From::NoClient;
+            from = AllowedClients::NoClient;
             Box::default()
         }
         Action::Balance(endpoints) => endpoints.as_slice().into(),
@@ -144,8 +144,8 @@ pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[I
         // Clients outside the cluster are dropped in both cases: an open socket cannot refuse.
         Some(Action::Drop | Action::Reject) => {
             // Unless all clients are dropped anyway.
-            if from == From::AllClients {
-                from = From::Inside(pods.into());
+            if from == AllowedClients::AllClients {
+                from = AllowedClients::Inside(pods.into());
             }
             None
         }

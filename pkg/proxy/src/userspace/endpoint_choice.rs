@@ -65,7 +65,7 @@ impl Client {
 
 /// Why a connection has no endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unserved {
+pub(crate) enum NoEndpointReason {
     /// All endpoints have been tried, or there are none.
     NoEndpoint,
     /// Policies deny all of them.
@@ -120,7 +120,7 @@ impl EndpointChoice {
         client: IpAddr,
         local: SocketAddr,
         not: &[SocketAddr],
-    ) -> Result<SelectedEndpoint, Unserved> {
+    ) -> Result<SelectedEndpoint, NoEndpointReason> {
         let mut state = self.lock();
         let rules = state.rules.clone();
         // Only checked if necessary, because it takes a system call.
@@ -145,7 +145,7 @@ impl EndpointChoice {
             now: Instant::now(),
         };
         let decide = |at| self.shared.decide(whose, at, self.protocol);
-        let mut at = state.balancer.choose(&ask).ok_or(Unserved::NoEndpoint)?;
+        let mut at = state.balancer.choose(&ask).ok_or(NoEndpointReason::NoEndpoint)?;
         let mut decision = decide(at);
         let passed_over: Vec<SocketAddr>;
         if !decision.is_allowed() {
@@ -154,11 +154,11 @@ impl EndpointChoice {
             let denied = denied.filter(|at| !decide(*at).is_allowed());
             passed_over = denied.chain([at]).chain(not.iter().copied()).collect();
             ask.not = &passed_over;
-            at = state.balancer.choose(&ask).ok_or(Unserved::Denied)?;
+            at = state.balancer.choose(&ask).ok_or(NoEndpointReason::Denied)?;
             decision = decide(at);
         }
         let PolicyDecision::Allowed { from } = decision else {
-            return Err(Unserved::Denied);
+            return Err(NoEndpointReason::Denied);
         };
         state.balancer.begin(at);
         Ok(SelectedEndpoint {

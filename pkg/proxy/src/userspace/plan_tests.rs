@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::model::{Endpoint, Protocol};
 use crate::scheduler::Scheduler;
-use crate::userspace::socket_filter::From;
+use crate::userspace::socket_filter::AllowedClients;
 
 /// Applies a plan to the observed state.
 fn carry_out(plan: &Plan, observed: &mut Observed) {
@@ -59,9 +59,9 @@ fn keys() -> impl Strategy<Value = FrontendKey> {
 
 fn wishes() -> impl Strategy<Value = Option<DesiredFrontend>> {
     let filter = prop_oneof![
-        Just(From::AllClients),
-        Just(From::NoClient),
-        Just(From::Inside(["10.0.0.0/8".parse().unwrap()].into()))
+        Just(AllowedClients::AllClients),
+        Just(AllowedClients::NoClient),
+        Just(AllowedClients::Inside(["10.0.0.0/8".parse().unwrap()].into()))
     ];
     let relay = (filter, 1..4u8).prop_map(|(from, count)| {
         let endpoint = |n| Endpoint {

@@ -14,14 +14,14 @@ use socket2::SockFilter;
 pub(crate) struct SocketFilter {
     /// The only networks from which clients may connect, including this node.
     pub(crate) sources: Option<Box<[IpNet]>>,
-    pub(crate) from: From,
+    pub(crate) from: AllowedClients,
     /// The addresses that a node port answers on; all addresses if unset. The kernel refuses connections to others.
     pub(crate) at: Option<Box<[IpAddr]>>,
 }
 
 /// The clients that are allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum AllowedClients {
     AllClients,
     /// This node, and these networks.
     Inside(Box<[IpNet]>),
@@ -31,12 +31,12 @@ pub(crate) enum From {
 impl fmt::Display for SocketFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.from {
-            From::AllClients => f.write_str("for all clients")?,
-            From::Inside(networks) => {
+            AllowedClients::AllClients => f.write_str("for all clients")?,
+            AllowedClients::Inside(networks) => {
                 f.write_str("for this node")?;
                 networks.iter().try_for_each(|net| write!(f, " {net}"))?;
             }
-            From::NoClient => f.write_str("for no client")?,
+            AllowedClients::NoClient => f.write_str("for no client")?,
         }
         if let Some(networks) = &self.sources {
             f.write_str(" from")?;
@@ -54,7 +54,7 @@ impl SocketFilter {
     /// The filter for a socket, or `None` if it accepts all packets. The kernel rejects filters that are too
     /// long (`BPF_MAXINSNS`) instead of truncating them.
     pub(crate) fn filter(&self, ipv6: bool) -> Option<Vec<SockFilter>> {
-        if self.from == From::NoClient {
+        if self.from == AllowedClients::NoClient {
             return Some(vec![instruction(RETURN, 0, 0, NOTHING)]);
         }
         let mut filter = Vec::new();
@@ -62,9 +62,11 @@ impl SocketFilter {
             filter = only_from(networks, ipv6);
         }
         match &self.from {
-            From::AllClients | From::NoClient if filter.is_empty() => return None,
-            From::AllClients | From::NoClient => filter.push(instruction(RETURN, 0, 0, EVERYTHING)),
-            From::Inside(networks) => {
+            AllowedClients::AllClients | AllowedClients::NoClient if filter.is_empty() => return None,
+            AllowedClients::AllClients | AllowedClients::NoClient => {
+                filter.push(instruction(RETURN, 0, 0, EVERYTHING))
+            }
+            AllowedClients::Inside(networks) => {
                 filter.extend([
                     instruction(LOAD_WORD, 0, 0, INTERFACE),
                     instruction(JUMP_IF_EQUAL, 0, 1, svcnet_netlink::local::LOOPBACK),
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn each_source_network_takes_a_few_instructions() {
-        let length = |sources: Option<&[&str]>, from: From, ipv6| {
+        let length = |sources: Option<&[&str]>, from: AllowedClients, ipv6| {
             let filter = SocketFilter {
                 sources: sources.map(networks),
                 from,
@@ -166,14 +168,20 @@ mod tests {
             };
             filter.filter(ipv6).map(|filter| filter.len())
         };
-        assert_eq!(length(None, From::AllClients, false), None);
-        assert_eq!(length(Some(&["10.0.0.0/8"]), From::NoClient, false), Some(1));
-        let three = From::Inside(networks(&["10.0.0.0/8", "0.0.0.0/0", "fd00::/48"]));
+        assert_eq!(length(None, AllowedClients::AllClients, false), None);
+        assert_eq!(
+            length(Some(&["10.0.0.0/8"]), AllowedClients::NoClient, false),
+            Some(1)
+        );
+        let three = AllowedClients::Inside(networks(&["10.0.0.0/8", "0.0.0.0/0", "fd00::/48"]));
         assert_eq!(length(None, three, false), Some(3 + 4 + 1 + 1));
-        let two = From::Inside(networks(&["10.0.0.0/8", "fd00::/48"]));
+        let two = AllowedClients::Inside(networks(&["10.0.0.0/8", "fd00::/48"]));
         assert_eq!(length(None, two.clone(), true), Some(3 + 7 + 1));
         let sources = ["10.0.0.0/8", "fd00::/32"];
-        assert_eq!(length(Some(&sources), From::AllClients, false), Some(4 + 1 + 1));
+        assert_eq!(
+            length(Some(&sources), AllowedClients::AllClients, false),
+            Some(4 + 1 + 1)
+        );
         assert_eq!(length(Some(&sources), two, false), Some(4 + 1 + 3 + 4 + 1));
     }
 }

@@ -12,8 +12,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::addresses::Hold;
-use super::endpoint_choice::{EndpointChoice, SelectedEndpoint, Unserved};
+use super::addresses::AddressGuard;
+use super::endpoint_choice::{EndpointChoice, NoEndpointReason, SelectedEndpoint};
 
 /// The timeout of each attempt to connect; their number limits the attempts. The first one includes a retransmission,
 /// so that a lost packet does not exclude an endpoint.
@@ -41,7 +41,7 @@ pub(crate) async fn serve(
     listener: Arc<TcpListener>,
     choice: Arc<EndpointChoice>,
     mut closing: watch::Receiver<Option<Duration>>,
-    _address: Option<Hold>,
+    _address: Option<AddressGuard>,
 ) {
     loop {
         tokio::select! {
@@ -86,7 +86,7 @@ async fn relay(
     let mut changes = choice.shared.changes();
     let found = match connect(peer, local, &choice).await {
         // Waiting connections have their own limit, so that they do not block others.
-        Err(Unserved::Denied) => {
+        Err(NoEndpointReason::Denied) => {
             drop(permit);
             let served = wait(&client, &mut changes, peer, local, &choice).await;
             match served {
@@ -97,7 +97,7 @@ async fn relay(
                 None => Err(()),
             }
         }
-        Err(Unserved::NoEndpoint) => Err(()),
+        Err(NoEndpointReason::NoEndpoint) => Err(()),
         Ok(served) => Ok((served, Some(permit))),
     };
     let Ok(((server, chosen), _permit)) = found else {
@@ -205,8 +205,8 @@ async fn wait(
         loop {
             _ = timeout(AGAIN, next(changes)).await;
             match connect(peer, local, choice).await {
-                Err(Unserved::Denied) => {}
-                Err(Unserved::NoEndpoint) => return None,
+                Err(NoEndpointReason::Denied) => {}
+                Err(NoEndpointReason::NoEndpoint) => return None,
                 Ok(served) => return Some(served),
             }
         }
@@ -222,7 +222,7 @@ async fn connect(
     peer: SocketAddr,
     local: SocketAddr,
     choice: &Arc<EndpointChoice>,
-) -> Result<(TcpStream, SelectedEndpoint), Unserved> {
+) -> Result<(TcpStream, SelectedEndpoint), NoEndpointReason> {
     let (mut refused, mut silent) = (Vec::new(), Vec::new());
     for patience in PATIENCE {
         let untried = choice.choose(peer.ip(), local, &[&refused[..], &silent[..]].concat());
@@ -232,7 +232,9 @@ async fn connect(
             Err(_) => match choice.choose(peer.ip(), local, &refused) {
                 Ok(chosen) => chosen,
                 // Some endpoints were reached but refused, so the client is refused too.
-                Err(Unserved::Denied) if !refused.is_empty() => return Err(Unserved::NoEndpoint),
+                Err(NoEndpointReason::Denied) if !refused.is_empty() => {
+                    return Err(NoEndpointReason::NoEndpoint);
+                }
                 Err(unserved) => return Err(unserved),
             },
         };
@@ -250,7 +252,7 @@ async fn connect(
         tracing::debug!(src.addr = %peer, dst.addr = %chosen.at, reason = %failed, "an endpoint does not \
             respond");
     }
-    Err(Unserved::NoEndpoint)
+    Err(NoEndpointReason::NoEndpoint)
 }
 
 /// Connects to an endpoint from the required source address.

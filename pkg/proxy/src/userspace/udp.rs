@@ -16,7 +16,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::AbortHandle;
 
-use super::addresses::Hold;
+use super::addresses::AddressGuard;
 use super::desired::Rules;
 use super::endpoint_choice::{EndpointChoice, SelectedEndpoint};
 use super::tcp::leave_by;
@@ -41,12 +41,12 @@ pub(crate) struct UdpRelay {
     choice: Arc<EndpointChoice>,
     port: u16,
     clients: Mutex<HashMap<Peer, Client>>,
-    crowded: Mutex<Crowded>,
+    crowded: Mutex<SocketShortage>,
 }
 
 /// The state while sockets run short.
 #[derive(Debug, Default)]
-struct Crowded {
+struct SocketShortage {
     evicted: Option<Instant>,
     /// Whether the log says that datagrams are lost.
     reported: bool,
@@ -150,7 +150,7 @@ impl UdpRelay {
     pub(crate) async fn serve(
         self: Arc<Self>,
         mut closing: watch::Receiver<Option<Duration>>,
-        _address: Option<Hold>,
+        _address: Option<AddressGuard>,
     ) {
         tokio::select! {
             biased;

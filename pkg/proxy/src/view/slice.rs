@@ -103,7 +103,7 @@ fn slice_endpoint(
         ip,
         local: endpoint.node == Some(node_name),
         ready: endpoint.ready,
-        serving_terminating: endpoint.is_fallback(),
+        serving_terminating: endpoint.is_serving_terminating(),
         for_nodes: if endpoint.for_nodes().any(|node| node == node_name) {
             NodeHint::Here
         } else if endpoint.for_nodes().next().is_some() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use svcnet_netlink::ipvs::{Destination, Identity, Op};
+use svcnet_netlink::ipvs::{Destination, Identity, Operation};
 use svcnet_proxy::ipvs::LINK;
 use svcnet_proxy::{Mode, inspect};
 
@@ -80,8 +80,8 @@ fn diff_shows_differences_in_ipvs_mode() {
 
     // A foreign change is reported for the Service it affects, and not reverted.
     let to = Destination::masquerade(format!("{A}:8080").parse().unwrap(), 7);
-    let service = Identity::Address(at(VIP, 6));
-    kernel(&world).apply(&[Op::SetDestination(service, to)]).unwrap();
+    let foreign = Operation::SetDestination(Identity::Address(at(VIP, 6)), to);
+    kernel(&world).apply(&[foreign]).unwrap();
     for _ in 0..2 {
         let weight = diff(&world);
         assert_eq!(

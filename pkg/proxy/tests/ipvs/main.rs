@@ -22,7 +22,7 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use svcnet_netlink::ipvs::{Destination, Identity, Op, Service, Socket, Virtual};
+use svcnet_netlink::ipvs::{Destination, Identity, Operation, Service, Socket, Virtual};
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_proxy::inspect::affinity_of_client;
 use svcnet_proxy::ipvs::{self, Config, Ipvs, LINK};
@@ -466,7 +466,7 @@ fn a_restart_writes_nothing_and_repairs_what_is_wrong() {
     // An agent died and left weights of zero: both endpoints serve again (k8s#92019).
     let set = |ip: &str| {
         let destination = Destination::masquerade(format!("{ip}:8080").parse().unwrap(), 0);
-        Op::SetDestination(Identity::Address(at(VIP, 6)), destination)
+        Operation::SetDestination(Identity::Address(at(VIP, 6)), destination)
     };
     kernel(&world).apply(&[set(A), set(B)]).unwrap();
     world.restart();
@@ -560,7 +560,7 @@ fn cleanup_removes_only_our_virtual_services() {
         persistence: None,
     };
     let mut kernel = kernel(&world);
-    kernel.apply(&[Op::AddService(foreign.clone())]).unwrap();
+    kernel.apply(&[Operation::AddService(foreign.clone())]).unwrap();
     assert!(kernel.services().unwrap().len() > 4);
     assert!(
         world.node.run(|| ipvs::cleanup().unwrap()).unwrap(),

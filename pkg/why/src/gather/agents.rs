@@ -36,20 +36,20 @@ pub async fn answer(
         domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
     };
     let cluster = cluster(agents.client(), settings).await?;
-    Ok(Inquiry { agents, here: None }
+    Ok(ObservationSources { agents, here: None }
         .explain(cluster, source, target, probe)
         .await)
 }
 
 /// Where observations come from.
 #[derive(Clone, Copy)]
-pub struct Inquiry<'a> {
+pub struct ObservationSources<'a> {
     pub agents: &'a Agents,
     /// This host. If it is on the path and its agent does not answer, this process reads its kernel, and blocks meanwhile.
     pub here: Option<&'a LocalNode>,
 }
 
-impl Inquiry<'_> {
+impl ObservationSources<'_> {
     /// The settings in `cluster` count only if no agent reports its own.
     pub async fn explain(
         self,

@@ -24,7 +24,7 @@ const HOPS_MAX: usize = 8;
 
 /// How the client addresses a Service.
 #[derive(Debug, Clone)]
-pub(super) enum By<'a> {
+pub(super) enum AddressedBy<'a> {
     Address(IpAddr),
     Node(&'a Node),
     /// By name, with an address of the client's family.
@@ -64,7 +64,7 @@ impl Tracer<'_> {
                 StepKind::Name,
                 format!("{address} is the Service {}", key(&service.metadata)),
             );
-            return self.service(origin, ask, service, &By::Address(address), 0);
+            return self.service(origin, ask, service, &AddressedBy::Address(address), 0);
         }
         if let Some(node) = cluster.node_at(address) {
             self.ok(
@@ -104,7 +104,7 @@ impl Tracer<'_> {
         let cluster = self.cluster;
         let own = namespace.unwrap_or_else(|| Self::namespace_of(origin));
         if let Some(service) = cluster.service(own, called) {
-            return self.service(origin, ask, service, &By::Name, 0);
+            return self.service(origin, ask, service, &AddressedBy::Name, 0);
         }
         if namespace.is_none() {
             if let Some(node) = cluster.node(called) {
@@ -175,7 +175,7 @@ impl Tracer<'_> {
         origin: &Origin,
         ask: &TargetArg,
         asked: &str,
-        named: &names::Named,
+        named: &names::ServiceName,
         hops: usize,
     ) -> Result<TraceResult, Stopped> {
         let cluster = self.cluster;
@@ -183,7 +183,7 @@ impl Tracer<'_> {
             return Err((StepKind::Name, self.unknown(&named.namespace, &named.service)));
         };
         let Some(host) = &named.endpoint else {
-            return self.service(origin, ask, service, &By::Name, hops);
+            return self.service(origin, ask, service, &AddressedBy::Name, hops);
         };
         let mut endpoints = cluster.slices_of(service).flat_map(endpoint_slice::endpoints);
         let address = endpoints.find_map(|endpoint| {
@@ -210,7 +210,7 @@ impl Tracer<'_> {
         origin: &Origin,
         ask: &TargetArg,
         service: &Service,
-        by: &By<'_>,
+        by: &AddressedBy<'_>,
         hops: usize,
     ) -> Result<TraceResult, Stopped> {
         let shown = key(&service.metadata);
@@ -221,7 +221,7 @@ impl Tracer<'_> {
             return self.headless(origin, ask, service);
         }
         let addresses: Vec<IpAddr> = service::cluster_ips(service).collect();
-        if matches!(by, By::Name) {
+        if matches!(by, AddressedBy::Name) {
             self.named(service, &addresses);
         }
         if let Some(proxy) = label(service, LABEL_SERVICE_PROXY_NAME) {
@@ -297,32 +297,34 @@ impl Tracer<'_> {
         origin: &Origin,
         service: &Service,
         port: ServicePort<'_>,
-        by: &By<'_>,
+        by: &AddressedBy<'_>,
     ) -> Result<(TargetAddress, Option<String>), Stopped> {
         let own_node = origin.node().map(str::to_string);
         let outside = own_node.is_none();
         let shown = key(&service.metadata);
         let balanced: Vec<IpAddr> = service::load_balancer_ips(service).collect();
         match by {
-            By::Node(node) => Ok((
+            AddressedBy::Node(node) => Ok((
                 TargetAddress::of_node(node, port).ok_or_else(|| no_node_port(&shown))?,
                 Some(name(&node.metadata).to_string()),
             )),
-            By::Address(address) if outside && service::cluster_ips(service).any(|ip| ip == *address) => {
+            AddressedBy::Address(address)
+                if outside && service::cluster_ips(service).any(|ip| ip == *address) =>
+            {
                 Err((
                     StepKind::Frontend,
                     Reason::only_inside(&format!("the Service {shown}"), &address.to_string()),
                 ))
             }
-            By::Address(address) if outside && balanced.contains(address) => {
+            AddressedBy::Address(address) if outside && balanced.contains(address) => {
                 let node = self.announced(&shown, *address)?;
                 Ok((TargetAddress::Address(*address), node))
             }
-            By::Address(address) => Ok((
+            AddressedBy::Address(address) => Ok((
                 TargetAddress::Address(*address),
                 own_node.or_else(|| self.announcer(&shown)),
             )),
-            By::Name if !outside => {
+            AddressedBy::Name if !outside => {
                 let all: Vec<IpAddr> = service::cluster_ips(service).collect();
                 let fits = |ip: &&IpAddr| origin.address(ip.is_ipv6()).is_some();
                 let address = all.iter().find(fits).or(all.first()).copied();
@@ -331,7 +333,7 @@ impl Tracer<'_> {
                     own_node,
                 ))
             }
-            By::Name => match (balanced.first(), port.node_port) {
+            AddressedBy::Name => match (balanced.first(), port.node_port) {
                 (Some(address), _) => {
                     let node = self.announced(&shown, *address)?;
                     Ok((TargetAddress::Address(*address), node))
@@ -430,7 +432,7 @@ impl Tracer<'_> {
                 };
                 let fits = ask.protocol.is_none_or(|protocol| protocol == port.protocol);
                 if ask.port == Some(PortArg::Number(number)) && fits {
-                    let (at, by) = self.place(origin, service, port, &By::Node(node))?;
+                    let (at, by) = self.place(origin, service, port, &AddressedBy::Node(node))?;
                     return self.frontend(origin, service, port, at, by);
                 }
                 let shown = key(&service.metadata);

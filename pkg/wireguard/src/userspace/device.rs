@@ -15,8 +15,8 @@ use nix::unistd::geteuid;
 use svcnet_netlink::tun;
 
 use super::control::{self, Identity, Request};
-use super::offload::{self, Joiner};
-use super::peer::Sealed;
+use super::offload::{self, Coalescer};
+use super::peer::EncryptedBatch;
 use super::process::port_in_use;
 use super::socket::Socket;
 use super::table::Table;
@@ -84,7 +84,8 @@ impl Server {
     }
 
     fn encrypt(&self) {
-        let (mut buffer, mut scratch, mut sealed) = (vec![0; PACKET_BYTES], Vec::new(), Sealed::default());
+        let (mut buffer, mut scratch, mut sealed) =
+            (vec![0; PACKET_BYTES], Vec::new(), EncryptedBatch::default());
         loop {
             let read = match (&self.tun).read(&mut buffer) {
                 Ok(length) => &mut buffer[..length],
@@ -109,7 +110,7 @@ impl Server {
     fn decrypt(&self) {
         let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
         let mut remarks = nix::cmsg_space!(libc::in6_pktinfo, libc::c_int);
-        let mut joiner = Joiner::default();
+        let mut joiner = Coalescer::default();
         // Fails while the link is down.
         let write = |packet: &[u8]| _ = (&self.tun).write(packet);
         loop {

@@ -62,7 +62,7 @@ pub(super) fn split(read: &mut [u8], scratch: &mut Vec<u8>, mut each: impl FnMut
 /// Joins consecutive segments of a TCP connection, so that the kernel handles them as one packet. Like the kernel's WireGuard, it
 /// relies on the authentication of the packets instead of their checksums.
 #[derive(Default)]
-pub(super) struct Joiner {
+pub(super) struct Coalescer {
     /// A header for the tun device, and a packet.
     pending: Vec<u8>,
     /// Set if the pending packet is a segment.
@@ -77,7 +77,7 @@ struct Segment {
     payload: usize,
 }
 
-impl Joiner {
+impl Coalescer {
     /// Adds an IP packet. Calls `write` with what it cannot be joined to.
     pub(super) fn push(&mut self, packet: &[u8], write: impl FnOnce(&[u8])) {
         let segment = Segment::of(packet);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     fn joined(segments: &[Vec<u8>]) -> Vec<Vec<u8>> {
-        let (mut joiner, mut all) = (Joiner::default(), Vec::new());
+        let (mut joiner, mut all) = (Coalescer::default(), Vec::new());
         for segment in segments {
             joiner.push(segment, |packet| all.push(packet.to_vec()));
         }

@@ -47,14 +47,14 @@ pub(super) struct Peer {
 
 /// Encrypted packets, back to back.
 #[derive(Default)]
-pub(super) struct Sealed {
+pub(super) struct EncryptedBatch {
     buffer: Vec<u8>,
     length: usize,
     /// The size of the first.
     size: usize,
 }
 
-impl Sealed {
+impl EncryptedBatch {
     pub(super) fn send(&mut self, socket: &Socket, to: Option<Endpoint>) {
         if let Some(to) = to.filter(|_| self.length > 0) {
             socket.send_run(&self.buffer[..self.length], self.size, to);
@@ -86,7 +86,7 @@ impl Peer {
     }
 
     /// Encrypts packets, of which only the last may be shorter than the first. Without a session, they wait for one.
-    pub(super) fn seal(&mut self, packet: &[u8], sealed: &mut Sealed, socket: &Socket) {
+    pub(super) fn seal(&mut self, packet: &[u8], sealed: &mut EncryptedBatch, socket: &Socket) {
         let Some(session) = self.session() else {
             if self.held_bytes + packet.len() <= HELD_BYTES_MAX {
                 self.held_bytes += packet.len();
@@ -127,7 +127,7 @@ impl Peer {
         if self.session().is_none() {
             return self.initiate(socket);
         }
-        let mut sealed = Sealed::default();
+        let mut sealed = EncryptedBatch::default();
         self.seal(&[], &mut sealed, socket);
         sealed.send(socket, self.endpoint);
     }
@@ -178,7 +178,7 @@ impl Peer {
     }
 
     fn release(&mut self, socket: &Socket) {
-        let mut sealed = Sealed::default();
+        let mut sealed = EncryptedBatch::default();
         self.held_bytes = 0;
         for (_, packet) in std::mem::take(&mut self.held) {
             self.seal(&packet, &mut sealed, socket);

@@ -31,13 +31,13 @@ pub(super) enum Placement {
 }
 
 /// What a template asks of a node.
-pub(super) struct Placer {
+pub(super) struct NodeConstraints {
     node_name: Option<String>,
     selector: NodeSelector,
     tolerations: Vec<Toleration>,
 }
 
-impl Placer {
+impl NodeConstraints {
     pub(super) fn of(template: &Template) -> Self {
         let spec = with_tolerations(template.value()["spec"].take());
         let labels = Labels::deserialize(&spec["nodeSelector"]).unwrap_or_default();
@@ -51,7 +51,7 @@ impl Placer {
         }
     }
 
-    pub(super) fn place(&self, name: &str, node: &NodeView) -> Placement {
+    pub(super) fn placement(&self, name: &str, node: &NodeView) -> Placement {
         let is_other = self.node_name.as_ref().is_some_and(|only| only != name);
         if is_other || !self.selector.matches(name, &node.labels) {
             return Placement::Remove;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::nodes::{Placement, Placer, bind};
+use super::nodes::{NodeConstraints, Placement, bind};
 use crate::hash::name_hash;
-use crate::history::{Current, History};
+use crate::history::{CurrentRevision, History};
 use crate::kind::{Kind, POD};
-use crate::object::count::Round;
+use crate::object::count::Rounding;
 use crate::object::daemon_set::{DaemonSet, Status};
 use crate::object::pod::{Phase, PodView};
 use crate::object::status::difference;
@@ -21,7 +21,7 @@ const ANNOTATION_GENERATION: &str = "deprecated.daemonset.template.generation";
 const LABEL_GENERATION: &str = "pod-template-generation";
 
 /// The pods of the set on one node.
-struct Place<'a> {
+struct NodePods<'a> {
     placement: Placement,
     pods: Vec<&'a PodView>,
 }
@@ -46,9 +46,9 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
         &view.revisions,
         &mut outcome,
     ) {
-        Current::Stored(revision) => revision,
-        Current::Pending => return outcome,
-        Current::Collision => {
+        CurrentRevision::Stored(revision) => revision,
+        CurrentRevision::Pending => return outcome,
+        CurrentRevision::Collision => {
             let collisions = set.status.collision_count.unwrap_or_default() + 1;
             let status = json!({"collisionCount": collisions});
             outcome.add(Operation::status(Kind::DaemonSet, &set.meta, status));
@@ -61,22 +61,22 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
         .filter_map(|pod| pod.meta.labels.get(LABEL_HASH))
         .map(String::as_str)
         .collect();
-    let step = Step {
+    let rollout = Rollout {
         view,
         set,
         hash: &hash,
         hashes: history.hashes_of(&set.spec.template, LABEL_HASH),
         now,
     };
-    let places = step.places(&claimed, &mut outcome);
-    let status = step.status(&places);
+    let by_node = rollout.by_node(&claimed, &mut outcome);
+    let status = rollout.status(&by_node);
     if let Some(patch) = difference(&set.status, &status) {
         outcome.add(Operation::status(Kind::DaemonSet, &set.meta, patch));
     }
     let before = outcome.operations.len();
-    step.complete(&places, &mut outcome);
+    rollout.complete(&by_node, &mut outcome);
     if outcome.operations.len() == before && set.spec.update_strategy.type_ != "OnDelete" {
-        step.update(&places, &mut outcome);
+        rollout.update(&by_node, &mut outcome);
     }
     let limit = usize::try_from(set.spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
     let mut used = used;
@@ -91,7 +91,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     outcome
 }
 
-struct Step<'a> {
+struct Rollout<'a> {
     view: &'a View,
     set: &'a DaemonSet,
     hash: &'a str,
@@ -100,45 +100,45 @@ struct Step<'a> {
     now: Timestamp,
 }
 
-impl<'a> Step<'a> {
+impl<'a> Rollout<'a> {
     /// Every node with its pods, the one that stays first. Deletes pods that wait for a node that no longer exists.
-    fn places(&self, claimed: &[&'a PodView], outcome: &mut Outcome) -> BTreeMap<&'a str, Place<'a>> {
-        let placer = Placer::of(&self.set.spec.template);
+    fn by_node(&self, claimed: &[&'a PodView], outcome: &mut Outcome) -> BTreeMap<&'a str, NodePods<'a>> {
+        let constraints = NodeConstraints::of(&self.set.spec.template);
         let nodes = self.view.nodes.iter().map(|(key, node)| {
-            let placement = placer.place(&key.name, node);
+            let placement = constraints.placement(&key.name, node);
             (
                 key.name.as_str(),
-                Place {
+                NodePods {
                     placement,
                     pods: Vec::new(),
                 },
             )
         });
-        let mut places: BTreeMap<&str, Place<'_>> = nodes.collect();
+        let mut by_node: BTreeMap<&str, NodePods<'_>> = nodes.collect();
         for pod in claimed {
-            match places.get_mut(pod.node_or_target()) {
-                Some(place) => place.pods.push(pod),
+            match by_node.get_mut(pod.node_or_target()) {
+                Some(on_node) => on_node.pods.push(pod),
                 None if pod.node.is_empty() && !pod.meta.is_terminating => {
                     outcome.add(Operation::delete_pod(&pod.meta));
                 }
                 None => {}
             }
         }
-        for place in places.values_mut() {
-            place
+        for on_node in by_node.values_mut() {
+            on_node
                 .pods
                 .sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.name));
         }
-        places
+        by_node
     }
 
     /// Creates missing pods, and deletes those that failed or should not run.
-    fn complete(&self, places: &BTreeMap<&str, Place<'_>>, outcome: &mut Outcome) {
+    fn complete(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
         let mut missing = Vec::new();
-        for (node, place) in places {
-            let alive = || place.pods.iter().filter(|pod| !pod.meta.is_terminating);
-            match place.placement {
-                Placement::Run if place.pods.is_empty() => missing.push(*node),
+        for (node, on_node) in by_node {
+            let alive = || on_node.pods.iter().filter(|pod| !pod.meta.is_terminating);
+            match on_node.placement {
+                Placement::Run if on_node.pods.is_empty() => missing.push(*node),
                 Placement::Remove => {
                     outcome
                         .operations
@@ -152,7 +152,7 @@ impl<'a> Step<'a> {
                     let old = running.iter().find(|pod| !self.is_updated(pod));
                     let new = running.iter().find(|pod| self.is_updated(pod));
                     // During a surge, a node has an old pod and a new one.
-                    let kept = if self.limits(places).0 > 0 {
+                    let kept = if self.limits(by_node).0 > 0 {
                         [old, new]
                     } else {
                         [running.first(), None]
@@ -214,16 +214,16 @@ impl<'a> Step<'a> {
     }
 
     /// Nodes with two pods, and nodes without a working one, during an update.
-    fn limits(&self, places: &BTreeMap<&str, Place<'_>>) -> (i32, i32) {
-        let nodes = places
+    fn limits(&self, by_node: &BTreeMap<&str, NodePods<'_>>) -> (i32, i32) {
+        let nodes = by_node
             .values()
-            .filter(|place| place.placement == Placement::Run)
+            .filter(|on_node| on_node.placement == Placement::Run)
             .count();
         let nodes = i32::try_from(nodes).unwrap_or(i32::MAX);
         let update = &self.set.spec.update_strategy.rolling_update;
         let (surge, unavailable) = (
-            update.max_surge.of(nodes, Round::Up),
-            update.max_unavailable.of(nodes, Round::Up),
+            update.max_surge.of(nodes, Rounding::Up),
+            update.max_unavailable.of(nodes, Rounding::Up),
         );
         (
             surge,
@@ -235,18 +235,18 @@ impl<'a> Step<'a> {
         )
     }
 
-    fn update(&self, places: &BTreeMap<&str, Place<'_>>, outcome: &mut Outcome) {
-        let (surge, unavailable) = self.limits(places);
+    fn update(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
+        let (surge, unavailable) = self.limits(by_node);
         if surge > 0 {
-            self.surge(places, surge, outcome);
+            self.surge(by_node, surge, outcome);
             return;
         }
         let (mut missing, mut candidates) = (0, Vec::new());
-        for place in places
+        for on_node in by_node
             .values()
-            .filter(|place| place.placement == Placement::Run || !place.pods.is_empty())
+            .filter(|on_node| on_node.placement == Placement::Run || !on_node.pods.is_empty())
         {
-            match place.pods.iter().find(|pod| !pod.meta.is_terminating) {
+            match on_node.pods.iter().find(|pod| !pod.meta.is_terminating) {
                 None => missing += 1,
                 Some(pod) if !self.is_available(pod) => {
                     missing += 1;
@@ -266,10 +266,10 @@ impl<'a> Step<'a> {
     }
 
     /// Starts new pods beside old ones, and deletes an old one when its successor works.
-    fn surge(&self, places: &BTreeMap<&str, Place<'_>>, surge: i32, outcome: &mut Outcome) {
+    fn surge(&self, by_node: &BTreeMap<&str, NodePods<'_>>, surge: i32, outcome: &mut Outcome) {
         let (mut starting, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
-        for (node, place) in places {
-            let alive = || place.pods.iter().filter(|pod| !pod.meta.is_terminating);
+        for (node, on_node) in by_node {
+            let alive = || on_node.pods.iter().filter(|pod| !pod.meta.is_terminating);
             let (old, new) = (
                 alive().find(|pod| !self.is_updated(pod)),
                 alive().find(|pod| self.is_updated(pod)),
@@ -279,7 +279,7 @@ impl<'a> Step<'a> {
                     outcome.add(Operation::delete_pod(&old.meta))
                 }
                 (Some(_), Some(_)) => starting += 1,
-                (Some(old), None) if place.placement == Placement::Run => {
+                (Some(old), None) if on_node.placement == Placement::Run => {
                     if self.is_available(old) {
                         candidates.push(*node)
                     } else {
@@ -295,16 +295,16 @@ impl<'a> Step<'a> {
         }
     }
 
-    fn status(&self, places: &BTreeMap<&str, Place<'_>>) -> Status {
+    fn status(&self, by_node: &BTreeMap<&str, NodePods<'_>>) -> Status {
         let mut status = Status {
             observed_generation: self.set.meta.generation,
             collision_count: self.set.status.collision_count,
             conditions: self.set.status.conditions.clone(),
             ..Status::default()
         };
-        for place in places.values() {
-            let pod = place.pods.first();
-            if place.placement != Placement::Run {
+        for on_node in by_node.values() {
+            let pod = on_node.pods.first();
+            if on_node.placement != Placement::Run {
                 status.number_misscheduled += i32::from(pod.is_some());
                 continue;
             }

@@ -1,6 +1,6 @@
 //! How many pods each ReplicaSet should have. Numbers only, by the rules of kube-controller-manager (pkg/controller/deployment).
 
-use crate::object::count::Round;
+use crate::object::count::Rounding;
 use crate::object::deployment::Spec;
 
 /// The size of a ReplicaSet.
@@ -25,8 +25,8 @@ pub(super) fn limits(spec: &Spec) -> (i32, i32) {
         return (0, 0);
     }
     let update = &spec.strategy.rolling_update;
-    let surge = update.max_surge.of(spec.replicas, Round::Up);
-    let unavailable = update.max_unavailable.of(spec.replicas, Round::Down);
+    let surge = update.max_surge.of(spec.replicas, Rounding::Up);
+    let unavailable = update.max_unavailable.of(spec.replicas, Rounding::Down);
     let unavailable = if surge == 0 {
         unavailable.max(1)
     } else {

@@ -5,8 +5,8 @@
 //! stops.
 
 mod plan;
+mod pod_counts;
 mod pods;
-mod tally;
 #[cfg(test)]
 mod tests;
 pub(crate) use plan::{plan, release_orphans};

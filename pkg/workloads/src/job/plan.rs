@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use super::pod_counts::PodCounts;
 use super::pods::{self, has_failed, has_finalizer, index_of, remove_finalizer};
-use super::tally::Tally;
 use crate::kind::{Kind, POD};
 use crate::object::job::{COMPLETE, FAILED, FAILURE_TARGET, Job, SUCCESS_CRITERIA_MET, SUSPENDED, Status};
 use crate::object::pod::{Phase, PodView};
@@ -51,7 +51,7 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
         return outcome;
     }
     let target = verdict(job, &claimed, now, &mut outcome);
-    let tally = Tally::of(job, &claimed, target.is_some() || job.meta.is_terminating);
+    let counts = PodCounts::of(job, &claimed, target.is_some() || job.meta.is_terminating);
     let mut status = job.status.clone();
     if !job.spec.suspend && status.start_time.is_none() {
         status.start_time = Some(Time(now));
@@ -70,13 +70,13 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
             now,
             &mut outcome,
         );
-        manage(job, &claimed, &tally, now, &mut work);
+        manage(job, &claimed, &counts, now, &mut work);
     }
-    tally.write(job, &mut status);
+    counts.write(job, &mut status);
     count(&mut status, &claimed);
     let is_ending = claimed.iter().any(|pod| !pod.is_finished());
     if let Some(target) = target
-        && tally.is_counted()
+        && counts.is_counted()
         && !is_ending
     {
         finish(&target, &mut status, now, &mut outcome);
@@ -87,7 +87,7 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     }
     outcome
         .operations
-        .extend(tally.counted.iter().map(|pod| remove_finalizer(pod)));
+        .extend(counts.counted.iter().map(|pod| remove_finalizer(pod)));
     outcome.operations.append(&mut work.operations);
     if let Some(at) = work.again_at {
         outcome.again_at(at);
@@ -129,12 +129,12 @@ fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) 
     if let Some(known) = known.find(|condition| condition.is_true()) {
         return Some(known.clone());
     }
-    let tally = Tally::of(job, pods, false);
+    let counts = PodCounts::of(job, pods, false);
     let failure = |reason: &str, message: &str| Some(condition(FAILURE_TARGET, reason, message, now));
-    if let Some(message) = &tally.policy_failure {
+    if let Some(message) = &counts.policy_failure {
         return failure("PodFailurePolicy", message);
     }
-    if tally.failed > spec.backoff_limit || restarts_exceed_limit(job, pods) {
+    if counts.failed > spec.backoff_limit || restarts_exceed_limit(job, pods) {
         return failure(
             "BackoffLimitExceeded",
             "Job has reached the specified backoff limit",
@@ -154,25 +154,25 @@ fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) 
     }
     let completions = spec.completions.unwrap_or_default();
     if spec.is_indexed() && spec.backoff_limit_per_index.is_some() {
-        let failed = tally.failed_indexes.len();
+        let failed = counts.failed_indexes.len();
         if spec.max_failed_indexes.is_some_and(|most| failed > most) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return failure("MaxFailedIndexesExceeded", message);
         }
-        if failed > 0 && failed + tally.succeeded_indexes.len() >= completions {
+        if failed > 0 && failed + counts.succeeded_indexes.len() >= completions {
             return failure("FailedIndexes", "Job has failed indexes");
         }
     }
     if spec.is_indexed()
-        && let Some(rule) = spec.success_policy.met_by(&tally.succeeded_indexes, completions)
+        && let Some(rule) = spec.success_policy.met_by(&counts.succeeded_indexes, completions)
     {
         let message = format!("Matched rules at index {rule}");
         return Some(condition(SUCCESS_CRITERIA_MET, "SuccessPolicy", message, now));
     }
     let is_active = pods.iter().any(|pod| pod.is_active());
     let is_complete = match spec.completions {
-        None => tally.succeeded > 0,
-        Some(completions) => tally.succeeded >= completions,
+        None => counts.succeeded > 0,
+        Some(completions) => counts.succeeded >= completions,
     };
     (is_complete && !is_active).then(|| {
         let message = "Reached expected number of succeeded pods";
@@ -218,15 +218,15 @@ fn suspend_or_resume(
 }
 
 /// Creates and deletes pods until their number is right.
-fn manage(job: &Job, pods: &[&PodView], tally: &Tally<'_>, now: Timestamp, outcome: &mut Outcome) {
+fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, outcome: &mut Outcome) {
     let spec = &job.spec;
     let mut active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
     let count = i32::try_from(active.len()).unwrap_or(i32::MAX);
     let wanted = match spec.completions {
         _ if spec.suspend => 0,
-        None if tally.succeeded > 0 => count,
+        None if counts.succeeded > 0 => count,
         None => spec.parallelism,
-        Some(completions) => (completions - tally.succeeded).clamp(0, spec.parallelism),
+        Some(completions) => (completions - counts.succeeded).clamp(0, spec.parallelism),
     };
     let mut used = BTreeSet::new();
     let (doubled, rest): (Vec<_>, Vec<_>) = active
@@ -276,12 +276,12 @@ fn manage(job: &Job, pods: &[&PodView], tally: &Tally<'_>, now: Timestamp, outco
     }
     let is_free = |index: &i32| {
         !used.contains(index)
-            && !tally.succeeded_indexes.contains(*index)
-            && !tally.failed_indexes.contains(*index)
+            && !counts.succeeded_indexes.contains(*index)
+            && !counts.failed_indexes.contains(*index)
     };
     let free = (0..spec.completions.unwrap_or_default()).filter(is_free);
     for index in free.take(usize::try_from(missing).unwrap_or_default()) {
-        let failures = tally.index_failures.get(&index).copied().unwrap_or_default();
+        let failures = counts.index_failures.get(&index).copied().unwrap_or_default();
         outcome.add(pods::create(job, Some((index, failures))));
     }
 }

@@ -10,22 +10,22 @@ pub(crate) enum IntOrPercent {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Round {
+pub(crate) enum Rounding {
     Up,
     Down,
 }
 
 impl IntOrPercent {
     /// Of `total`, at least 0. As `GetScaledValueFromIntOrPercent` of apimachinery.
-    pub(crate) fn of(&self, total: i32, round: Round) -> i32 {
+    pub(crate) fn of(&self, total: i32, round: Rounding) -> i32 {
         let number = match self {
             Self::Int(number) => i64::from(*number),
             Self::Percent(text) => {
                 let percent: i64 = text.trim_end_matches('%').parse().unwrap_or_default();
                 let product = percent * i64::from(total);
                 match round {
-                    Round::Up => (product + 99).div_euclid(100),
-                    Round::Down => product.div_euclid(100),
+                    Rounding::Up => (product + 99).div_euclid(100),
+                    Rounding::Down => product.div_euclid(100),
                 }
             }
         };
@@ -40,8 +40,11 @@ mod tests {
     #[test]
     fn percentages_round_as_asked() {
         let quarter = IntOrPercent::Percent("25%".to_string());
-        assert_eq!((quarter.of(10, Round::Up), quarter.of(10, Round::Down)), (3, 2));
-        assert_eq!((quarter.of(0, Round::Up), quarter.of(4, Round::Up)), (0, 1));
-        assert_eq!(IntOrPercent::Int(5).of(2, Round::Up), 5);
+        assert_eq!(
+            (quarter.of(10, Rounding::Up), quarter.of(10, Rounding::Down)),
+            (3, 2)
+        );
+        assert_eq!((quarter.of(0, Rounding::Up), quarter.of(4, Rounding::Up)), (0, 1));
+        assert_eq!(IntOrPercent::Int(5).of(2, Rounding::Up), 5);
     }
 }

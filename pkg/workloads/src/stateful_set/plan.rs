@@ -7,9 +7,9 @@ use jiff::Timestamp;
 
 use super::pods::{self, LABEL_REVISION};
 use crate::hash::revision_hash;
-use crate::history::{self, Current, History};
+use crate::history::{self, CurrentRevision, History};
 use crate::kind::{Kind, POD};
-use crate::object::count::Round;
+use crate::object::count::Rounding;
 use crate::object::pod::{Phase, PodView};
 use crate::object::revision::Revision;
 use crate::object::stateful_set::{StatefulSet, Status};
@@ -44,9 +44,9 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         &view.revisions,
         &mut outcome,
     ) {
-        Current::Stored(revision) => revision,
-        Current::Pending => return outcome,
-        Current::Collision => {
+        CurrentRevision::Stored(revision) => revision,
+        CurrentRevision::Pending => return outcome,
+        CurrentRevision::Collision => {
             let status = serde_json::json!({"collisionCount": collisions + 1});
             outcome.add(Operation::status(Kind::StatefulSet, &set.meta, status));
             return outcome;
@@ -58,7 +58,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         outcome.add(Operation::status(Kind::StatefulSet, &set.meta, patch));
     }
     if !set.meta.is_terminating {
-        let step = Step {
+        let rollout = Rollout {
             view,
             set,
             pods: &pods,
@@ -66,7 +66,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
             update,
             now,
         };
-        step.take(&mut outcome);
+        rollout.take(&mut outcome);
     }
     let mut used: BTreeSet<&str> = pods.values().filter_map(|pod| revision_of(pod)).collect();
     used.extend([current.meta.name.as_str(), update.meta.name.as_str()]);
@@ -89,7 +89,7 @@ fn is_running(pod: &PodView) -> bool {
     pod.phase == Phase::Running && pod.is_ready()
 }
 
-struct Step<'a> {
+struct Rollout<'a> {
     view: &'a View,
     set: &'a StatefulSet,
     pods: &'a Pods<'a>,
@@ -98,7 +98,7 @@ struct Step<'a> {
     now: Timestamp,
 }
 
-impl Step<'_> {
+impl Rollout<'_> {
     fn take(&self, outcome: &mut Outcome) {
         let is_done = self.complete(outcome) && self.shrink(outcome);
         if is_done && !self.set.spec.updates_on_delete() {
@@ -193,7 +193,7 @@ impl Step<'_> {
                 .filter_map(|ordinal| Some((ordinal, *self.pods.get(&ordinal)?)))
         };
         let most = update.max_unavailable.as_ref();
-        let most = most.map_or(1, |most| most.of(self.set.spec.replicas, Round::Down).max(1));
+        let most = most.map_or(1, |most| most.of(self.set.spec.replicas, Rounding::Down).max(1));
         let is_broken = |pod: &PodView| pod.meta.is_terminating || !self.is_available(pod);
         let missing = self.set.spec.replicas - i32::try_from(last_first().count()).unwrap_or(i32::MAX);
         let mut unavailable = missing;

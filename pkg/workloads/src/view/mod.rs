@@ -63,7 +63,7 @@ impl Event {
 
 /// An object whose state differs from the one before.
 #[derive(Debug)]
-pub(crate) enum Changed {
+pub(crate) enum ObjectChange {
     Object(Key, Option<Owner>),
     /// The pod before.
     Pod(ObjectKey, Option<Box<PodView>>),
@@ -113,7 +113,7 @@ macro_rules! with_objects {
 
 impl View {
     /// Takes an event, and returns what changed.
-    pub(crate) fn take(&mut self, event: Event, now: Timestamp) -> Vec<Changed> {
+    pub(crate) fn take(&mut self, event: Event, now: Timestamp) -> Vec<ObjectChange> {
         match event {
             Event::Watched(kind, change) => with_objects!([&mut] self, kind, |objects| {
                 let changes = take(objects, change, of_object, now);
@@ -123,7 +123,7 @@ impl View {
                 let changes = take(&mut self.pods, change, PodView::of, now);
                 changes
                     .into_iter()
-                    .map(|(key, old)| Changed::Pod(key, old.map(Box::new)))
+                    .map(|(key, old)| ObjectChange::Pod(key, old.map(Box::new)))
                     .collect()
             }
             Event::WatchedNode(change) => {
@@ -131,7 +131,7 @@ impl View {
                 if changes.is_empty() {
                     Vec::new()
                 } else {
-                    vec![Changed::Nodes]
+                    vec![ObjectChange::Nodes]
                 }
             }
             Event::Stored(kind, object, created) => with_objects!([&mut] self, kind, |objects| {
@@ -142,7 +142,7 @@ impl View {
             Event::StoredPod(pod, created) => {
                 let key = ObjectKey::of(&pod.metadata);
                 let old = store(&mut self.pods, &key, PodView::of(&pod), created, now);
-                old.map(|old| Changed::Pod(key, old.map(Box::new)))
+                old.map(|old| ObjectChange::Pod(key, old.map(Box::new)))
                     .into_iter()
                     .collect()
             }
@@ -153,7 +153,7 @@ impl View {
                 }),
                 None => {
                     let old = self.pods.delete(&key, &uid);
-                    old.map(|old| Changed::Pod(key, Some(Box::new(old))))
+                    old.map(|old| ObjectChange::Pod(key, Some(Box::new(old))))
                         .into_iter()
                         .collect()
                 }
@@ -165,7 +165,7 @@ impl View {
                 };
                 let differs = before != refusal;
                 differs
-                    .then_some(Changed::Object(key, None))
+                    .then_some(ObjectChange::Object(key, None))
                     .into_iter()
                     .collect()
             }
@@ -173,8 +173,10 @@ impl View {
     }
 
     /// Remembers on which nodes the pods of DaemonSets fail.
-    pub(crate) fn count_daemon_failures(&mut self, changed: &Changed, now: Timestamp) {
-        let Changed::Pod(key, old) = changed else { return };
+    pub(crate) fn count_daemon_failures(&mut self, changed: &ObjectChange, now: Timestamp) {
+        let ObjectChange::Pod(key, old) = changed else {
+            return;
+        };
         let Some(pod) = self.pods.get(key) else { return };
         let Some(owner) = pod.meta.owner.as_ref().filter(|owner| owner.kind == "DaemonSet") else {
             return;
@@ -187,7 +189,7 @@ impl View {
     }
 
     /// Removes created objects that the watch never reported.
-    pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<Changed> {
+    pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<ObjectChange> {
         let mut all = Vec::new();
         for kind in Kind::ALL {
             with_objects!([&mut] self, kind, |objects| {
@@ -199,7 +201,7 @@ impl View {
         }
         for key in self.pods.expired(now) {
             let old = self.pods.remove(&key).map(Box::new);
-            all.push(Changed::Pod(key, old));
+            all.push(ObjectChange::Pod(key, old));
         }
         all
     }
@@ -212,8 +214,8 @@ impl View {
     }
 }
 
-fn changed<V: Entry>(kind: Kind, object: ObjectKey, old: Option<V>) -> Changed {
-    Changed::Object(Key { kind, object }, old.and_then(|old| old.meta().owner.clone()))
+fn changed<V: Entry>(kind: Kind, object: ObjectKey, old: Option<V>) -> ObjectChange {
+    ObjectChange::Object(Key { kind, object }, old.and_then(|old| old.meta().owner.clone()))
 }
 
 fn store<V: Entry>(

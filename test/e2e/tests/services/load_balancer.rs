@@ -152,11 +152,11 @@ fn another_node_takes_over_when_the_owner_dies() {
     let mac = until("another node answers", || {
         owners(&lab, &ip).into_iter().find(|other| *other != mac)
     });
-    let heir = node_of(&lab, &mac);
-    assert_ne!(heir, owner);
+    let successor = node_of(&lab, &mac);
+    assert_ne!(successor, owner);
     if owner != "n1" {
         until("the dead node is no longer reported as announcing", || {
-            (announcers(&lab) == [heir.as_str()]).then_some(())
+            (announcers(&lab) == [successor.as_str()]).then_some(())
         });
     }
     assert!(lab.lab(&["node", "heal"], &[&owner]).ok);

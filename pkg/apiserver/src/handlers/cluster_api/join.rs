@@ -12,8 +12,8 @@ use serde_json::json;
 use svcnet_api::{ApiError, Reason, names};
 
 use super::{duplicate_node, forbidden, note, read, wrong_token};
-use crate::auth::{Caller, Role, Subject};
-use crate::http::{Refusal, Trail, response};
+use crate::auth::{Caller, CertificateSubject, Role};
+use crate::http::{AuditTrail, ErrorResponse, response};
 use crate::pki::ClientName;
 use crate::server::Server;
 
@@ -34,9 +34,9 @@ struct RenewRequest {
 pub(super) async fn join(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
-    Extension(trail): Extension<Trail>,
+    Extension(trail): Extension<AuditTrail>,
     body: Body,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     note(&trail, "create", "nodes", "");
     let Role::Bootstrapper(only) = &caller.user.role else {
         return Err(wrong_token().into());
@@ -78,7 +78,7 @@ pub(super) async fn renew(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     body: Body,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let node = match &caller.user.role {
         // An administrator who impersonates the node must not get its certificate.
         Role::Node(node) if caller.impersonator.is_none() => node,
@@ -112,6 +112,10 @@ fn sign(server: &Server, node: &str, csr: &str) -> Result<String, ApiError> {
     };
     server
         .authority
-        .sign_node(&request, name, server.tokens.revoked_until(Subject::Node(node)))
+        .sign_node(
+            &request,
+            name,
+            server.tokens.revoked_until(CertificateSubject::Node(node)),
+        )
         .map_err(ApiError::internal)
 }

@@ -19,9 +19,9 @@ use svcnet_store::Contents;
 
 use super::method_not_allowed;
 use super::proxy::agents;
-use crate::auth::{Caller, NewToken, Subject, may_use_cluster_api};
-use crate::http::response::{self, Pieces};
-use crate::http::{ObjectRef, Refusal, Trail, request_body};
+use crate::auth::{Caller, CertificateSubject, NewToken, may_use_cluster_api};
+use crate::http::response::{self, ChunkedBody};
+use crate::http::{AuditTrail, ErrorResponse, ObjectRef, request_body};
 use crate::server::Server;
 
 pub(super) const ROOT: &str = "/svcnet/";
@@ -49,7 +49,7 @@ async fn authorize(
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
     let may = |verb: &&str| may_use_cluster_api(&caller.user, path, verb);
     if ["get", "post", "delete"].iter().any(may) {
@@ -76,7 +76,7 @@ fn forbidden(caller: &Caller, method: &str, path: &str) -> ApiError {
 }
 
 /// Notes a resource of the cluster API in the audit log.
-fn note(trail: &Trail, verb: &str, resource: &str, name: &str) {
+fn note(trail: &AuditTrail, verb: &str, resource: &str, name: &str) {
     trail.set_object(verb, ObjectRef::new(("svcnet.io", "v1", resource), name), false);
 }
 
@@ -98,9 +98,9 @@ async fn list_tokens(State(server): State<Arc<Server>>) -> Response {
 async fn create_token(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
-    Extension(trail): Extension<Trail>,
+    Extension(trail): Extension<AuditTrail>,
     body: Body,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     note(&trail, "create", "tokens", "");
     let wanted: NewToken = read(body, "request for a token").await?;
     let token = server.tokens.create(wanted, &server.authority).await?;
@@ -112,9 +112,9 @@ async fn create_token(
 async fn revoke_token(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
-    Extension(trail): Extension<Trail>,
+    Extension(trail): Extension<AuditTrail>,
     Path(id): Path<String>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     note(&trail, "delete", "tokens", &id);
     server.tokens.revoke(&id, &server.authority).await?;
     tracing::info!(token = id, by = caller.user.name, "revoked a token");
@@ -124,11 +124,13 @@ async fn revoke_token(
 async fn revoke_node(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
-    Extension(trail): Extension<Trail>,
+    Extension(trail): Extension<AuditTrail>,
     Path(name): Path<String>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     note(&trail, "delete", "nodes", &name);
-    let revocation = server.tokens.revoke_all(Subject::Node(&name), &server.authority);
+    let revocation = server
+        .tokens
+        .revoke_all(CertificateSubject::Node(&name), &server.authority);
     revocation.await?;
     tracing::info!(node = name, by = caller.user.name, "revoked a node");
     Ok(revoked("nodes", &name))
@@ -137,11 +139,13 @@ async fn revoke_node(
 async fn revoke_user(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
-    Extension(trail): Extension<Trail>,
+    Extension(trail): Extension<AuditTrail>,
     Path(name): Path<String>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     note(&trail, "delete", "users", &name);
-    let revocation = server.tokens.revoke_all(Subject::User(&name), &server.authority);
+    let revocation = server
+        .tokens
+        .revoke_all(CertificateSubject::User(&name), &server.authority);
     revocation.await?;
     tracing::info!(user = name, by = caller.user.name, "revoked a user");
     Ok(revoked("users", &name))
@@ -174,10 +178,10 @@ async fn store_contents(State(server): State<Arc<Server>>) -> Response {
 /// The whole store at one revision.
 async fn store_snapshot(
     State(server): State<Arc<Server>>,
-    Extension(trail): Extension<Trail>,
-) -> Result<Response, Refusal> {
+    Extension(trail): Extension<AuditTrail>,
+) -> Result<Response, ErrorResponse> {
     note(&trail, "get", "store", "snapshot");
     let pieces = server.registry.store.snapshot().map_err(ApiError::internal)?;
-    let body = Pieces::body(VecDeque::from(pieces));
+    let body = ChunkedBody::body(VecDeque::from(pieces));
     Ok(response::new(200, "application/octet-stream", body))
 }

@@ -24,7 +24,7 @@ use super::upstream::{Stream, Upstream};
 use super::{asks_for_upgrade, kubelet};
 use crate::auth::{Caller, Role};
 use crate::http::response::notes;
-use crate::http::{Connection, Query, Refusal};
+use crate::http::{Connection, ErrorResponse, Query};
 use crate::server::Server;
 use crate::standby::AGENT_TIMEOUT;
 
@@ -34,7 +34,7 @@ pub(in crate::handlers) async fn stand_by(
     Extension(connection): Extension<Arc<Connection>>,
     Extension(caller): Extension<Caller>,
     request: Request<Body>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let Role::Node(node) = caller.user.role.clone() else {
         return Err(ApiError::bad_request("only nodes have a standby connection").into());
     };
@@ -59,7 +59,7 @@ pub(in crate::handlers) async fn hand_over(
     Extension(caller): Extension<Caller>,
     Path(node): Path<String>,
     request: Request<Body>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let client = standby_client(caller, connection, request)?;
     let agent = server.standbys.connect(&node).await;
     let agent = agent.ok_or_else(|| not_connected(&node))?;

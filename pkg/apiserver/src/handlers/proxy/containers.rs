@@ -12,7 +12,7 @@ use http::{Method, Request, StatusCode, header};
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 
-use super::kubelet::{self, Trust};
+use super::kubelet::{self, TlsVerification};
 use super::tunnel::Client;
 use super::{agents, asks_for_upgrade, outgoing};
 use crate::auth::{LOG, agent_of};
@@ -54,7 +54,11 @@ pub(in crate::handlers) async fn serve(
         };
     }
     let skips = reads && query.flag("insecureSkipTLSVerifyBackend");
-    let trust = if skips { Trust::Any } else { Trust::Verified };
+    let trust = if skips {
+        TlsVerification::Any
+    } else {
+        TlsVerification::Verified
+    };
     let upstream = kubelet::of_name(server, node, trust, instead(&info.subresource))?;
     let uri = request.uri().clone();
     let sent = upstream.send(server, client, |address| match reads {

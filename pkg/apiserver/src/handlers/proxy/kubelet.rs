@@ -25,7 +25,7 @@ use svcnet_runtime::any_certificate::AnyCertificate;
 
 use super::target::Reference;
 use super::upstream::Upstream;
-use crate::auth::{Role, Subject, User, from_certificate};
+use crate::auth::{CertificateSubject, Role, User, from_certificate};
 use crate::object;
 use crate::pki::{ClientName, hex};
 use crate::server::Server;
@@ -35,7 +35,7 @@ const PORT: u16 = 10250;
 
 /// Whether a kubelet's certificate is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trust {
+pub(super) enum TlsVerification {
     Verified,
     /// `kubectl logs --insecure-skip-tls-verify-backend`
     Any,
@@ -61,7 +61,12 @@ pub(super) fn of_reference(
             "invalid node request {name:?}: {:?} is no port number",
             reference.port
         ))),
-        _ => of_node(server, &node, Trust::Verified, "connect to the node's address"),
+        _ => of_node(
+            server,
+            &node,
+            TlsVerification::Verified,
+            "connect to the node's address",
+        ),
     }
 }
 
@@ -69,7 +74,7 @@ pub(super) fn of_reference(
 pub(super) fn of_name(
     server: &Server,
     name: &str,
-    trust: Trust,
+    trust: TlsVerification,
     instead: &str,
 ) -> Result<Upstream, ApiError> {
     let nodes = by_resource("", "v1", "nodes");
@@ -78,7 +83,12 @@ pub(super) fn of_name(
     of_node(server, &object::parse(&node.ok_or_else(gone)?)?, trust, instead)
 }
 
-fn of_node(server: &Server, node: &Value, trust: Trust, instead: &str) -> Result<Upstream, ApiError> {
+fn of_node(
+    server: &Server,
+    node: &Value,
+    trust: TlsVerification,
+    instead: &str,
+) -> Result<Upstream, ApiError> {
     let name = object::meta_text(node, "name");
     let Some(port) = kubelet_port(node) else {
         let why = format!("node {name} has no kubelet, which would do this: {instead}");
@@ -132,15 +142,15 @@ fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
 
 /// For another server of this cluster, whose certificate covers its address.
 pub(super) fn tls_for_servers(server: &Server) -> Result<Arc<ClientConfig>, ApiError> {
-    tls(server, &Value::Null, Trust::Verified)
+    tls(server, &Value::Null, TlsVerification::Verified)
 }
 
-fn tls(server: &Server, node: &Value, trust: Trust) -> Result<Arc<ClientConfig>, ApiError> {
+fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<ClientConfig>, ApiError> {
     let authority = &server.authority;
     let provider = Arc::new(ring::default_provider());
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        Trust::Any => Arc::new(AnyCertificate::new(provider.clone())),
-        Trust::Verified => {
+        TlsVerification::Any => Arc::new(AnyCertificate::new(provider.clone())),
+        TlsVerification::Verified => {
             let mut roots = RootCertStore::empty();
             roots.add(authority.der().clone()).map_err(ApiError::internal)?;
             let roots = Arc::new(roots);
@@ -154,7 +164,7 @@ fn tls(server: &Server, node: &Value, trust: Trust) -> Result<Arc<ClientConfig>,
                     .to_string(),
                 signed: signed.build().map_err(ApiError::internal)?,
                 members: members.build().map_err(ApiError::internal)?,
-                revoked_until: server.tokens.revoked_until(Subject::Node(name)),
+                revoked_until: server.tokens.revoked_until(CertificateSubject::Node(name)),
                 provider: provider.clone(),
             })
         }
@@ -164,7 +174,7 @@ fn tls(server: &Server, node: &Value, trust: Trust) -> Result<Arc<ClientConfig>,
         user: &user.name,
         group: user.groups.first().map_or("", String::as_str),
     };
-    let revoked = server.tokens.revoked_until(Subject::User(&user.name));
+    let revoked = server.tokens.revoked_until(CertificateSubject::User(&user.name));
     let pair = authority.client_pair("kubelet-client", name, revoked);
     let (certificate, key) = pair.map_err(ApiError::internal)?;
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(ApiError::internal)?;

@@ -27,16 +27,16 @@ pub(in crate::handlers) struct Client {
 }
 
 /// Counts a tunnel in the metrics while it exists.
-struct Counted;
+struct TunnelGauge;
 
-impl Counted {
+impl TunnelGauge {
     fn new() -> Self {
         metrics::gauge!("svcnet_apiserver_tunnels").increment(1);
         Self
     }
 }
 
-impl Drop for Counted {
+impl Drop for TunnelGauge {
     fn drop(&mut self) {
         metrics::gauge!("svcnet_apiserver_tunnels").decrement(1);
     }
@@ -46,7 +46,7 @@ impl Drop for Counted {
 pub(super) fn open(server: &Arc<Server>, client: Client, theirs: OnUpgrade) -> Result<(), ApiError> {
     serve(server, client, async move |ours| {
         if let Ok(theirs) = theirs.await {
-            let _counted = Counted::new();
+            let _counted = TunnelGauge::new();
             exchange(ours, TokioIo::new(theirs)).await;
         }
     })

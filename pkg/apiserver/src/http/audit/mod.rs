@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use tokio::sync::{mpsc, oneshot};
 
 pub(super) use trail::{AUDIT_ID, request_id};
-pub(crate) use trail::{ObjectRef, Trail};
+pub(crate) use trail::{AuditTrail, ObjectRef};
 
 use crate::config::AuditConfig;
 

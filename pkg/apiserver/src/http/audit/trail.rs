@@ -38,7 +38,7 @@ pub(crate) fn request_id(headers: &HeaderMap) -> String {
 
 /// Collects what the audit event of a request needs. Does nothing without an audit log.
 #[derive(Debug, Clone)]
-pub(crate) struct Trail(Option<Arc<Record>>);
+pub(crate) struct AuditTrail(Option<Arc<Record>>);
 
 #[derive(Debug)]
 struct Record {
@@ -49,12 +49,12 @@ struct Record {
     agent: Option<String>,
     begun: Timestamp,
     writes: bool,
-    seen: Mutex<Seen>,
+    seen: Mutex<AuditDetails>,
     recorded: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct AuditDetails {
     verb: String,
     user: Option<User>,
     impersonator: Option<User>,
@@ -66,7 +66,7 @@ struct Seen {
     acts: bool,
 }
 
-impl Trail {
+impl AuditTrail {
     pub(crate) fn begin<B>(
         audit: Option<Audit>,
         id: &str,
@@ -84,9 +84,9 @@ impl Trail {
                 agent: agent.map(str::to_string),
                 begun: Timestamp::now(),
                 writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
-                seen: Mutex::new(Seen {
+                seen: Mutex::new(AuditDetails {
                     verb: request.method().as_str().to_lowercase(),
-                    ..Seen::default()
+                    ..AuditDetails::default()
                 }),
                 recorded: AtomicBool::new(false),
             })
@@ -128,7 +128,7 @@ impl Trail {
         self.with(|seen| seen.acts = true);
     }
 
-    fn with(&self, update: impl FnOnce(&mut Seen)) {
+    fn with(&self, update: impl FnOnce(&mut AuditDetails)) {
         if let Self(Some(record)) = self {
             update(&mut record.seen());
         }
@@ -149,7 +149,7 @@ impl Trail {
 }
 
 impl Record {
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, AuditDetails> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde_json::{Map, Value};
 use svcnet_api::schema::SchemaNode;
 
-use super::path::{Path, Step};
+use super::path::{Path, PathElement};
 use super::set::Set;
 use super::walk::{MergeType, entries, indexed, items, shape, step_to};
 
@@ -66,14 +66,14 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<SchemaNode>, at: &mut Pa
         for name in names {
             let children = both.map(|v| v.and_then(|v| v.get(name)));
             let below = schema.and_then(|s| s.child(name));
-            at.within(Step::Field(name.clone()), |at| {
+            at.within(PathElement::Field(name.clone()), |at| {
                 compare_at(children, below, at, found)
             });
         }
         return;
     }
     let (old, new) = (indexed(schema, items(old)), indexed(schema, items(new)));
-    let steps: BTreeSet<&Step> = old.keys().chain(new.keys()).collect();
+    let steps: BTreeSet<&PathElement> = old.keys().chain(new.keys()).collect();
     for step in steps {
         let [old, new] = [&old, &new].map(|side| side.get(step).map(Vec::as_slice).unwrap_or_default());
         at.within(step.clone(), |at| match (old, new) {
@@ -127,22 +127,22 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Schema
 /// Merges the items of two lists, in the order of the applied one. Other items keep their place among them.
 fn merge_lists(live: &[Value], applied: &[Value], schema: Option<SchemaNode>) -> Vec<Value> {
     let below = schema.and_then(SchemaNode::items);
-    let named = |list: &[Value]| -> Vec<(Step, Value)> {
+    let named = |list: &[Value]| -> Vec<(PathElement, Value)> {
         let steps = list
             .iter()
             .filter_map(|item| Some((step_to(schema, item).ok()?, item.clone())));
         steps.collect()
     };
     let (live, applied) = (named(live), named(applied));
-    let wanted: BTreeMap<&Step, &Value> = applied.iter().map(|(s, v)| (s, v)).collect();
-    let mut had: BTreeMap<&Step, Option<&Value>> = BTreeMap::new();
+    let wanted: BTreeMap<&PathElement, &Value> = applied.iter().map(|(s, v)| (s, v)).collect();
+    let mut had: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (step, item) in &live {
         // Live items with the same key are not merged.
         had.entry(step)
             .and_modify(|slot| *slot = None)
             .or_insert(Some(item));
     }
-    let mut shared: VecDeque<&Step> = applied
+    let mut shared: VecDeque<&PathElement> = applied
         .iter()
         .map(|(s, _)| s)
         .filter(|s| had.contains_key(s))
@@ -196,7 +196,7 @@ pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<SchemaNode>) -> 
                 .into_iter()
                 .flatten()
                 .filter_map(|(name, value)| {
-                    let step = Step::Field(name.clone());
+                    let step = PathElement::Field(name.clone());
                     if gone.has(&step) {
                         return None;
                     }

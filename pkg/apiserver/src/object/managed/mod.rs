@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use svcnet_api::schema::SchemaNode;
 use svcnet_api::{ApiError, Kind, Reason};
 
-use self::owners::{Conflict, Manager, Operation, Owned, Owners};
+use self::owners::{Conflict, ManagedFieldsEntry, Manager, Operation, Owners};
 use self::path::Path;
 use self::set::Set;
 use self::updater::Updater;
@@ -218,7 +218,7 @@ impl Writer<'_> {
                 .get(&manager)
                 .map(|o| o.fields.clone())
                 .unwrap_or_default();
-            let owned = Owned {
+            let owned = ManagedFieldsEntry {
                 fields: before.union(&taken.fields),
                 time: Some(self.now.to_string()),
                 ..taken
@@ -277,7 +277,7 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Set {
 
 fn is_there(object: &Value, path: &Path) -> bool {
     let found = path.0.iter().try_fold(object, |value, step| match step {
-        path::Step::Field(name) => value.get(name),
+        path::PathElement::Field(name) => value.get(name),
         _ => None,
     });
     found.is_some_and(|v| !v.is_null())

@@ -30,7 +30,7 @@ pub(crate) struct Manager {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Owned {
+pub(crate) struct ManagedFieldsEntry {
     pub(crate) fields: Set,
     pub(crate) api_version: String,
     /// When the fields last changed, if known.
@@ -38,7 +38,7 @@ pub(crate) struct Owned {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Owners(pub(crate) BTreeMap<Manager, Owned>);
+pub(crate) struct Owners(pub(crate) BTreeMap<Manager, ManagedFieldsEntry>);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OwnersError {
@@ -108,7 +108,7 @@ impl Owners {
                 text("apiVersion"),
                 text("subresource"),
             );
-            let owned = Owned {
+            let owned = ManagedFieldsEntry {
                 fields,
                 api_version: text("apiVersion").to_string(),
                 time: Some(text("time")).filter(|t| !t.is_empty()).map(String::from),
@@ -128,7 +128,7 @@ impl Owners {
             crate::object::metadata(object).remove("managedFields");
             return;
         }
-        let mut sorted: Vec<(&Manager, &Owned)> = self.0.iter().collect();
+        let mut sorted: Vec<(&Manager, &ManagedFieldsEntry)> = self.0.iter().collect();
         sorted.sort_by_key(|(manager, owned)| {
             let order = (&manager.name, &manager.api_version, &manager.subresource);
             (manager.operation, owned.seconds(), order)
@@ -183,7 +183,7 @@ impl Manager {
         }
     }
 
-    fn entry(&self, owned: &Owned) -> Value {
+    fn entry(&self, owned: &ManagedFieldsEntry) -> Value {
         let mut entry = Map::new();
         let mut put = |name: &str, value: &str| {
             if !value.is_empty() {
@@ -201,7 +201,7 @@ impl Manager {
     }
 }
 
-impl Owned {
+impl ManagedFieldsEntry {
     fn seconds(&self) -> i64 {
         let time = self.time.as_deref().and_then(|t| t.parse::<Timestamp>().ok());
         time.map_or(0, Timestamp::as_second)
@@ -233,7 +233,7 @@ pub(crate) fn is_reset(object: &Value) -> bool {
 pub(crate) fn same_but_times(a: &Value, b: &Value) -> bool {
     let timeless = |object: &Value| {
         let owners = Owners::of(object).ok()?.0.into_iter();
-        let owners = owners.map(|(manager, owned)| (manager, Owned { time: None, ..owned }));
+        let owners = owners.map(|(manager, owned)| (manager, ManagedFieldsEntry { time: None, ..owned }));
         Some(owners.collect::<BTreeMap<_, _>>())
     };
     timeless(a).is_some_and(|a| timeless(b) == Some(a))

@@ -8,7 +8,7 @@ use svcnet_api::schema::SchemaNode;
 
 /// One step of a path. Values are held as canonical JSON, so that equal steps have equal text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Step {
+pub(crate) enum PathElement {
     /// A field of an object, or a key of a map: `f:spec`.
     Field(String),
     /// An item of a list whose items have keys: `k:{"port":80,"protocol":"TCP"}`.
@@ -38,7 +38,7 @@ pub(crate) enum StepError {
     NullInSet,
 }
 
-impl Step {
+impl PathElement {
     /// The step to an item of a list with keys.
     pub(crate) fn keyed(list: SchemaNode, item: &Value) -> Result<Self, StepError> {
         let fields = match item {
@@ -100,7 +100,7 @@ fn key_default(name: &str) -> Option<Value> {
 }
 
 /// As in messages about conflicts: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.
-impl fmt::Display for Step {
+impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Field(name) => write!(f, ".{name}"),
@@ -119,20 +119,20 @@ impl fmt::Display for Step {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Path(pub(crate) Vec<Step>);
+pub(crate) struct Path(pub(crate) Vec<PathElement>);
 
 impl Path {
     pub(crate) fn fields(names: &[&str]) -> Self {
         Self(
             names
                 .iter()
-                .map(|name| Step::Field((*name).to_string()))
+                .map(|name| PathElement::Field((*name).to_string()))
                 .collect(),
         )
     }
 
     /// Calls `then` with the path extended by a step.
-    pub(crate) fn within<T>(&mut self, step: Step, then: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn within<T>(&mut self, step: PathElement, then: impl FnOnce(&mut Self) -> T) -> T {
         self.0.push(step);
         let done = then(self);
         self.0.pop();
@@ -160,16 +160,16 @@ mod tests {
             ("v:5", "[=5]"),
             ("i:3", "[3]"),
         ] {
-            let step = Step::decode(written).unwrap();
+            let step = PathElement::decode(written).unwrap();
             assert_eq!(
                 (step.encode().as_str(), step.to_string().as_str()),
                 (written, shown)
             );
         }
-        let unordered = Step::decode(r#"k:{"protocol": "TCP", "port": 80}"#).unwrap();
+        let unordered = PathElement::decode(r#"k:{"protocol": "TCP", "port": 80}"#).unwrap();
         assert_eq!(unordered.encode(), r#"k:{"port":80,"protocol":"TCP"}"#);
         for wrong in ["", "spec", "x:1", "k:5", "v:", "i:x"] {
-            assert_eq!(Step::decode(wrong), None, "{wrong}");
+            assert_eq!(PathElement::decode(wrong), None, "{wrong}");
         }
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use svcnet_api::schema::SchemaNode;
 
-use super::path::{Path, Step};
+use super::path::{Path, PathElement};
 
 /// A set of paths, as a tree. A path does not include the paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Set(BTreeMap<Step, Node>);
+pub(crate) struct Set(BTreeMap<PathElement, Node>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Node {
@@ -37,7 +37,7 @@ impl Set {
         self.insert_steps(&path.0);
     }
 
-    fn insert_steps(&mut self, steps: &[Step]) {
+    fn insert_steps(&mut self, steps: &[PathElement]) {
         let Some((first, rest)) = steps.split_first() else {
             return;
         };
@@ -50,7 +50,7 @@ impl Set {
     }
 
     /// Whether it contains the path of this single step.
-    pub(crate) fn has(&self, step: &Step) -> bool {
+    pub(crate) fn has(&self, step: &PathElement) -> bool {
         self.0.get(step).is_some_and(|node| node.member)
     }
 
@@ -65,7 +65,7 @@ impl Set {
     }
 
     /// The members below a step.
-    pub(crate) fn below(&self, step: &Step) -> Option<&Self> {
+    pub(crate) fn below(&self, step: &PathElement) -> Option<&Self> {
         self.0
             .get(step)
             .map(|node| &node.below)
@@ -131,7 +131,7 @@ impl Set {
     pub(crate) fn with_named_members(&self, schema: Option<SchemaNode>) -> Self {
         let all = self.0.iter().map(|(step, node)| {
             let (named, below) = match step {
-                Step::Field(name) => (
+                PathElement::Field(name) => (
                     schema.and_then(|s| s.property(name)).is_some(),
                     schema.and_then(|s| s.child(name)),
                 ),
@@ -189,7 +189,7 @@ impl Set {
             if name == "." {
                 continue;
             }
-            let step = Step::decode(&name).ok_or_else(|| SetError(name.clone()))?;
+            let step = PathElement::decode(&name).ok_or_else(|| SetError(name.clone()))?;
             let inside = object(&value)?;
             let node = Node {
                 member: inside.is_empty() || inside.contains_key("."),
@@ -217,9 +217,9 @@ mod tests {
 
     fn any_set() -> impl Strategy<Value = Set> {
         let step = prop_oneof![
-            "[a-c]".prop_map(Step::Field),
-            (1..3_i64).prop_map(|n| Step::Key(json!({"port": n}).to_string())),
-            "[a-b]".prop_map(|v| Step::Value(json!(v).to_string())),
+            "[a-c]".prop_map(PathElement::Field),
+            (1..3_i64).prop_map(|n| PathElement::Key(json!({"port": n}).to_string())),
+            "[a-b]".prop_map(|v| PathElement::Value(json!(v).to_string())),
         ];
         let path = prop::collection::vec(step, 1..4).prop_map(Path);
         prop::collection::vec(path, 0..8).prop_map(Set::from_iter)

@@ -4,7 +4,7 @@ use serde_json::Value;
 use svcnet_api::schema::SchemaNode;
 
 use super::merge::{Comparison, compare, merge, remove};
-use super::owners::{Conflict, Manager, Owned, Owners};
+use super::owners::{Conflict, ManagedFieldsEntry, Manager, Owners};
 use super::set::Set;
 use super::walk::fields_of;
 
@@ -36,11 +36,14 @@ impl Updater<'_> {
         owners.lose(&comparison.removed, None);
         let taken = comparison.modified.union(&comparison.added);
         if !taken.is_empty() {
-            let owned = owners.0.entry(manager.clone()).or_insert_with(|| Owned {
-                fields: Set::default(),
-                api_version: self.api_version.to_string(),
-                time: None,
-            });
+            let owned = owners
+                .0
+                .entry(manager.clone())
+                .or_insert_with(|| ManagedFieldsEntry {
+                    fields: Set::default(),
+                    api_version: self.api_version.to_string(),
+                    time: None,
+                });
             owned.fields = owned.fields.union(&taken);
         }
         (owners, comparison)
@@ -61,7 +64,7 @@ impl Updater<'_> {
         let merged = merge(live, applied, self.schema);
         let fields = fields_of(applied, self.schema).recursive_difference(&self.reset);
         let time = owners.0.get(manager).and_then(|o| o.time.clone());
-        let owned = Owned {
+        let owned = ManagedFieldsEntry {
             fields,
             api_version: self.api_version.to_string(),
             time,
@@ -84,7 +87,7 @@ impl Updater<'_> {
     }
 
     /// Removes the fields that the manager applied last time and that have no owner now.
-    fn prune(&self, merged: &Value, owners: &Owners, last: &Owned) -> Value {
+    fn prune(&self, merged: &Value, owners: &Owners, last: &ManagedFieldsEntry) -> Value {
         let named = |set: Set| set.with_named_members(self.schema);
         let all = || named(fields_of(merged, self.schema));
         let last = last.named(self.schema);

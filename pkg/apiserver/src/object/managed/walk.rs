@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 use svcnet_api::schema::{SchemaNode, Type};
 
-use super::path::{Path, Step, StepError};
+use super::path::{Path, PathElement, StepError};
 use super::set::Set;
 
 /// How a value is owned and merged.
@@ -50,16 +50,16 @@ pub(crate) fn items(value: Option<&Value>) -> &[Value] {
 }
 
 /// The step to an item of a list whose items can be told apart.
-pub(crate) fn step_to(list: Option<SchemaNode>, item: &Value) -> Result<Step, StepError> {
+pub(crate) fn step_to(list: Option<SchemaNode>, item: &Value) -> Result<PathElement, StepError> {
     match list {
-        Some(list) if list.list_type() == Some("map") => Step::keyed(list, item),
-        _ => Step::of_set(item),
+        Some(list) if list.list_type() == Some("map") => PathElement::keyed(list, item),
+        _ => PathElement::of_set(item),
     }
 }
 
 /// The items of a list by the steps to them. Items without a step are left out.
-pub(crate) fn indexed(list: Option<SchemaNode>, items: &[Value]) -> BTreeMap<Step, Vec<&Value>> {
-    let mut found: BTreeMap<Step, Vec<&Value>> = BTreeMap::new();
+pub(crate) fn indexed(list: Option<SchemaNode>, items: &[Value]) -> BTreeMap<PathElement, Vec<&Value>> {
+    let mut found: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for item in items {
         if let Ok(step) = step_to(list, item) {
             found.entry(step).or_default().push(item);
@@ -81,7 +81,7 @@ fn gather(value: &Value, schema: Option<SchemaNode>, at: &mut Path, found: &mut 
         MergeType::Map => {
             for (name, value) in entries(Some(value)).into_iter().flatten() {
                 let below = schema.and_then(|s| s.child(name));
-                at.within(Step::Field(name.clone()), |at| {
+                at.within(PathElement::Field(name.clone()), |at| {
                     gather(value, below, at, found);
                     // The keys of maps are owned along with their values, struct fields only if they are empty.
                     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
@@ -120,7 +120,7 @@ fn check(value: &Value, schema: Option<SchemaNode>, at: &mut Path, errors: &mut 
     match (schema.type_(), value) {
         (Type::Object | Type::Map, Value::Object(fields)) => {
             for (name, value) in fields {
-                at.within(Step::Field(name.clone()), |at| match schema.child(name) {
+                at.within(PathElement::Field(name.clone()), |at| match schema.child(name) {
                     Some(below) => check(value, Some(below), at, errors),
                     None => errors.push(format!("{at}: field not declared in schema")),
                 });
@@ -152,7 +152,7 @@ fn check_list(items: &[Value], schema: SchemaNode, at: &mut Path, errors: &mut V
                 }
             }
         } else {
-            Step::Index(i64::try_from(index).unwrap_or_default())
+            PathElement::Index(i64::try_from(index).unwrap_or_default())
         };
         if seen.contains(&step) {
             errors.push(format!("{at}: duplicate entries for key {step}"));

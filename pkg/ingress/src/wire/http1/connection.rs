@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use super::decoder::{Decoder, Part};
+use super::decoder::{BodyFrame, Decoder};
 use crate::wire::HEAD_WITHIN;
 
 /// The capacity for a head; most are shorter.
@@ -89,9 +89,9 @@ impl Connection {
     pub(super) fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         loop {
             match self.decoder.decode(&mut self.received) {
-                Ok(Part::Data(data)) => return Poll::Ready(Some(Ok(data))),
-                Ok(Part::End) => return Poll::Ready(None),
-                Ok(Part::Missing) => {}
+                Ok(BodyFrame::Data(data)) => return Poll::Ready(Some(Ok(data))),
+                Ok(BodyFrame::End) => return Poll::Ready(None),
+                Ok(BodyFrame::Missing) => {}
                 Err(invalid) => {
                     return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::InvalidData, invalid))));
                 }

@@ -28,7 +28,7 @@ pub(super) enum Decoder {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum BodyFrame {
     Data(Bytes),
     End,
     /// More input is needed.
@@ -63,16 +63,16 @@ impl Decoder {
     }
 
     /// Takes the next part. Trailers are dropped, which RFC 9110, section 6.5.1, allows.
-    pub(super) fn decode(&mut self, received: &mut BytesMut) -> Result<Part, Invalid> {
+    pub(super) fn decode(&mut self, received: &mut BytesMut) -> Result<BodyFrame, Invalid> {
         loop {
             match *self {
-                Self::Done => return Ok(Part::End),
-                _ if received.is_empty() => return Ok(Part::Missing),
-                Self::UntilClose => return Ok(Part::Data(received.split().freeze())),
+                Self::Done => return Ok(BodyFrame::End),
+                _ if received.is_empty() => return Ok(BodyFrame::Missing),
+                Self::UntilClose => return Ok(BodyFrame::Data(received.split().freeze())),
                 Self::Length(left) => {
                     let (data, left) = take(received, left);
                     *self = if left == 0 { Self::Done } else { Self::Length(left) };
-                    return Ok(Part::Data(data));
+                    return Ok(BodyFrame::Data(data));
                 }
                 Self::Chunk(left) => {
                     let (data, left) = take(received, left);
@@ -81,19 +81,19 @@ impl Decoder {
                     } else {
                         Self::Chunk(left)
                     };
-                    return Ok(Part::Data(data));
+                    return Ok(BodyFrame::Data(data));
                 }
                 Self::ChunkEnd => match received.get(..2) {
                     Some(b"\r\n") => {
                         _ = received.split_to(2);
                         *self = Self::ChunkSize;
                     }
-                    None if received[0] == b'\r' => return Ok(Part::Missing),
+                    None if received[0] == b'\r' => return Ok(BodyFrame::Missing),
                     _ => return Err(Invalid),
                 },
                 Self::ChunkSize => {
                     let Some(line) = line(received, LINE_MAX)? else {
-                        return Ok(Part::Missing);
+                        return Ok(BodyFrame::Missing);
                     };
                     *self = match chunk_size(&line)? {
                         0 => Self::Trailers { fields: 0, bytes: 0 },
@@ -102,7 +102,7 @@ impl Decoder {
                 }
                 Self::Trailers { fields, bytes } => {
                     let Some(line) = line(received, TRAILERS_MAX - bytes)? else {
-                        return Ok(Part::Missing);
+                        return Ok(BodyFrame::Missing);
                     };
                     *self = if line.is_empty() {
                         Self::Done
@@ -178,9 +178,9 @@ mod tests {
         let mut arriving = bytes.chunks(step);
         loop {
             match decoder.decode(&mut received)? {
-                Part::Data(data) => body.extend(data),
-                Part::End => break,
-                Part::Missing => match arriving.next() {
+                BodyFrame::Data(data) => body.extend(data),
+                BodyFrame::End => break,
+                BodyFrame::Missing => match arriving.next() {
                     Some(more) => received.extend_from_slice(more),
                     None => break,
                 },

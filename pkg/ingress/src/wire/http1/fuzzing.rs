@@ -20,7 +20,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::client::outgoing;
-use super::decoder::{Decoder, Part};
+use super::decoder::{BodyFrame, Decoder};
 use super::{FIELDS_MAX, Framing, HEAD_MAX, head};
 use crate::wire::body::{Source, Upload};
 use crate::wire::forward::Head;
@@ -130,9 +130,9 @@ fn body(framing: Framing, received: &mut BytesMut) -> Option<Vec<u8>> {
     let (mut decoder, mut body) = (Decoder::new(framing), Vec::new());
     loop {
         match decoder.decode(received).ok()? {
-            Part::Data(data) => body.extend(data),
-            Part::End => return Some(body),
-            Part::Missing => return decoder.close().then_some(body),
+            BodyFrame::Data(data) => body.extend(data),
+            BodyFrame::End => return Some(body),
+            BodyFrame::Missing => return decoder.close().then_some(body),
         }
     }
 }

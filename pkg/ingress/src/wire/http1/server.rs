@@ -19,14 +19,14 @@ use tokio::time::timeout;
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::deadline::Deadline;
-use super::decoder::{Decoder, Part};
+use super::decoder::{BodyFrame, Decoder};
 use super::head::{self, RequestHead, has_option};
 use super::outgoing::{Outgoing, SendFailure, Waiting, write_field, write_fields};
 use super::{Connection, Framing, HEAD_MAX};
 use crate::wire::body::{Body, Source};
 use crate::wire::exchange::invalid;
 use crate::wire::head::Connection as Origin;
-use crate::wire::upgrade::{Switched, Upgrade, relay};
+use crate::wire::upgrade::{Upgrade, UpgradedBackend, relay};
 use crate::wire::{HEAD_WITHIN, Worker};
 
 /// Between two writes, as nginx's `send_timeout`.
@@ -54,15 +54,15 @@ struct ResponseContext {
 }
 
 /// How a connection continues after a response.
-enum Next {
+enum AfterResponse {
     Request,
     Close,
     /// It was upgraded.
-    Relay(Switched),
+    Relay(UpgradedBackend),
 }
 
 /// The input from a client.
-enum Received {
+enum ClientInput {
     Request(Box<RequestHead>),
     Invalid(StatusCode),
     /// The client has disconnected, or the server is shutting down.
@@ -94,15 +94,15 @@ impl Worker {
                 Box::pin(self.serve_until_pause(&client, &mut deadline, shutdown, received, &origin)).await?
             };
             match next {
-                Next::Request => deadline.set(idle_max),
-                Next::Close => return Ok(()),
-                Next::Relay(switched) => {
+                AfterResponse::Request => deadline.set(idle_max),
+                AfterResponse::Close => return Ok(()),
+                AfterResponse::Relay(switched) => {
                     // No body refers to it any more: such a request has none.
                     let connection = Arc::into_inner(client.0).map(Mutex::into_inner);
                     let Some(Ok(connection)) = connection else {
                         return Ok(());
                     };
-                    let Switched {
+                    let UpgradedBackend {
                         backend,
                         endpoint,
                         silence_max,
@@ -120,20 +120,20 @@ impl Worker {
         client: &Client,
         deadline: &mut Deadline,
         mut shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
-        mut received: Received,
+        mut received: ClientInput,
         origin: &Origin,
-    ) -> io::Result<Next> {
+    ) -> io::Result<AfterResponse> {
         loop {
             match self.serve_one(client, deadline, received, origin).await? {
-                Next::Request if client.lock().received.is_empty() => deadline.set(PAUSE_MAX),
+                AfterResponse::Request if client.lock().received.is_empty() => deadline.set(PAUSE_MAX),
                 // Part of the next head has already arrived.
-                Next::Request => deadline.set(HEAD_WITHIN),
+                AfterResponse::Request => deadline.set(HEAD_WITHIN),
                 next => return Ok(next),
             }
             received =
                 poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), false)).await?;
-            if matches!(received, Received::Late) && client.lock().received.is_empty() {
-                return Ok(Next::Request);
+            if matches!(received, ClientInput::Late) && client.lock().received.is_empty() {
+                return Ok(AfterResponse::Request);
             }
         }
     }
@@ -142,12 +142,14 @@ impl Worker {
         self: &Arc<Self>,
         client: &Client,
         deadline: &mut Deadline,
-        received: Received,
+        received: ClientInput,
         origin: &Origin,
-    ) -> io::Result<Next> {
+    ) -> io::Result<AfterResponse> {
         match received {
-            Received::Request(head) => return self.exchange(client, deadline, *head, origin.clone()).await,
-            Received::Invalid(status) => {
+            ClientInput::Request(head) => {
+                return self.exchange(client, deadline, *head, origin.clone()).await;
+            }
+            ClientInput::Invalid(status) => {
                 let asked = ResponseContext {
                     is_head: false,
                     version: Version::HTTP_11,
@@ -155,10 +157,10 @@ impl Worker {
                 };
                 client.respond(invalid(status), &asked, deadline).await?;
             }
-            Received::Nothing | Received::Late => {}
+            ClientInput::Nothing | ClientInput::Late => {}
         }
         client.close().await;
-        Ok(Next::Close)
+        Ok(AfterResponse::Close)
     }
 
     async fn exchange(
@@ -167,7 +169,7 @@ impl Worker {
         deadline: &mut Deadline,
         head: RequestHead,
         origin: Origin,
-    ) -> io::Result<Next> {
+    ) -> io::Result<AfterResponse> {
         let RequestHead { parts, framing, .. } = head;
         let upgrade = Upgrade::requested(&parts, framing != Framing::Length(0));
         let mut asked = ResponseContext {
@@ -184,13 +186,13 @@ impl Worker {
         asked.persistent &= !self.shared.shutdown.is_cancelled() && !response.body().ends_connection;
         if let Some(switched) = response.body_mut().switched() {
             client.respond(response, &asked, deadline).await?;
-            return Ok(Next::Relay(switched));
+            return Ok(AfterResponse::Relay(switched));
         }
         if client.respond(response, &asked, deadline).await? && client.skip_body().await {
-            return Ok(Next::Request);
+            return Ok(AfterResponse::Request);
         }
         client.close().await;
-        Ok(Next::Close)
+        Ok(AfterResponse::Close)
     }
 }
 
@@ -206,7 +208,7 @@ impl Client {
         deadline: &mut Deadline,
         shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
         rests: bool,
-    ) -> Poll<io::Result<Received>> {
+    ) -> Poll<io::Result<ClientInput>> {
         let mut connection = self.lock();
         let mut is_first = connection.received.is_empty();
         loop {
@@ -215,13 +217,13 @@ impl Client {
             } = &mut *connection;
             if received.len() > *searched {
                 match head::request(received, searched) {
-                    Ok(Some(head)) => return Poll::Ready(Ok(Received::Request(Box::new(head)))),
+                    Ok(Some(head)) => return Poll::Ready(Ok(ClientInput::Request(Box::new(head)))),
                     Ok(None) => {}
-                    Err(status) => return Poll::Ready(Ok(Received::Invalid(status))),
+                    Err(status) => return Poll::Ready(Ok(ClientInput::Invalid(status))),
                 }
             }
             match connection.poll_receive(context)? {
-                Poll::Ready(0) => return Poll::Ready(Ok(Received::Nothing)),
+                Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Nothing)),
                 Poll::Ready(_) if std::mem::take(&mut is_first) => deadline.set(connection.head_within),
                 Poll::Ready(_) => {}
                 Poll::Pending => break,
@@ -232,10 +234,10 @@ impl Client {
                 connection.release();
             }
             if shutdown.poll(context).is_ready() {
-                return Poll::Ready(Ok(Received::Nothing));
+                return Poll::Ready(Ok(ClientInput::Nothing));
             }
         }
-        deadline.poll(context).map(|()| Ok(Received::Late))
+        deadline.poll(context).map(|()| Ok(ClientInput::Late))
     }
 
     fn body(&self, framing: Framing, expects_continue: bool) -> Source {
@@ -346,7 +348,7 @@ impl Client {
         let Connection {
             received, decoder, ..
         } = &mut *connection;
-        while let Ok(Part::Data(_)) = decoder.decode(received) {}
+        while let Ok(BodyFrame::Data(_)) = decoder.decode(received) {}
         decoder.is_done()
     }
 

@@ -11,7 +11,7 @@ use crate::images::reference::Reference;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Inspected {
+struct InspectedImage {
     id: String,
     #[serde(default)]
     config: ImageConfig,
@@ -25,7 +25,8 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
         Err(error) if error.to_string().contains("image not known") => return Ok(None),
         Err(error) => return Err(error),
     };
-    let found: Vec<Inspected> = serde_json::from_str(&text).context("parse podman's description of it")?;
+    let found: Vec<InspectedImage> =
+        serde_json::from_str(&text).context("parse podman's description of it")?;
     Ok(found.into_iter().next().map(|found| Stored {
         id: found.id,
         config: found.config,
@@ -39,9 +40,9 @@ pub(super) fn pull(engine: &Engine, name: &Reference) -> anyhow::Result<()> {
 }
 
 pub(super) fn mount(engine: &Engine, id: &str, at: &Path) -> anyhow::Result<()> {
-    let place = engine.run(["image", "mount", id])?;
+    let mount_point = engine.run(["image", "mount", id])?;
     svcnet_files::remove(at)?;
-    std::os::unix::fs::symlink(place.trim_end(), at).with_context(|| format!("create {}", at.display()))
+    std::os::unix::fs::symlink(mount_point.trim_end(), at).with_context(|| format!("create {}", at.display()))
 }
 
 /// podman counts mounts, so those of other labs stay.

@@ -8,9 +8,9 @@ use anyhow::Context as _;
 use serde::Deserialize;
 
 use super::{EngineKind, Stored};
+use crate::confined_path::ConfinedPath;
 use crate::container::User;
 use crate::images::{ImageProgram, ImageRequest};
-use crate::place::Place;
 
 /// How much of an image's /etc/passwd or /etc/group is read, in bytes.
 const ACCOUNTS_MAX: u64 = 1 << 20;
@@ -71,8 +71,8 @@ impl RealImage {
 
 /// A plain file of an image. Its links do not lead to files of this machine.
 fn read(root: &Path, name: &str) -> Option<String> {
-    let place = Place::open(root, Path::new(name), None).ok()?;
-    let path = Some(place.path()).filter(|path| path.is_file())?;
+    let opened = ConfinedPath::open(root, Path::new(name), None).ok()?;
+    let path = Some(opened.path()).filter(|path| path.is_file())?;
     let mut text = Vec::new();
     File::open(path)
         .ok()?

@@ -39,13 +39,13 @@ pub(super) struct Rule {
 #[serde(untagged)]
 pub(super) enum Statement {
     Known(stmt::Statement<'static>),
-    Other(Other),
+    Other(OtherStatement),
 }
 
 /// Statements that the crate lacks or writes in another way than `nft`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Other {
+pub(super) enum OtherStatement {
     /// `ct status ! dnat`
     Match {
         op: &'static str,
@@ -88,21 +88,21 @@ impl Statement {
 }
 
 #[derive(Debug, Clone)]
-struct Loaded {
+struct RegisterContent {
     what: Expr,
     mask: Option<Vec<u8>>,
 }
 
 /// What the registers hold, by the number of the first four-byte register.
 #[derive(Debug, Default)]
-struct Registers(BTreeMap<u32, Loaded>);
+struct Registers(BTreeMap<u32, RegisterContent>);
 
 impl Registers {
     fn put(&mut self, register: u32, what: Expr) {
-        self.0.insert(register, Loaded { what, mask: None });
+        self.0.insert(register, RegisterContent { what, mask: None });
     }
 
-    fn get(&self, register: u32) -> Option<&Loaded> {
+    fn get(&self, register: u32) -> Option<&RegisterContent> {
         self.0.get(&register)
     }
 
@@ -366,7 +366,7 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
         "masq" => match body.be32(NFTA_MASQ_FLAGS) {
             // NF_NAT_RANGE_PROTO_RANDOM_FULLY
             Some(flags) if flags & 1 << 4 != 0 => {
-                return Some(Statement::Other(Other::Masquerade {
+                return Some(Statement::Other(OtherStatement::Masquerade {
                     flags: "fully-random",
                 }));
             }
@@ -393,7 +393,7 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
     }))
 }
 
-fn compare(family: Family, loaded: &Loaded, op: u32, data: &[u8]) -> Statement {
+fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> Statement {
     let left = loaded.what.clone();
     // NFT_CMP_…; the crate calls `<` GT and `>` LT.
     let op = match op {
@@ -411,7 +411,7 @@ fn compare(family: Family, loaded: &Loaded, op: u32, data: &[u8]) -> Statement {
         {
             let right = number(mask, |bits| ct_bits(key, bits));
             if op == Operator::EQ {
-                return Statement::Other(Other::Match { op: "!", left, right });
+                return Statement::Other(OtherStatement::Match { op: "!", left, right });
             }
             (left.clone(), right, Operator::IN)
         }
@@ -565,13 +565,13 @@ fn update(body: &Reader<'_>, registers: &Registers) -> Option<Statement> {
     let elem = Element::new(key, None, None, timeout);
     let set = set_name(body, NFTA_DYNSET_SET_NAME);
     Some(Statement::Other(match data {
-        Some(data) => Other::Map {
+        Some(data) => OtherStatement::Map {
             op,
             elem,
             data: registers.concat(data, None),
             map: set,
         },
-        None => Other::Set { op, elem, set },
+        None => OtherStatement::Set { op, elem, set },
     }))
 }
 

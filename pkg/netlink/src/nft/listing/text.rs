@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::Listing;
-use super::rule::{Other, Rule, Statement};
+use super::rule::{OtherStatement, Rule, Statement};
 use super::set::{Details, Element, MapValue, Set};
 
 impl Display for Listing {
@@ -111,12 +111,12 @@ impl Display for Statement {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Known(known) => f.write_str(&statement(known)),
-            Self::Other(Other::Match { op, left, right }) => {
+            Self::Other(OtherStatement::Match { op, left, right }) => {
                 write!(f, "{} {op} {}", expression(left), expression(right))
             }
-            Self::Other(Other::Masquerade { flags }) => write!(f, "masquerade {flags}"),
-            Self::Other(Other::Set { op, elem, set }) => write!(f, "{op} {set} {{ {elem} }}"),
-            Self::Other(Other::Map { op, elem, data, map }) => {
+            Self::Other(OtherStatement::Masquerade { flags }) => write!(f, "masquerade {flags}"),
+            Self::Other(OtherStatement::Set { op, elem, set }) => write!(f, "{op} {set} {{ {elem} }}"),
+            Self::Other(OtherStatement::Map { op, elem, data, map }) => {
                 write!(f, "{op} {map} {{ {elem} : {} }}", expression(data))
             }
         }

@@ -11,7 +11,7 @@ use svcnet_runtime::if_any;
 use super::{Current, FormerWay, Mesh};
 use crate::desired::vxlan_address;
 use crate::path_mtu::{Finding, ProbePath, Target};
-use crate::wireguard::addresses::Purpose;
+use crate::wireguard::addresses::AddressKind;
 use crate::wireguard::desired::{channel_mtu, clients};
 use crate::wireguard::peer_state::{Attempt, Carrier, Health, PeerState};
 use crate::wireguard::prober::Reply;
@@ -272,8 +272,8 @@ impl Mesh {
 fn ends(cluster: &Cluster, name: &str, channel: Channel) -> Option<(IpAddr, IpAddr)> {
     let (member, own) = (cluster.peers.get(name)?, &cluster.own.pod_cidrs);
     let purpose = match channel {
-        Channel::Relayed => cluster.relay_to(name).map(|_| Purpose::Relayed)?,
-        Channel::Direct | Channel::Vpn => Purpose::Direct,
+        Channel::Relayed => cluster.relay_to(name).map(|_| AddressKind::Relayed)?,
+        Channel::Direct | Channel::Vpn => AddressKind::Direct,
     };
     if member.flannel.is_none() {
         return Some((purpose.address(*own.first()?), member.tunnel_address(purpose)?));

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::slots::Slots;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum RangeRejection {
     OutOfRange,
     Taken,
     Full,
@@ -44,23 +44,23 @@ impl NumberRange {
         (self.band_static.start..self.band_dynamic.end).contains(&number)
     }
 
-    pub(super) fn take(&mut self, number: u64) -> Result<(), Refusal> {
+    pub(super) fn take(&mut self, number: u64) -> Result<(), RangeRejection> {
         if !self.contains(number) {
-            return Err(Refusal::OutOfRange);
+            return Err(RangeRejection::OutOfRange);
         }
         if self.slots.insert(number) {
             Ok(())
         } else {
-            Err(Refusal::Taken)
+            Err(RangeRejection::Taken)
         }
     }
 
     /// Allocates any number. The search starts at `random`, in the upper band first.
-    pub(super) fn take_any(&mut self, random: u64) -> Result<u64, Refusal> {
+    pub(super) fn take_any(&mut self, random: u64) -> Result<u64, RangeRejection> {
         let found = self
             .search(&self.band_dynamic, random)
             .or_else(|| self.search(&self.band_static, 0))
-            .ok_or(Refusal::Full)?;
+            .ok_or(RangeRejection::Full)?;
         self.slots.insert(found);
         Ok(found)
     }
@@ -129,11 +129,11 @@ mod tests {
         let mut range = NumberRange::new(10..20, 15, [16]);
         let given: Vec<u64> = (0..9).map(|_| range.take_any(3).unwrap()).collect();
         assert_eq!(given, [18, 19, 15, 17, 10, 11, 12, 13, 14]);
-        assert_eq!(range.take_any(0), Err(Refusal::Full));
+        assert_eq!(range.take_any(0), Err(RangeRejection::Full));
         assert_eq!(range.take(16), Ok(()));
-        assert_eq!(range.take(16), Err(Refusal::Taken));
-        assert_eq!(range.take(20), Err(Refusal::OutOfRange));
-        assert_eq!(range.take(9), Err(Refusal::OutOfRange));
+        assert_eq!(range.take(16), Err(RangeRejection::Taken));
+        assert_eq!(range.take(20), Err(RangeRejection::OutOfRange));
+        assert_eq!(range.take(9), Err(RangeRejection::OutOfRange));
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
         let mut range = NumberRange::new(0..4, 0, []);
         assert!(range.restore(1) && !range.restore(1));
         range.release(1);
-        assert_eq!(range.take(1), Err(Refusal::Taken));
+        assert_eq!(range.take(1), Err(RangeRejection::Taken));
         range.release(1);
         assert_eq!(range.take(1), Ok(()));
     }
@@ -159,7 +159,7 @@ mod tests {
                             held.push(number);
                         }
                         Err(refusal) => {
-                            prop_assert_eq!(refusal, Refusal::Full);
+                            prop_assert_eq!(refusal, RangeRejection::Full);
                             prop_assert_eq!(held.len(), 38);
                         }
                     }

@@ -268,7 +268,7 @@ mod tests {
             addresses: vec![ip(FAR)],
             ..PodFacts::default()
         };
-        engine.set_pod(&ObjectKey::new("default", "heir"), Some(facts));
+        engine.set_pod(&ObjectKey::new("default", "successor"), Some(facts));
         engine.set_pod(&ObjectKey::new("default", "far"), None);
         assert!(matches!(
             evaluate(&evaluator, NEAR, FAR),

@@ -7,16 +7,16 @@ use serde_json::json;
 use svcnet_api::types::legacy;
 use svcnet_api::{ApiError, FieldError, FieldPath, Kind};
 
-use super::fields::Fields;
+use super::fields::ServiceFields;
 use super::networks::{Networks, Owner};
-use super::ports::PortAllocator;
-use super::range::Refusal;
+use super::node_ports::NodePortAllocator;
+use super::number_range::RangeRejection;
 use super::service::RestoreWarning;
 
 #[derive(Debug)]
-pub(super) struct Ranges {
+pub(super) struct Allocators {
     pub(super) addresses: Networks,
-    pub(super) ports: PortAllocator,
+    pub(super) ports: NodePortAllocator,
 }
 
 /// The addresses and node ports of a Service.
@@ -27,7 +27,7 @@ pub(super) struct Allocations {
 }
 
 impl Allocations {
-    pub(super) fn of(fields: &Fields) -> Self {
+    pub(super) fn of(fields: &ServiceFields) -> Self {
         Self {
             addresses: fields.held_addresses(),
             ports: fields.held_ports(),
@@ -97,20 +97,20 @@ impl Failure {
     }
 }
 
-impl Ranges {
+impl Allocators {
     /// Allocates what `new` needs and `old` does not have. Changes of immutable numbers are ignored: validation rejects
     /// them later, while "already allocated" would depend on other Services.
     pub(super) fn take(
         &mut self,
-        new: &mut Fields,
-        old: Option<&Fields>,
+        new: &mut ServiceFields,
+        old: Option<&ServiceFields>,
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
         if new.needs_cluster_ip() && !new.is_headless() {
             self.take_addresses(new, old, taken)?;
         }
         if new.needs_node_ports() {
-            self.take_ports(new, old, taken)?;
+            self.take_node_ports(new, old, taken)?;
         }
         if new.needs_health_check() {
             self.take_health_check(new, old, taken)?;
@@ -120,8 +120,8 @@ impl Ranges {
 
     fn take_addresses(
         &mut self,
-        new: &mut Fields,
-        old: Option<&Fields>,
+        new: &mut ServiceFields,
+        old: Option<&ServiceFields>,
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
         let had = old
@@ -148,11 +148,13 @@ impl Ranges {
             };
             if let Err(refusal) = self.addresses.take(address) {
                 let why = match refusal {
-                    Refusal::OutOfRange => {
+                    RangeRejection::OutOfRange => {
                         let nets = list(&self.addresses.open_nets(family));
                         format!("provided IP is not in the valid range. The range of valid IPs is {nets}")
                     }
-                    Refusal::Taken | Refusal::Full => "provided IP is already allocated".to_string(),
+                    RangeRejection::Taken | RangeRejection::Full => {
+                        "provided IP is already allocated".to_string()
+                    }
                 };
                 let why = format!("failed to allocate IP {requested}: {why}");
                 let path = FieldPath::new("spec").child("clusterIPs");
@@ -170,14 +172,14 @@ impl Ranges {
         Ok(())
     }
 
-    fn take_ports(
+    fn take_node_ports(
         &mut self,
-        new: &mut Fields,
-        old: Option<&Fields>,
+        new: &mut ServiceFields,
+        old: Option<&ServiceFields>,
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
         let is_new = old.is_none();
-        let before = old.map(Fields::held_node_ports).unwrap_or_default();
+        let before = old.map(ServiceFields::held_node_ports).unwrap_or_default();
         // In a new Service, TCP and UDP of the same port share a node port.
         let mut shared: Vec<(i64, i64)> = Vec::new();
         let allocates = new.allocates_node_ports();
@@ -198,7 +200,7 @@ impl Ranges {
             };
             let given = match requested {
                 None => {
-                    let given = self.any_port()?;
+                    let given = self.any_node_port()?;
                     taken.ports.push(given);
                     given
                 }
@@ -223,8 +225,8 @@ impl Ranges {
 
     fn take_health_check(
         &mut self,
-        new: &mut Fields,
-        old: Option<&Fields>,
+        new: &mut ServiceFields,
+        old: Option<&ServiceFields>,
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
         let requested = new.health_check_node_port;
@@ -252,13 +254,13 @@ impl Ranges {
         Ok(())
     }
 
-    fn any_port(&mut self) -> Result<i64, Failure> {
+    fn any_node_port(&mut self) -> Result<i64, Failure> {
         self.ports.take_any(rand::random()).map_err(|refusal| {
             Failure::Internal(format!("failed to allocate a nodePort: {}", no_number(refusal)))
         })
     }
 
-    fn port_refused(&self, index: usize, port: i64, refusal: Refusal) -> Failure {
+    fn port_refused(&self, index: usize, port: i64, refusal: RangeRejection) -> Failure {
         let path = FieldPath::new("spec")
             .child("ports")
             .index(index)
@@ -266,13 +268,13 @@ impl Ranges {
         Failure::Invalid(vec![FieldError::invalid(path, port, self.port_error(refusal))])
     }
 
-    fn port_error(&self, refusal: Refusal) -> String {
+    fn port_error(&self, refusal: RangeRejection) -> String {
         match refusal {
-            Refusal::OutOfRange => {
+            RangeRejection::OutOfRange => {
                 let range = self.ports.range();
                 format!("provided port is not in the valid range. The range of valid ports is {range}")
             }
-            Refusal::Taken | Refusal::Full => "provided port is already allocated".to_string(),
+            RangeRejection::Taken | RangeRejection::Full => "provided port is already allocated".to_string(),
         }
     }
 
@@ -281,7 +283,7 @@ impl Ranges {
         for address in held.addresses.iter().copied() {
             match self.addresses.restore(address) {
                 Ok(()) => {}
-                Err(Refusal::OutOfRange) => {
+                Err(RangeRejection::OutOfRange) => {
                     let nets: Vec<IpNet> = self.addresses.usage().map(|(net, _)| net).collect();
                     warnings.push(RestoreWarning::ClusterIpOutOfRange(address, nets));
                 }
@@ -291,7 +293,7 @@ impl Ranges {
         for port in held.ports.iter().copied() {
             match self.ports.restore(port) {
                 Ok(()) => {}
-                Err(Refusal::OutOfRange) => {
+                Err(RangeRejection::OutOfRange) => {
                     warnings.push(RestoreWarning::PortOutOfRange(port, self.ports.range()));
                 }
                 Err(_) => warnings.push(RestoreWarning::PortAlreadyAllocated(port)),
@@ -317,7 +319,7 @@ impl Ranges {
         } else if let Some((net, owner)) = claim.strip_prefix(NETWORK).and_then(network_of) {
             self.observe_network(&owner, net, taken);
         } else if let Some((ports, node)) = claim.strip_prefix(LISTENING).and_then(listening_of) {
-            self.ports.observe_report(node, ports, taken);
+            self.ports.observe_host_ports(node, ports, taken);
         } else if let Some(Ok(port)) = claim.strip_prefix(PORT).map(str::parse) {
             self.ports.observe(port, taken);
         }
@@ -353,6 +355,6 @@ fn list(nets: &[IpNet]) -> String {
 }
 
 /// A request for any number only fails if all are taken.
-fn no_number(_: Refusal) -> &'static str {
+fn no_number(_: RangeRejection) -> &'static str {
     "range is full"
 }

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use svcnet_api::types::NodePortRange;
 
-use super::range::{NumberRange, Refusal};
+use super::number_range::{NumberRange, RangeRejection};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PortAllocator {
+pub(super) struct NodePortAllocator {
     range: NodePortRange,
     numbers: NumberRange,
     /// Ports that programs of each node listen on.
     reported: BTreeMap<String, Vec<u16>>,
 }
 
-impl PortAllocator {
+impl NodePortAllocator {
     pub(super) fn new(range: NodePortRange) -> Self {
         let (first, end) = (u64::from(range.first()), u64::from(range.last()) + 1);
         Self {
@@ -26,7 +26,7 @@ impl PortAllocator {
 
     /// Reserves the ports that a node's own programs listen on: a Service with such a port would get the program's
     /// traffic on that node. They are only assigned on request.
-    pub(super) fn report(&mut self, node: &str, ports: Vec<u16>) {
+    pub(super) fn reserve_host_ports(&mut self, node: &str, ports: Vec<u16>) {
         if self.reported.get(node).map_or(&[][..], Vec::as_slice) == ports {
             return;
         }
@@ -40,34 +40,34 @@ impl PortAllocator {
     }
 
     /// Applies a report that another server received.
-    pub(super) fn observe_report(&mut self, node: &str, ports: Vec<u16>, is_current: bool) {
+    pub(super) fn observe_host_ports(&mut self, node: &str, ports: Vec<u16>, is_current: bool) {
         if is_current {
-            self.report(node, ports);
+            self.reserve_host_ports(node, ports);
         } else if self.reported.get(node) == Some(&ports) {
-            self.report(node, Vec::new());
+            self.reserve_host_ports(node, Vec::new());
         }
     }
 
-    pub(super) fn take(&mut self, port: i64) -> Result<(), Refusal> {
+    pub(super) fn take(&mut self, port: i64) -> Result<(), RangeRejection> {
         self.numbers
-            .take(u64::try_from(port).map_err(|_| Refusal::OutOfRange)?)
+            .take(u64::try_from(port).map_err(|_| RangeRejection::OutOfRange)?)
     }
 
-    pub(super) fn take_any(&mut self, random: u64) -> Result<i64, Refusal> {
+    pub(super) fn take_any(&mut self, random: u64) -> Result<i64, RangeRejection> {
         self.numbers.take_any(random).map(u64::cast_signed)
     }
 
     /// Marks the port of a stored Service as allocated, even if it is taken.
-    pub(super) fn restore(&mut self, port: i64) -> Result<(), Refusal> {
+    pub(super) fn restore(&mut self, port: i64) -> Result<(), RangeRejection> {
         match u64::try_from(port) {
             Ok(number) if self.numbers.contains(number) => {
                 if self.numbers.restore(number) {
                     Ok(())
                 } else {
-                    Err(Refusal::Taken)
+                    Err(RangeRejection::Taken)
                 }
             }
-            _ => Err(Refusal::OutOfRange),
+            _ => Err(RangeRejection::OutOfRange),
         }
     }
 
@@ -106,8 +106,8 @@ fn static_band(size: u32) -> u64 {
 mod tests {
     use super::*;
 
-    fn allocator(range: &str) -> PortAllocator {
-        PortAllocator::new(range.parse().unwrap())
+    fn allocator(range: &str) -> NodePortAllocator {
+        NodePortAllocator::new(range.parse().unwrap())
     }
 
     #[test]
@@ -121,16 +121,16 @@ mod tests {
     #[test]
     fn ports_of_host_programs_are_given_only_on_request() {
         let mut ports = allocator("30000-30002");
-        ports.report("n1", vec![30000, 30001]);
-        ports.report("n2", vec![30001]);
+        ports.reserve_host_ports("n1", vec![30000, 30001]);
+        ports.reserve_host_ports("n2", vec![30001]);
         assert_eq!(ports.take_any(0), Ok(30002));
-        assert_eq!(ports.take_any(0), Err(Refusal::Full));
+        assert_eq!(ports.take_any(0), Err(RangeRejection::Full));
         assert_eq!(ports.take(30001), Ok(()));
-        ports.report("n1", Vec::new());
+        ports.reserve_host_ports("n1", Vec::new());
         assert_eq!(ports.take_any(0), Ok(30000));
         ports.release(30001);
-        assert_eq!(ports.take_any(0), Err(Refusal::Full));
-        ports.report("n2", Vec::new());
+        assert_eq!(ports.take_any(0), Err(RangeRejection::Full));
+        ports.reserve_host_ports("n2", Vec::new());
         assert_eq!(ports.take_any(0), Ok(30001));
         assert_eq!(ports, {
             let mut same = allocator("30000-30002");
@@ -143,10 +143,10 @@ mod tests {
     fn ports_outside_the_range_are_refused() {
         let mut ports = allocator("30000-32767");
         for port in [-1, 0, 29999, 32768, 70000] {
-            assert_eq!(ports.take(port), Err(Refusal::OutOfRange), "{port}");
+            assert_eq!(ports.take(port), Err(RangeRejection::OutOfRange), "{port}");
         }
         assert_eq!(ports.take(32767), Ok(()));
-        assert_eq!(ports.take(32767), Err(Refusal::Taken));
+        assert_eq!(ports.take(32767), Err(RangeRejection::Taken));
         ports.release(32767);
         assert_eq!(ports.take(32767), Ok(()));
         assert_eq!(ports.taken(), 1);

@@ -9,7 +9,7 @@ use crate::object::pod::{Phase, PodView};
 /// Pods that are added to the status at once.
 const UNCOUNTED_MAX: usize = 500;
 
-pub(super) struct Tally<'a> {
+pub(super) struct PodCounts<'a> {
     /// With the pods that the status does not count yet.
     pub(super) succeeded: i32,
     pub(super) failed: i32,
@@ -26,7 +26,7 @@ pub(super) struct Tally<'a> {
     added: (i32, i32),
 }
 
-impl<'a> Tally<'a> {
+impl<'a> PodCounts<'a> {
     /// With `is_over`, pods that still run count as failed.
     pub(super) fn of(job: &Job, pods: &[&'a PodView], is_over: bool) -> Self {
         let (spec, status) = (&job.spec, &job.status);
@@ -43,7 +43,7 @@ impl<'a> Tally<'a> {
         let ((succeeded, newly_succeeded), (failed, newly_failed)) =
             (split(before.succeeded), split(before.failed));
         let count = |uids: &[String]| i32::try_from(uids.len()).unwrap_or(i32::MAX);
-        let mut tally = Self {
+        let mut counts = Self {
             succeeded: 0,
             failed: 0,
             succeeded_indexes: Indexes::parse(&status.completed_indexes, completions),
@@ -55,15 +55,15 @@ impl<'a> Tally<'a> {
             added: (count(&newly_succeeded), count(&newly_failed)),
         };
         for pod in pods {
-            tally.add(job, pod, is_over);
+            counts.add(job, pod, is_over);
         }
-        tally.failed = status.failed + tally.added.1 + count(&tally.uncounted.failed);
-        tally.succeeded = if spec.is_indexed() {
-            tally.succeeded_indexes.len()
+        counts.failed = status.failed + counts.added.1 + count(&counts.uncounted.failed);
+        counts.succeeded = if spec.is_indexed() {
+            counts.succeeded_indexes.len()
         } else {
-            status.succeeded + tally.added.0 + count(&tally.uncounted.succeeded)
+            status.succeeded + counts.added.0 + count(&counts.uncounted.succeeded)
         };
-        tally
+        counts
     }
 
     fn add(&mut self, job: &Job, pod: &'a PodView, is_over: bool) {

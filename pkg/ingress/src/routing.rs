@@ -1,5 +1,5 @@
 //! Decides how to handle a request: with a response of svcnet's own, or a backend. Limits and authentication, which
-//! need more than the table, run between [`Found::answer`] and [`Found::backend`].
+//! need more than the table, run between [`RouteMatch::answer`] and [`RouteMatch::backend`].
 
 mod entry;
 mod guard;
@@ -73,7 +73,7 @@ pub enum Reason {
 
 /// The route of a request.
 #[derive(Debug)]
-pub struct Found<'t> {
+pub struct RouteMatch<'t> {
     pub host: Option<&'t Host>,
     pub route: &'t Route,
     pub captures: Captures,
@@ -117,12 +117,12 @@ impl<'t> From<&'t table::Canary> for SelectedBackend<'t> {
 }
 
 impl Table {
-    pub fn find(&self, request: &Request<'_>) -> Result<Found<'_>, Answer> {
+    pub fn find(&self, request: &Request<'_>) -> Result<RouteMatch<'_>, Answer> {
         let path = normalise(request.path())
             .map_err(|bad| Answer::new(StatusCode::BAD_REQUEST, Reason::BadPath(bad)))?;
         let host_name = request.host_name();
         if let Entrance::Gateway(port) = request.entrance {
-            return self.find_at(port, request, &host_name, path);
+            return self.find_gateway_route(port, request, &host_name, path);
         }
         if !self.gateway.is_empty()
             && let Some((hostname, route, captures)) = self.gateway.find(request, &host_name, &path)
@@ -136,7 +136,7 @@ impl Table {
             }) {
                 return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
             }
-            return Ok(Found {
+            return Ok(RouteMatch {
                 host: None,
                 route,
                 captures,
@@ -179,7 +179,7 @@ impl Table {
             });
         }
         match found {
-            Some((route, captures)) => Ok(Found {
+            Some((route, captures)) => Ok(RouteMatch {
                 host,
                 route,
                 captures,
@@ -190,13 +190,13 @@ impl Table {
     }
 
     /// The route of a Gateway with an address of its own.
-    fn find_at(
+    fn find_gateway_route(
         &self,
         port: u16,
         request: &Request<'_>,
         host: &str,
         path: String,
-    ) -> Result<Found<'_>, Answer> {
+    ) -> Result<RouteMatch<'_>, Answer> {
         let unknown = || Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost);
         let port = self.ports.get(&port).ok_or_else(unknown)?;
         let server_name = request
@@ -206,7 +206,7 @@ impl Table {
             return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
         }
         match port.routes.find(request, host, &path) {
-            Some((_, route, captures)) => Ok(Found {
+            Some((_, route, captures)) => Ok(RouteMatch {
                 host: None,
                 route,
                 captures,
@@ -236,7 +236,7 @@ fn unserved(host: Option<&Host>, path: &str, request: &Request<'_>) -> Answer {
     Answer::new(StatusCode::NOT_FOUND, reason)
 }
 
-impl<'t> Found<'t> {
+impl<'t> RouteMatch<'t> {
     /// The response that needs no backend, if there is one.
     pub fn answer(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
         if let Some(entry) = &self.route.gateway {
@@ -323,7 +323,7 @@ impl<'t> Found<'t> {
         if let Some(entry) = &self.route.gateway {
             return entry.backend(request, &self.path, dice);
         }
-        let canary = choose(
+        let canary = choose_canary(
             &self.route.canaries,
             |canary| &canary.settings.canary,
             request,
@@ -439,7 +439,7 @@ impl Route {
 }
 
 /// All headers are evaluated before all cookies, and cookies before weights, which add up.
-fn choose<'c, T>(
+fn choose_canary<'c, T>(
     canaries: &'c [T],
     rules: impl Fn(&T) -> &Canary,
     request: &Request<'_>,

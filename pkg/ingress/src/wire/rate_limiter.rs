@@ -14,7 +14,7 @@ use crate::settings::Rate;
 /// How often a paced response continues.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     bytes_per_second: u64,
     /// Bytes at full speed, at the beginning.
     after: u64,
@@ -27,7 +27,7 @@ pub(super) struct Pace {
 
 type Polled = Poll<Option<io::Result<Frame<Bytes>>>>;
 
-impl Pace {
+impl RateLimiter {
     /// `None` without a limit.
     pub(super) fn new(rate: Rate) -> Option<Self> {
         let kilobytes = rate.kilobytes?;
@@ -92,21 +92,21 @@ mod tests {
             kilobytes: Some(1),
             after: 1,
         };
-        let mut pace = Pace::new(rate).unwrap();
+        let mut limiter = RateLimiter::new(rate).unwrap();
         let mut context = Context::from_waker(Waker::noop());
         let data = Bytes::from(vec![0; 4 << 10]);
         let sent = |polled: Polled| match polled {
             Poll::Ready(Some(Ok(frame))) => frame.into_data().unwrap().len(),
             _ => 0,
         };
-        let first = sent(pace.poll_frame(&mut context, |_| Poll::Ready(Some(Ok(Frame::data(data))))));
+        let first = sent(limiter.poll_frame(&mut context, |_| Poll::Ready(Some(Ok(Frame::data(data))))));
         assert!((1 << 10..2 << 10).contains(&first), "{first}");
-        assert!(!pace.is_empty());
-        pace.started -= Duration::from_secs(60);
+        assert!(!limiter.is_empty());
+        limiter.started -= Duration::from_secs(60);
         assert_eq!(
-            sent(pace.poll_frame(&mut context, |_| Poll::Pending)),
+            sent(limiter.poll_frame(&mut context, |_| Poll::Pending)),
             (4 << 10) - first
         );
-        assert!(pace.is_empty() && Pace::new(Rate::default()).is_none());
+        assert!(limiter.is_empty() && RateLimiter::new(Rate::default()).is_none());
     }
 }

@@ -4,13 +4,13 @@ use std::fmt::Display;
 
 use http::StatusCode;
 
-use super::{Answer, Found, Reason};
+use super::{Answer, Reason, RouteMatch};
 use crate::path::PathMatch;
 use crate::request::Request;
 use crate::rules::{Access, Condition, Location, LocationMatch, Reply, Rules, Test, locate};
 use crate::template::Variable;
 
-impl Found<'_> {
+impl RouteMatch<'_> {
     /// The response of a snippet, if there is one. As in nginx, it comes before redirects and authentication.
     pub(super) fn guard(&self, request: &Request<'_>) -> Option<Answer> {
         let guards = self.route.guards.as_ref()?;

@@ -13,23 +13,23 @@ use nix::sys::stat::{Mode, mkdirat};
 
 /// An open file or directory.
 #[derive(Debug)]
-pub(crate) struct Place(OwnedFd);
+pub(crate) struct ConfinedPath(OwnedFd);
 
-impl Place {
+impl ConfinedPath {
     /// Opens `path` below `root`. With `mode`, missing directories are created.
     pub(crate) fn open(root: &Path, path: &Path, mode: Option<u32>) -> io::Result<Self> {
         let root = File::open(root)?;
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        let mut place = openat2(&root, ".", how)?;
+        let mut opened = openat2(&root, ".", how)?;
         let mut walked = PathBuf::new();
         for part in path.components() {
             let Component::Normal(name) = part else { continue };
             walked.push(name);
-            place = match (openat2(&root, &walked, how), mode) {
+            opened = match (openat2(&root, &walked, how), mode) {
                 (Err(Errno::ENOENT), Some(mode)) => {
-                    mkdirat(&place, name, Mode::S_IRWXU)?;
+                    mkdirat(&opened, name, Mode::S_IRWXU)?;
                     let new = openat2(&root, &walked, how)?;
                     // Regardless of the umask.
                     std::fs::set_permissions(path_of(&new), Permissions::from_mode(mode))?;
@@ -38,7 +38,7 @@ impl Place {
                 (opened, _) => opened?,
             };
         }
-        Ok(Self(place))
+        Ok(Self(opened))
     }
 
     /// Creates an empty file in this directory, unless it exists.
@@ -75,13 +75,13 @@ mod tests {
         fs::create_dir(dir.path().join("data")).unwrap();
         fs::write(dir.path().join("data/a"), "1").unwrap();
         let read = |path: &str| {
-            let place = Place::open(dir.path(), Path::new(path), None)?;
-            fs::read_to_string(place.path())
+            let opened = ConfinedPath::open(dir.path(), Path::new(path), None)?;
+            fs::read_to_string(opened.path())
         };
         assert_eq!(read("in/a").unwrap(), "1");
         assert!(read("out/secret").is_err());
-        assert!(Place::open(dir.path(), Path::new("/new/dir"), None).is_err());
-        let new = Place::open(dir.path(), Path::new("/new/dir"), Some(0o777)).unwrap();
+        assert!(ConfinedPath::open(dir.path(), Path::new("/new/dir"), None).is_err());
+        let new = ConfinedPath::open(dir.path(), Path::new("/new/dir"), Some(0o777)).unwrap();
         assert_eq!(
             fs::metadata(new.path()).unwrap().permissions().mode() & 0o777,
             0o777
