@@ -70,7 +70,7 @@ impl Server {
         let directory = tempfile::tempdir()?;
         let port = port::reserve()?;
         let kubeconfig = directory.path().join("kubeconfig.yaml");
-        let child = svcnet_e2e::command()
+        let child = svcnet_e2e::role_command()
             .args([
                 "apiserver",
                 "--node-name",

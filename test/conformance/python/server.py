@@ -9,6 +9,9 @@ import time
 
 from kubernetes import client, config
 
+# A server that cannot see process 1 does not record its directories in the host's /var/lib/svcnet, which only root may write.
+HIDING_INIT = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs tmpfs /proc/1 && exec "$@"', "sh"] if os.geteuid() == 0 else []
+
 PATIENCE = 60
 
 
@@ -46,7 +49,8 @@ class Server:
     def begin(self):
         with open(self.path("log"), "ab") as log:
             self.process = subprocess.Popen(
-                [os.environ["SVCNET_BIN"], "server", "--disable-agent", "--disable", "ingress", "--node-name", "n1", "--node-ip", "127.0.0.1",
+                [*HIDING_INIT, os.environ["SVCNET_BIN"], "server", "--disable-agent", "--disable", "ingress",
+                 "--node-name", "n1", "--node-ip", "127.0.0.1",
                  "--bind-address", "127.0.0.1", "--secure-port", str(self.port),
                  "--metrics-bind-address", "127.0.0.1:0", "--log-level", "warn", "--config", "/dev/null",
                  "--data-dir", self.path("data"), "--run-dir", self.path("run"),

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{binary, until};
+use svcnet_e2e::{role_command, until};
 
 use crate::port;
 
@@ -65,7 +65,7 @@ impl Server {
         let log = File::options().create(true).append(true).open(self.path("log"));
         let log = log.unwrap_or_else(|error| panic!("no log for the server: {error}"));
         let at = |name: &str| self.path(name).to_string_lossy().into_owned();
-        let mut command = Command::new(binary());
+        let mut command = role_command();
         command
             .args([
                 "server",

@@ -79,6 +79,23 @@ pub fn command() -> Command {
     command
 }
 
+/// A shell command for a private mount namespace. A role that cannot see process 1 does not count as the host's own svcnet, and
+/// so does not record its directories in /var/lib/svcnet.
+pub const HIDE_INIT: &str = "mount -t tmpfs tmpfs /proc/1";
+
+/// [`command`] for a role that runs in the host's network namespace.
+pub fn role_command() -> Command {
+    // Other users cannot write to /var/lib.
+    if !nix::unistd::geteuid().is_root() {
+        return command();
+    }
+    let mut command = Command::new("unshare");
+    let script = format!(r#"{HIDE_INIT} && exec "$@""#);
+    command.args(["--mount", "--", "sh", "-c", &script, "sh"]).arg(binary());
+    command.env("SVCNET_CONFIG", "/dev/null").env_remove("KUBECONFIG");
+    command
+}
+
 /// Covers what the host's own svcnet, if there is one, has stored. Labs, which are in /run, stay visible.
 const WITHOUT_HOST_STATE: &str = r#"
 for dir in /etc/svcnet /var/lib/svcnet; do

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use svcnet_e2e::{Lab, Machine, binary, until};
+use svcnet_e2e::{HIDE_INIT, Lab, Machine, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::load::{Client, Endpoint};
@@ -48,6 +48,7 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
     );
     let service = lab.cluster_ip("web");
     let mut node = Machine::of(&lab, "n2");
+    node.run(HIDE_INIT);
     let svcnet = binary();
     let svcnet = svcnet.display();
     let kubeconfig = lab.exec("n2", &["sh", "-c", "cat $KUBECONFIG"]);

@@ -93,7 +93,7 @@ impl Server {
         } else {
             &["apiserver"]
         };
-        let child = svcnet_e2e::command()
+        let child = svcnet_e2e::role_command()
             .args(role)
             .args(["--node-name", &self.name])
             .args(node_ip)
