@@ -51,8 +51,8 @@ def run(part: Part, seconds: float, seed: int, only: int | None, table: Table) -
                 known[id(finding)] = finding
             else:
                 is_late = time.monotonic() > begin + 2 * seconds
-                patience = 0 if is_late else max(SHRINKING, seconds * SHRINKING_SHARE)
-                finding = smallest(part, case, difference, number, table, patience)
+                timeout = 0 if is_late else max(SHRINKING, seconds * SHRINKING_SHARE)
+                finding = smallest(part, case, difference, number, table, timeout)
                 result.findings |= {shown.sort: finding for shown in finding.differences if shown.sort not in result.findings}
                 known[id(finding)] = finding
         for finding in known.values():

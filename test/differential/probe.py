@@ -13,7 +13,7 @@ from .namespaces import enter
 from .pace import slowness
 
 # Seconds. Both sides are on this machine.
-PATIENCE = 0.4
+ANSWER_SECONDS = 0.4
 TIMEOUT, REFUSED = "no answer", "refused"
 
 
@@ -55,7 +55,7 @@ def several(question: Question, tries: int) -> Answers:
 def once(question: Question) -> str:
     kind = socket.SOCK_DGRAM if question.udp else socket.SOCK_STREAM
     with socket.socket(family(question.address), kind) as client:
-        client.settimeout(PATIENCE * slowness())
+        client.settimeout(ANSWER_SECONDS * slowness())
         try:
             client.connect((question.address, question.port))
             if question.udp:

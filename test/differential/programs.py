@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 # Seconds for a program to start on a busy machine.
-PATIENCE = 120
+TIMEOUT = 120
 
 
 class Failure(Exception):
@@ -39,7 +39,7 @@ class Programs:
 
     def until(self, name: str, what: str, probe: Callable[[], object]) -> None:
         """Waits until the probe returns a true value. An error of the network means: not yet."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while time.monotonic() < end:
             self.check()
             try:
@@ -48,7 +48,7 @@ class Programs:
             except OSError:
                 pass
             time.sleep(0.1)
-        raise Failure(f"after {PATIENCE} s, {what} is still not so:\n{self.tail(name)}")
+        raise Failure(f"after {TIMEOUT} s, {what} is still not so:\n{self.tail(name)}")
 
 
 def listening(namespace: str, port: int) -> bool:

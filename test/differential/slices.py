@@ -11,7 +11,7 @@ from .pace import slowness
 
 # Seconds without a change on either side after which no more is expected.
 QUIET = 2.0
-PATIENCE = 15.0
+TIMEOUT = 15.0
 TRIGGER = "endpoints.kubernetes.io/last-change-trigger-time"
 
 View = dict[tuple[str, str], dict[str, Any]]
@@ -28,7 +28,7 @@ def settle(both: Both, namespace: Namespace) -> list[Difference]:
         now = time.monotonic()
         if views != last:
             last, changed = views, now
-        if not found or now - changed > QUIET * slowness() or now - begin > PATIENCE * slowness():
+        if not found or now - changed > QUIET * slowness() or now - begin > TIMEOUT * slowness():
             return found
         time.sleep(0.1)
 

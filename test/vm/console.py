@@ -14,8 +14,8 @@ class Failed(Exception):
 
 
 class Console:
-    def __init__(self, command: list[str], log: Path, patience: int, verbose: bool) -> None:
-        self.command, self.log, self.patience, self.verbose = command, log, patience, verbose
+    def __init__(self, command: list[str], log: Path, timeout: int, verbose: bool) -> None:
+        self.command, self.log, self.timeout, self.verbose = command, log, timeout, verbose
         self.process: subprocess.Popen[bytes] | None = None
         self.pending = b""
 
@@ -46,13 +46,13 @@ class Console:
 
     def until(self, command: str, wanted: str) -> None:
         """Repeats a command until its output is as expected."""
-        deadline = time.monotonic() + self.patience
+        deadline = time.monotonic() + self.timeout
         while True:
             _, output = self.ask(command)
             if output == [wanted]:
                 return
             if time.monotonic() > deadline:
-                raise Failed(f"`{command}` printed {' / '.join(output)!r} after {self.patience} s, not {wanted!r}")
+                raise Failed(f"`{command}` printed {' / '.join(output)!r} after {self.timeout} s, not {wanted!r}")
             time.sleep(0.5)
 
     def ask(self, command: str) -> tuple[int, list[str]]:
@@ -77,7 +77,7 @@ class Console:
 
     def _read(self, last: str, task: str) -> list[str]:
         """The lines up to the first that begins with `last`."""
-        deadline = time.monotonic() + self.patience
+        deadline = time.monotonic() + self.timeout
         if not self.process or not self.process.stdout:
             raise Failed("the machine is off")
         lines: list[str] = []
@@ -93,7 +93,7 @@ class Console:
                 continue
             ready, _, _ = select.select([self.process.stdout], [], [], max(0.0, deadline - time.monotonic()))
             if not ready:
-                raise Failed(f"the machine took longer than {self.patience} s {task}")
+                raise Failed(f"the machine took longer than {self.timeout} s {task}")
             piece = os.read(self.process.stdout.fileno(), 65536)
             if not piece:
                 raise Failed(f"the machine ended, with status {self.process.wait()}")

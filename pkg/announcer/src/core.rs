@@ -251,9 +251,9 @@ impl Core {
             let health = self.desired.health.get(node);
             health.is_none_or(|health| health.fault.is_none())
         };
-        let mut rivals = self.membership.rivals(address).peekable();
-        if rivals.peek().is_some() {
-            return if rivals.any(is_ready) {
+        let mut competitors = self.membership.competitors(address).peekable();
+        if competitors.peek().is_some() {
+            return if competitors.any(is_ready) {
                 BestAlternative::Ready
             } else {
                 BestAlternative::Unready

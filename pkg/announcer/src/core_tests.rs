@@ -611,7 +611,7 @@ fn an_address_without_endpoints_is_released_by_all() {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Trouble {
+enum Disruption {
     Kill(usize),
     Restart(usize),
     Cut(usize, bool),
@@ -621,19 +621,19 @@ enum Trouble {
     Calm(u16),
 }
 
-fn trouble() -> impl Strategy<Value = Trouble> {
+fn disruption() -> impl Strategy<Value = Disruption> {
     let host = 0..4usize;
     prop_oneof![
-        host.clone().prop_map(Trouble::Kill),
-        host.clone().prop_map(Trouble::Restart),
-        (host.clone(), any::<bool>()).prop_map(|(h, noticed)| Trouble::Cut(h, noticed)),
-        host.clone().prop_map(Trouble::Heal),
+        host.clone().prop_map(Disruption::Kill),
+        host.clone().prop_map(Disruption::Restart),
+        (host.clone(), any::<bool>()).prop_map(|(h, noticed)| Disruption::Cut(h, noticed)),
+        host.clone().prop_map(Disruption::Heal),
         (host.clone(), 0..3u8).prop_map(|(h, fault)| {
             let faults = [None, Some(NodeFault::PodNetwork), Some(NodeFault::NotReady)];
-            Trouble::Report(h, faults[usize::from(fault)])
+            Disruption::Report(h, faults[usize::from(fault)])
         }),
-        (host, 0..8u8).prop_map(|(h, known)| Trouble::Forget(h, known)),
-        (0..1500u16).prop_map(Trouble::Calm),
+        (host, 0..8u8).prop_map(|(h, known)| Disruption::Forget(h, known)),
+        (0..1500u16).prop_map(Disruption::Calm),
     ]
 }
 
@@ -641,25 +641,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn after_any_trouble_each_address_has_exactly_one_owner(troubles in proptest::collection::vec(trouble(), 0..12)) {
+    fn after_any_disruption_each_address_has_exactly_one_owner(disruptions in proptest::collection::vec(disruption(), 0..12)) {
         let all = addresses(8);
         let mut segment = Segment::new(4, &all);
         segment.run(Duration::from_millis(150));
-        for trouble in troubles {
-            match trouble {
-                Trouble::Kill(host) => segment.kill(host),
-                Trouble::Restart(host) => segment.restart(host, &all),
-                Trouble::Cut(host, noticed) => segment.cut(host, noticed),
-                Trouble::Heal(host) => segment.heal(host),
-                Trouble::Forget(host, known) => {
+        for disruption in disruptions {
+            match disruption {
+                Disruption::Kill(host) => segment.kill(host),
+                Disruption::Restart(host) => segment.restart(host, &all),
+                Disruption::Cut(host, noticed) => segment.cut(host, noticed),
+                Disruption::Heal(host) => segment.heal(host),
+                Disruption::Forget(host, known) => {
                     let outdated = Desired {
                         health: segment.health.clone(),
                         ..desired(host, 4, &all[..usize::from(known)])
                     };
                     segment.hosts[host].core.set_desired(outdated, false);
                 }
-                Trouble::Report(host, fault) => segment.report(host, fault, 0..4),
-                Trouble::Calm(time) => segment.run(Duration::from_millis(time.into())),
+                Disruption::Report(host, fault) => segment.report(host, fault, 0..4),
+                Disruption::Calm(time) => segment.run(Duration::from_millis(time.into())),
             }
             segment.run(Duration::from_millis(10));
         }

@@ -143,23 +143,27 @@ impl Membership {
     /// The elected candidate.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
         let me = (self.phase == Phase::Active && self.list.contains(address)).then_some(&*self.me);
-        elect(address, self.scores.get(&address), self.rivals(address).chain(me))
+        elect(
+            address,
+            self.scores.get(&address),
+            self.competitors(address).chain(me),
+        )
     }
 
     /// The other nodes that compete for the address.
-    pub(crate) fn rivals(&self, address: IpAddr) -> impl Iterator<Item = &str> {
-        let rivals = self.peers.iter().filter(move |(name, peer)| {
+    pub(crate) fn competitors(&self, address: IpAddr) -> impl Iterator<Item = &str> {
+        let competitors = self.peers.iter().filter(move |(name, peer)| {
             // A node that is not ready withdraws its candidacies. If it does not receive this node's
             // heartbeats, its new list never arrives.
             peer.is_candidate(address) && (peer.is_listed() || self.is_ready(name))
         });
-        rivals.map(|(name, _)| &**name)
+        competitors.map(|(name, _)| &**name)
     }
 
-    /// Whether a rival is on the address's network, and is not less preferred than this node.
+    /// Whether a competitor is on the address's network, and is not less preferred than this node.
     pub(crate) fn has_rival_on_network(&self, address: IpAddr) -> bool {
         let score = |node: &str| self.scores.get(&address).and_then(|scores| scores.get(node));
-        self.rivals(address).any(|name| {
+        self.competitors(address).any(|name| {
             let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
             score(name) >= score(&self.me)
                 && state.is_some_and(|state| networks::contain(&state.beat.macs, address))

@@ -215,7 +215,7 @@ impl ApiServer {
     /// None at present: failures at run time are logged and shown at `/readyz`.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let server = self.server.clone();
-        let keeper = tokio::spawn(bootstrap::keep(server.clone(), self.kubeconfigs.port()));
+        let bootstrap = tokio::spawn(bootstrap::keep(server.clone(), self.kubeconfigs.port()));
         let renewer = tokio::spawn(self.kubeconfigs.clone().keep(server.clone()));
         let collector = garbage_collector::run(server.registry.clone(), server.shutdown.clone());
         let collector = tokio::spawn(collector);
@@ -232,7 +232,7 @@ impl ApiServer {
         }
         let frontend = handlers::frontend(&server);
         connections::serve(frontend, self.listeners, self.plain, self.tls).await;
-        for task in [keeper, renewer, collector, publisher, tokens, quotas, stopper] {
+        for task in [bootstrap, renewer, collector, publisher, tokens, quotas, stopper] {
             _ = task.await;
         }
         if let Some(audit) = &server.audit {

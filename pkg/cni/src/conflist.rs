@@ -46,7 +46,7 @@ pub fn text(socket: &Path, data_dir: &Path) -> String {
 
 /// Configurations of other networks that runtimes would use instead of svcnet's: they use the first file by name. Not Multus,
 /// which delegates to the next network, and not those that call svcnet's plugin.
-pub(crate) fn rivals(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn competing_configs(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let paths = files.map(|file| file.path()).filter(|path| {
         let extension = path.extension().and_then(|extension| extension.to_str());
@@ -54,7 +54,7 @@ pub(crate) fn rivals(dir: &Path) -> Vec<PathBuf> {
         let name = path.file_name().and_then(|name| name.to_str());
         is_config && name.is_some_and(|name| name < FILE_NAME && name != OLD_DRAFT)
     });
-    let is_rival = |path: &PathBuf| {
+    let is_competing = |path: &PathBuf| {
         let text = fs::read(path).unwrap_or_default();
         let config: Value = serde_json::from_slice(&text).unwrap_or_default();
         let plugins = config["plugins"].as_array().into_iter().flatten();
@@ -63,9 +63,9 @@ pub(crate) fn rivals(dir: &Path) -> Vec<PathBuf> {
             .filter_map(|plugin| plugin["type"].as_str());
         !types.any(|plugin| plugin.starts_with("multus") || plugin == PLUGIN)
     };
-    let mut rivals: Vec<PathBuf> = paths.filter(is_rival).collect();
-    rivals.sort();
-    rivals
+    let mut competing: Vec<PathBuf> = paths.filter(is_competing).collect();
+    competing.sort();
+    competing
 }
 
 /// The configurations that [`install_config`] has renamed, each with its original name.
@@ -84,7 +84,7 @@ pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
 /// Writes the configuration, if it changes, and renames those of other networks that runtimes would prefer.
 pub fn install_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Result<()> {
     write_config(dir, socket, data_dir)?;
-    for path in rivals(dir) {
+    for path in competing_configs(dir) {
         let mut renamed = path.clone().into_os_string();
         renamed.push(SET_ASIDE);
         match fs::rename(&path, &renamed) {
@@ -252,10 +252,10 @@ mod tests {
         );
         // flannel writes its file again at each start.
         fs::write(&off[1].1, files[3].1).unwrap();
-        assert_eq!(rivals(dir.path()), [off[1].1.clone()]);
+        assert_eq!(competing_configs(dir.path()), [off[1].1.clone()]);
         install();
         assert_eq!(set_aside(dir.path()), off);
-        assert!(rivals(dir.path()).is_empty());
+        assert!(competing_configs(dir.path()).is_empty());
     }
 
     #[test]

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A client may always hold this many seats, even if fewer are free.
+/// A client may always hold this many permits, even if fewer are free.
 const CLIENT_MIN: usize = 16;
 
-/// A fixed number of seats. Cheap to clone.
+/// A fixed number of permits. Cheap to clone.
 ///
-/// A client gets another seat while it holds fewer than are free. So a single greedy client gets half of them, and each of N greedy
+/// A client gets another permit while it holds fewer than are free. So a single greedy client gets half of them, and each of N greedy
 /// clients 1/(N + 1): a further client always finds a free one.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientQuota(Arc<Inner>);
@@ -40,7 +40,7 @@ impl ClientQuota {
         }))
     }
 
-    /// `None` when the client has its share, or when all seats are taken.
+    /// `None` when the client has its share, or when all permits are taken.
     pub(crate) fn take(&self, client: IpAddr) -> Option<Permit> {
         let mut held = self.held();
         let count = held.get(&client).copied().unwrap_or_default();
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!([first.len(), second.len(), third.len()], [500, 250, 125]);
         assert!(quota.take(client(4)).is_some());
         drop(first);
-        assert!(take_all(&quota, 2).len() > 50, "freed seats are shared again");
+        assert!(take_all(&quota, 2).len() > 50, "freed permits are shared again");
         drop((second, third));
         quota.all_free().await;
         assert!(quota.held().is_empty());

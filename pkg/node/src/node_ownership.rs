@@ -46,7 +46,7 @@ pub(crate) enum Owner {
 #[derive(Debug)]
 pub(crate) struct NodeOwnership {
     pub(crate) host: HostId,
-    rival: Option<CompetingHost>,
+    competitor: Option<CompetingHost>,
     foreign_writes: u32,
 }
 
@@ -61,7 +61,7 @@ impl NodeOwnership {
     pub(crate) fn new(host: HostId) -> Self {
         Self {
             host,
-            rival: None,
+            competitor: None,
             foreign_writes: 0,
         }
     }
@@ -80,33 +80,33 @@ impl NodeOwnership {
     pub(crate) fn owner(&mut self, lease: Renewal, now: Instant, lease_duration: Duration) -> Owner {
         let host = &self.host;
         let other = |lease: &Renewal| lease.host.clone().filter(|other| !other.is_same_host(host));
-        match &mut self.rival {
+        match &mut self.competitor {
             None => {
                 if other(&lease).is_none() && self.foreign_writes < FOREIGN_WRITES_MAX {
                     return Owner::ThisHost;
                 }
-                self.rival = Some(CompetingHost {
+                self.competitor = Some(CompetingHost {
                     lease,
                     since: now,
                     is_running: self.foreign_writes > 0,
                 });
             }
-            Some(rival) if lease.time != rival.lease.time => {
-                *rival = CompetingHost {
+            Some(competitor) if lease.time != competitor.lease.time => {
+                *competitor = CompetingHost {
                     lease,
                     since: now,
                     is_running: true,
                 };
             }
-            Some(rival) if now.duration_since(rival.since) > lease_duration => {
-                self.rival = None;
+            Some(competitor) if now.duration_since(competitor.since) > lease_duration => {
+                self.competitor = None;
                 self.foreign_writes = 0;
                 return Owner::ThisHost;
             }
             Some(_) => {}
         }
-        match &self.rival {
-            Some(rival) if rival.is_running => Owner::Other(other(&rival.lease)),
+        match &self.competitor {
+            Some(competitor) if competitor.is_running => Owner::Other(other(&competitor.lease)),
             _ => Owner::Unknown,
         }
     }

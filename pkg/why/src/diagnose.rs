@@ -66,7 +66,7 @@ pub(crate) fn no_endpoints(
     let ready: Vec<&Pod> = matching
         .iter()
         .copied()
-        .filter(|pod| trouble(cluster, service, pod, "it").is_none())
+        .filter(|pod| problem_of(cluster, service, pod, "it").is_none())
         .collect();
     if ready.is_empty() {
         // Pods that are over explain nothing while others should run.
@@ -101,12 +101,12 @@ fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
             Some(creator) => format!("its {} {}", creator.kind, creator.name),
             None => format!("its pod {}", name(&pod.metadata)),
         };
-        let cause = trouble(cluster, service, pod, &called);
+        let cause = problem_of(cluster, service, pod, &called);
         causes.extend(cause.filter(|cause| causes.iter().all(|known| known.text != cause.text)));
     }
     let texts = causes.iter().take(CAUSES_MAX).map(ToString::to_string);
     let texts = texts.collect::<Vec<_>>().join(", and ");
-    let (shown, pods) = (key(&service.metadata), troubles(cluster, service));
+    let (shown, pods) = (key(&service.metadata), pod_problems(cluster, service));
     let first = causes.into_iter().next();
     let mut reason = reason!(
         "NoReadyPod",
@@ -184,19 +184,19 @@ fn port_text((name, protocol, number): (&str, Protocol, u16)) -> String {
 }
 
 /// The matching pods that cannot be used.
-pub(crate) fn troubles(cluster: &Cluster, service: &Service) -> Vec<PodProblem> {
+pub(crate) fn pod_problems(cluster: &Cluster, service: &Service) -> Vec<PodProblem> {
     let pods = matching(cluster, service).into_iter();
     pods.filter_map(|pod| {
         Some(PodProblem {
             pod: key(&pod.metadata),
-            why: trouble(cluster, service, pod, "it")?.text,
+            why: problem_of(cluster, service, pod, "it")?.text,
         })
     })
     .collect()
 }
 
 /// Why a pod is not an endpoint of a Service. `called` is the subject of the text.
-fn trouble(cluster: &Cluster, service: &Service, pod: &Pod, called: &str) -> Option<Reason> {
+fn problem_of(cluster: &Cluster, service: &Service, pod: &Pod, called: &str) -> Option<Reason> {
     let is_published = service::publishes_not_ready(service)
         && !pod::addresses(pod).is_empty()
         && pod.metadata.deletion_timestamp.is_none();

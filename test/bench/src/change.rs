@@ -28,7 +28,7 @@ pub(crate) struct Plan {
     pub(crate) peer_max: u32,
     /// Limit for the peer's first load, after which it is aborted, and for all its runs together, after which
     /// no new one starts.
-    pub(crate) peer_patience: Duration,
+    pub(crate) peer_timeout: Duration,
 }
 
 /// Our results, in seconds.
@@ -60,7 +60,7 @@ pub(crate) fn measure(sizes: &[u32], plan: &Plan) -> Result<()> {
             netns.run(|| runs.run(services, plan))??;
         }
         let peer = if services <= plan.peer_max {
-            peer::measure(services, plan.runs, plan.peer_patience)?
+            peer::measure(services, plan.runs, plan.peer_timeout)?
         } else {
             Measurement::default()
         };

@@ -237,7 +237,7 @@ fn main() -> anyhow::Result<()> {
                 rate,
                 seconds,
                 peer_max: peer_services_max,
-                peer_patience: Duration::from_secs(peer_seconds_max),
+                peer_timeout: Duration::from_secs(peer_seconds_max),
             },
         ),
         What::Dns {

@@ -31,7 +31,7 @@ const BEHIND: [Ipv4Addr; 3] = [
 const ECHO: u16 = 80;
 /// Reads everything, and answers end-of-file with one byte.
 const SINK: u16 = 81;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The three namespaces, with a programmed proxy.
 pub(crate) struct Path {
@@ -239,8 +239,8 @@ fn connect_often(address: Ipv4Addr, connections: u32) -> Result<f64> {
     let target = SocketAddr::new(address.into(), ECHO);
     let begun = Instant::now();
     for _ in 0..connections {
-        let mut stream = TcpStream::connect_timeout(&target, PATIENCE).context("connecting")?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(&[7])?;
         let mut answer = [0];
         stream.read_exact(&mut answer)?;
@@ -252,8 +252,8 @@ fn connect_often(address: Ipv4Addr, connections: u32) -> Result<f64> {
 /// One-byte round trips per second on a single connection.
 pub(crate) fn round_trips(address: Ipv4Addr, count: u32) -> Result<f64> {
     let target = SocketAddr::new(address.into(), ECHO);
-    let mut stream = TcpStream::connect_timeout(&target, PATIENCE).context("connecting")?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
     let begun = Instant::now();
     for _ in 0..count {
@@ -266,8 +266,8 @@ pub(crate) fn round_trips(address: Ipv4Addr, count: u32) -> Result<f64> {
 /// Bits per second of one stream, counted when fully received.
 pub(crate) fn stream_to(address: Ipv4Addr, time: Duration) -> Result<f64> {
     let target = SocketAddr::new(address.into(), SINK);
-    let mut stream = TcpStream::connect_timeout(&target, PATIENCE).context("connecting")?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let piece = vec![0; 1 << 18];
     let begun = Instant::now();
     let mut pieces = 0u32;

@@ -44,18 +44,18 @@ impl Measurement {
     }
 }
 
-/// Runs of one load and a few changes each: `runs` of them, or fewer if `patience` ends first, but at least
-/// one. A first load that takes longer than `patience` is aborted.
-pub(crate) fn measure(services: u32, runs: usize, patience: Duration) -> Result<Measurement> {
+/// Runs of one load and a few changes each: `runs` of them, or fewer if `timeout` ends first, but at least
+/// one. A first load that takes longer than `timeout` is aborted.
+pub(crate) fn measure(services: u32, runs: usize, timeout: Duration) -> Result<Measurement> {
     let mut measurement = Measurement::default();
     let begun = Instant::now();
     for run in 0..runs {
-        if run > 0 && begun.elapsed() >= patience {
+        if run > 0 && begun.elapsed() >= timeout {
             break;
         }
-        let Some((load, change)) = run_once(services, patience)? else {
+        let Some((load, change)) = run_once(services, timeout)? else {
             if run == 0 {
-                measurement.given_up_after = Some(patience);
+                measurement.given_up_after = Some(timeout);
             }
             break;
         };
@@ -66,11 +66,11 @@ pub(crate) fn measure(services: u32, runs: usize, patience: Duration) -> Result<
 }
 
 /// Seconds to load the chains, and the median for changing one service; `None` on timeout.
-fn run_once(services: u32, patience: Duration) -> Result<Option<(f64, f64)>> {
+fn run_once(services: u32, timeout: Duration) -> Result<Option<(f64, f64)>> {
     let netns = OwnedNetNs::unique("bench")?;
     let scratch = tempfile::tempdir()?;
     let file = scratch.path().join("rules.nft");
-    let Some(loaded) = load(&netns, &file, &rules(services)?, patience)? else {
+    let Some(loaded) = load(&netns, &file, &rules(services)?, timeout)? else {
         return Ok(None);
     };
     let mut seconds = Vec::new();
@@ -82,7 +82,7 @@ fn run_once(services: u32, patience: Duration) -> Result<Option<(f64, f64)>> {
             endpoint_ip(n, 3),
             spread(n, 4)
         );
-        let Some(changed) = load(&netns, &file, &text, patience)? else {
+        let Some(changed) = load(&netns, &file, &text, timeout)? else {
             return Ok(None);
         };
         seconds.push(changed);
@@ -91,7 +91,7 @@ fn run_once(services: u32, patience: Duration) -> Result<Option<(f64, f64)>> {
 }
 
 /// Seconds that `nft -f` takes for a file; `None` if it timed out and was killed.
-fn load(netns: &OwnedNetNs, file: &Path, text: &str, patience: Duration) -> Result<Option<f64>> {
+fn load(netns: &OwnedNetNs, file: &Path, text: &str, timeout: Duration) -> Result<Option<f64>> {
     std::fs::write(file, text)?;
     let begun = Instant::now();
     // A child process inherits the network namespace of the thread that spawns it.
@@ -102,7 +102,7 @@ fn load(netns: &OwnedNetNs, file: &Path, text: &str, patience: Duration) -> Resu
             ensure!(status.success(), "nft refused its rules");
             return Ok(Some(begun.elapsed().as_secs_f64()));
         }
-        if begun.elapsed() >= patience {
+        if begun.elapsed() >= timeout {
             child.kill()?;
             child.wait()?;
             return Ok(None);

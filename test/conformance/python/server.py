@@ -12,7 +12,7 @@ from kubernetes import client, config
 # A server that cannot see process 1 does not record its directories in the host's /var/lib/svcnet, which only root may write.
 HIDING_INIT = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs tmpfs /proc/1 && exec "$@"', "sh"] if os.geteuid() == 0 else []
 
-PATIENCE = 60
+TIMEOUT = 60
 
 
 def until(what, probe):
@@ -22,8 +22,8 @@ def until(what, probe):
         found = probe()
         if found:
             return found
-        if time.monotonic() - begun > PATIENCE:
-            raise AssertionError(f"timed out after {PATIENCE} s, waiting until {what}")
+        if time.monotonic() - begun > TIMEOUT:
+            raise AssertionError(f"timed out after {TIMEOUT} s, waiting until {what}")
         time.sleep(0.05)
 
 

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use crate::Server;
 
 /// How long a retried command may take to match.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A kubectl binary and its minor version, such as `33`.
 #[derive(Debug, Clone)]
@@ -255,7 +255,7 @@ impl<'a> Room<'a> {
             if right(&step.out, &out) && right(&step.err, &err) && code == step.code {
                 return None;
             }
-            if step.again && begun.elapsed() < PATIENCE {
+            if step.again && begun.elapsed() < TIMEOUT {
                 std::thread::sleep(Duration::from_millis(200));
                 continue;
             }

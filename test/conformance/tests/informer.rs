@@ -22,7 +22,7 @@ use svcnet_conformance::model::{Acknowledged, Seen, disagreements};
 use svcnet_conformance::{END, Server, Writers, seen};
 
 /// How long the informers may take to see the last object.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_millis(50);
 /// Size of an object, such that 60 of them exceed the server's watch history (8 MiB).
 const LARGE: usize = 200 << 10;
@@ -161,7 +161,7 @@ async fn until_written(writers: &Writers, count: u64) {
     let start = Instant::now();
     while writers.written() < count {
         assert!(
-            start.elapsed() < PATIENCE,
+            start.elapsed() < TIMEOUT,
             "{} of {count} writes are acknowledged",
             writers.written()
         );
@@ -205,7 +205,7 @@ async fn through(kills: u64) {
     until_written(&writers, writers.written() + 40).await;
     let acknowledged = writers.finish().await;
 
-    let (all, lists) = tokio::time::timeout(PATIENCE, informer)
+    let (all, lists) = tokio::time::timeout(TIMEOUT, informer)
         .await
         .expect("the end is seen")
         .unwrap();
@@ -217,7 +217,7 @@ async fn through(kills: u64) {
         .filter(|s| !matches!(s, Seen::List(..) | Seen::Bookmark(_)))
         .count();
     assert!(events > 20, "{events} events");
-    let held = tokio::time::timeout(PATIENCE, reflector)
+    let held = tokio::time::timeout(TIMEOUT, reflector)
         .await
         .expect("the end is reflected")
         .unwrap();

@@ -28,7 +28,7 @@ EXTERNAL_NAMES = (
 )
 
 # Seconds for both servers to follow a change.
-PATIENCE = 3.0
+TIMEOUT = 3.0
 # CoreDNS answers them as if every name existed.
 OTHER_TYPES = ("TXT", "SOA", "CNAME", "MX", "NS")
 
@@ -78,7 +78,7 @@ class Dns:
         counts["questions"] += len(questions)
         missing: set[str] = set()
         settled: list[Difference] = []
-        end = time.monotonic() + PATIENCE * slowness()
+        end = time.monotonic() + TIMEOUT * slowness()
         while True:
             pairs = dict(zip(questions, zip(*[resolver.ask(questions) for resolver in self.resolvers], strict=True), strict=True))
             missing |= {

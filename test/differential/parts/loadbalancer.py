@@ -15,7 +15,7 @@ from ..pace import slowness
 POOLS = "/apis/metallb.io/v1beta1/namespaces/metallb-system/ipaddresspools"
 NAMESPACES = {"lb-a": {"team": "a"}, "lb-b": {"team": "b"}}
 # Seconds for the controller to react.
-PATIENCE = 2.5
+TIMEOUT = 2.5
 PORTS = (80, 81)
 
 
@@ -93,7 +93,7 @@ class LoadBalancer:
 
     def settle(self, before: State) -> tuple[list[Difference], State]:
         """Waits until the outcome obeys the rules."""
-        end = time.monotonic() + PATIENCE * slowness()
+        end = time.monotonic() + TIMEOUT * slowness()
         while True:
             time.sleep(0.05)
             after = self.state()

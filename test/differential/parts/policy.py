@@ -14,7 +14,7 @@ from ..policies import spec
 from ..probe import Prober, Question, is_endpoint
 
 # Seconds for the firewall to follow a change, and for a busy machine to answer.
-PATIENCE = 8.0
+TIMEOUT = 8.0
 
 
 class Policy:
@@ -64,7 +64,7 @@ class Policy:
         counts["connections"] += len(self.connections)
         expected = {connection: allows(policies, connection) for connection in self.connections}
         left = self.connections
-        end = time.monotonic() + PATIENCE * slowness()
+        end = time.monotonic() + TIMEOUT * slowness()
         while left and time.monotonic() < end:
             time.sleep(0.2)
             asked = {name: [connection for connection in left if connection.source.name == name] for name in self.probers}

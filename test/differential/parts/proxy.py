@@ -22,7 +22,7 @@ PLACES = {"client": "from a pod", "node": "from the node", "outside": "from outs
 TRIES = 14
 TRIES_AGAIN = 40
 # Seconds for both proxies to follow a change.
-PATIENCE = 6.0
+TIMEOUT = 6.0
 NAMESPACE = "/api/v1/namespaces/proxy"
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/proxy/endpointslices"
 
@@ -104,7 +104,7 @@ class Proxy:
         """Asks until both proxies give the same answers, or keep differing until the timeout."""
         asked = [Asked(name, one, place) for name, body in services.items() for one in frontends(body) for place in PLACES]
         counts["frontends"] += len(asked)
-        end = time.monotonic() + PATIENCE * slowness()
+        end = time.monotonic() + TIMEOUT * slowness()
         tries = TRIES
         settled: list[Difference] = []
         while True:

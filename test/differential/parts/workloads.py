@@ -17,7 +17,7 @@ from ..rollouts import KINDS, NOUNS, path, view
 
 # Seconds without a change on either side after which no more is expected.
 QUIET = 3.0
-PATIENCE = 20.0
+TIMEOUT = 20.0
 IMAGES = ("v1", "v2", "v3")
 
 
@@ -81,7 +81,7 @@ class Workloads:
             if views != last or any(works):
                 last, changed = views, now
             is_quiet = now - changed > QUIET * slowness()
-            if (not found and not any(works) and now - changed > 0.5) or is_quiet or now - begin > PATIENCE * slowness():
+            if (not found and not any(works) and now - changed > 0.5) or is_quiet or now - begin > TIMEOUT * slowness():
                 return found
             time.sleep(0.1)
 

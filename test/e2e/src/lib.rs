@@ -14,7 +14,7 @@ pub use machine::Machine;
 pub use upstream::Upstream;
 
 /// How long a condition may take to become true. Generous: on a busy machine, slow is not wrong.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running lab, taken down when dropped.
 #[derive(Debug)]
@@ -91,7 +91,9 @@ pub fn role_command() -> Command {
     }
     let mut command = Command::new("unshare");
     let script = format!(r#"{HIDE_INIT} && exec "$@""#);
-    command.args(["--mount", "--", "sh", "-c", &script, "sh"]).arg(binary());
+    command
+        .args(["--mount", "--", "sh", "-c", &script, "sh"])
+        .arg(binary());
     command.env("SVCNET_CONFIG", "/dev/null").env_remove("KUBECONFIG");
     command
 }
@@ -137,8 +139,8 @@ pub fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(
-            begun.elapsed() < PATIENCE,
-            "timed out after {PATIENCE:?}, waiting until {what}"
+            begun.elapsed() < TIMEOUT,
+            "timed out after {TIMEOUT:?}, waiting until {what}"
         );
         // Most probes start programs, which would slow down what they wait for.
         std::thread::sleep(

@@ -311,7 +311,7 @@ impl BridgeMaintainer {
                 tracing::warn!(reason = %text, "cannot set up this node's pod network");
             }
         }
-        self.server.set_trouble(&text);
+        self.server.set_not_ready(&text);
         self.component.not_ready(text);
         self.backoff.next_delay()
     }
@@ -397,7 +397,7 @@ impl BridgeMaintainer {
                     .config
                     .cni_conf_dir
                     .as_ref()
-                    .is_some_and(|dir| !conflist::rivals(dir).is_empty())
+                    .is_some_and(|dir| !conflist::competing_configs(dir).is_empty())
                 || other_bridges::is_host_filtering())
     }
 

@@ -54,7 +54,7 @@ pub(super) struct Server {
     ipam: Mutex<Ipam>,
     network: Mutex<Option<Network>>,
     /// Why the pod network has stopped working.
-    trouble: Mutex<Option<String>>,
+    not_ready_reason: Mutex<Option<String>>,
     /// Locked before `ipam`, so that an older state never overwrites a newer one.
     host_ports: Mutex<HostPorts>,
     /// Notified when a table of host ports becomes empty.
@@ -89,7 +89,7 @@ impl Server {
             exhausted: Mutex::default(),
             ipam: Mutex::new(ipam),
             network: Mutex::new(None),
-            trouble: Mutex::new(None),
+            not_ready_reason: Mutex::new(None),
             host_ports: Mutex::new(HostPorts::new(&config.cluster_dns)),
             table_emptied: Notify::new(),
             unleased: Mutex::default(),
@@ -112,7 +112,7 @@ impl Server {
 
     /// Called when the pod network is ready.
     pub(super) fn set_network(&self, network: Network) {
-        *lock(&self.trouble) = None;
+        *lock(&self.not_ready_reason) = None;
         let mut current = lock(&self.network);
         if current.as_ref() == Some(&network) {
             return;
@@ -138,8 +138,8 @@ impl Server {
     }
 
     /// Called when the pod network stops working.
-    pub(super) fn set_trouble(&self, why: &str) {
-        *lock(&self.trouble) = Some(why.to_string());
+    pub(super) fn set_not_ready(&self, why: &str) {
+        *lock(&self.not_ready_reason) = Some(why.to_string());
     }
 
     pub(super) fn network(&self) -> Option<Network> {
@@ -266,12 +266,12 @@ impl Server {
     /// Whether the pod network is ready. A lack of free addresses is not an error here: it would make the whole node
     /// unready, including its running pods. ADD reports it.
     fn status(&self, config: &NetConf) -> Result<(), CniError> {
-        let works = || self.network().is_some() && lock(&self.trouble).is_none();
+        let works = || self.network().is_some() && lock(&self.not_ready_reason).is_none();
         while !works() && self.started.elapsed() < START_MAX {
             thread::sleep(START_POLL);
         }
         let network = self.network().ok_or_else(|| not_yet(code::UNAVAILABLE))?;
-        if let Some(why) = lock(&self.trouble).clone() {
+        if let Some(why) = lock(&self.not_ready_reason).clone() {
             let has_containers = self.ipam().leases().next().is_some();
             let code = if has_containers {
                 code::CUT_OFF

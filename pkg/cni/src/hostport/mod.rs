@@ -93,8 +93,8 @@ pub fn conflict<'a>(
         (Some(a), Some(b)) => (&a.namespace, &a.name) == (&b.namespace, &b.name),
         _ => false,
     };
-    let mut rivals = others.filter(|o| o.attachment != *request.attachment && !same_pod(o));
-    rivals.find_map(|other| {
+    let mut of_other_pods = others.filter(|o| o.attachment != *request.attachment && !same_pod(o));
+    of_other_pods.find_map(|other| {
         let theirs = &other.runtime.port_mappings;
         let wanted = &request.runtime.port_mappings;
         let taken = wanted.iter().find(|m| theirs.iter().any(|t| overlap(m, t)))?;

@@ -120,7 +120,7 @@ fn host_addresses_choose_the_family() {
 #[test]
 fn a_host_port_belongs_to_one_pod_and_may_move_to_its_successor() {
     let first = lease(1, "web", &["10.244.1.2"], json!([mapping(8080, "tcp")]));
-    let rivals = |mappings: serde_json::Value, pod: &str| {
+    let holder = |mappings: serde_json::Value, pod: &str| {
         let next = lease(2, pod, &["10.244.1.3"], mappings);
         let request = AddressRequest {
             attachment: &next.attachment,
@@ -135,16 +135,16 @@ fn a_host_port_belongs_to_one_pod_and_may_move_to_its_successor() {
     };
     let taken = Some("8080/tcp eth0 of container c1".to_string());
     assert_eq!(
-        rivals(json!([mapping(81, "tcp"), mapping(8080, "tcp")]), "other"),
+        holder(json!([mapping(81, "tcp"), mapping(8080, "tcp")]), "other"),
         taken
     );
-    assert_eq!(rivals(json!([mapping(8080, "udp")]), "other"), None);
-    assert_eq!(rivals(json!([on("172.30.0.11", 8080)]), "other"), None);
+    assert_eq!(holder(json!([mapping(8080, "udp")]), "other"), None);
+    assert_eq!(holder(json!([on("172.30.0.11", 8080)]), "other"), None);
     assert_eq!(
-        rivals(json!([on("0.0.0.0", 8080)]), "other").as_ref(),
+        holder(json!([on("0.0.0.0", 8080)]), "other").as_ref(),
         taken.as_ref()
     );
-    assert_eq!(rivals(json!([mapping(8080, "tcp")]), "web"), None);
+    assert_eq!(holder(json!([mapping(8080, "tcp")]), "web"), None);
     let next = lease(2, "web", &["10.244.1.3"], json!([mapping(8080, "tcp")]));
     let both = desired([&next, &first].into_iter());
     let target = both[&Family::Ip].values().next().unwrap();

@@ -12,7 +12,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use svcnet_netlink::netns::NetNs;
 
 /// Generous: machines can be busy.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A packet without an answer for this long counts as dropped.
 const SILENCE: Duration = Duration::from_millis(1500);
 const SCTP: i32 = 132;
@@ -102,7 +102,7 @@ impl Drop for Responder {
 
 /// The name of the server that answers, and the client's address that it sees.
 pub(crate) fn ask(ns: &NetNs, transport: Transport, to: &str) -> Result<(String, IpAddr), io::ErrorKind> {
-    ask_within(ns, transport, to, PATIENCE)
+    ask_within(ns, transport, to, TIMEOUT)
 }
 
 /// None if there is no answer in time.
@@ -115,13 +115,13 @@ fn ask_within(
     ns: &NetNs,
     transport: Transport,
     to: &str,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(String, IpAddr), io::ErrorKind> {
     let to: SocketAddr = to.parse().unwrap();
     let asking = || {
         let socket = transport.socket(Domain::for_address(to));
-        socket.set_read_timeout(Some(patience))?;
-        socket.connect_timeout(&to.into(), patience)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.connect_timeout(&to.into(), timeout)?;
         exchange(&socket)
     };
     ns.run(asking).unwrap().map_err(|e| e.kind())
@@ -165,7 +165,7 @@ pub(crate) fn sctp_arrives(from: &NetNs, to: &str, at: &NetNs) -> Option<u16> {
         .unwrap();
     let begun = std::time::Instant::now();
     let mut source_port = 40_000;
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < TIMEOUT {
         // Another port is another association.
         source_port += 1;
         let packet = sctp_init(source_port, to.port());

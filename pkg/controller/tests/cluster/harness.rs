@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
     pub(crate) client: kube::Client,
@@ -218,7 +218,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
         if let Some(found) = look().await {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "timed out: {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -231,7 +231,7 @@ pub(crate) async fn becomes<T: PartialEq + std::fmt::Debug>(wanted: T, mut look:
         if seen == wanted {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "wanted {wanted:?}, saw {seen:?}");
+        assert!(start.elapsed() < TIMEOUT, "wanted {wanted:?}, saw {seen:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -14,10 +14,10 @@ use crate::desired::Settings;
 use crate::engine::Update;
 
 const VIP: &str = "10.96.1.1:80";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !so() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(10));
@@ -51,7 +51,7 @@ fn echo(at: SocketAddr) {
 }
 
 fn answers(stream: &mut TcpStream) {
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"?").unwrap();
     stream.read_exact(&mut [0]).unwrap();
 }

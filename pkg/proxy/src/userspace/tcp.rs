@@ -17,7 +17,7 @@ use super::endpoint_choice::{EndpointChoice, NoEndpointReason, SelectedEndpoint}
 
 /// The timeout of each attempt to connect; their number limits the attempts. The first one includes a retransmission,
 /// so that a lost packet does not exclude an endpoint.
-const PATIENCE: [Duration; 4] = [
+const CONNECT_TIMEOUTS: [Duration; 4] = [
     Duration::from_millis(1500),
     Duration::from_secs(2),
     Duration::from_secs(4),
@@ -224,7 +224,7 @@ async fn connect(
     choice: &Arc<EndpointChoice>,
 ) -> Result<(TcpStream, SelectedEndpoint), NoEndpointReason> {
     let (mut refused, mut silent) = (Vec::new(), Vec::new());
-    for patience in PATIENCE {
+    for limit in CONNECT_TIMEOUTS {
         let untried = choice.choose(peer.ip(), local, &[&refused[..], &silent[..]].concat());
         // An endpoint that timed out may still respond; one that refused will not.
         let chosen = match untried {
@@ -238,7 +238,7 @@ async fn connect(
                 Err(unserved) => return Err(unserved),
             },
         };
-        let failed: io::Error = match timeout(patience, reach(&chosen)).await {
+        let failed: io::Error = match timeout(limit, reach(&chosen)).await {
             Ok(Ok(server)) => return Ok((server, chosen)),
             Ok(Err(error)) => {
                 refused.push(chosen.at);

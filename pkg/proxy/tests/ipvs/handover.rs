@@ -8,7 +8,7 @@ use serde_json::json;
 use svcnet_proxy::ipvs::{self, Drained, LINK};
 use svcnet_proxy::{FrontendKey, Nftables};
 
-use crate::world::{self, A, B, C, PATIENCE, World, ask, ask_on, ask_udp, connect, node_ports, service, udp};
+use crate::world::{self, A, B, C, TIMEOUT, World, ask, ask_on, ask_udp, connect, node_ports, service, udp};
 use crate::{NODE_PORT, VIP, backend, listing, names, web, weights};
 
 /// A world with a Service that also has a node port, and open connections to it from each vantage.
@@ -32,7 +32,7 @@ impl Handover {
             (&world.node, VIP),
         ];
         let open = from.map(|(from, to)| {
-            let mut stream = connect(from, to, PATIENCE).unwrap();
+            let mut stream = connect(from, to, TIMEOUT).unwrap();
             let (name, _) = ask_on(&mut stream).unwrap();
             (stream, name)
         });
@@ -67,7 +67,7 @@ fn nftables_takes_over_and_open_connections_go_on() {
     let listen = || TcpListener::bind("0.0.0.0:2222").unwrap();
     let listener = handover.world.node.run(listen).unwrap();
     let datagrams = udp(&handover.world.client, VIP);
-    ask_udp(&datagrams, PATIENCE).unwrap();
+    ask_udp(&datagrams, TIMEOUT).unwrap();
     handover.take_over();
     for _ in 0..2 {
         assert_eq!(
@@ -87,11 +87,11 @@ fn nftables_takes_over_and_open_connections_go_on() {
         weights(world, VIP, 17).is_empty(),
         "UDP has no connections to keep"
     );
-    ask_udp(&datagrams, PATIENCE).unwrap();
+    ask_udp(&datagrams, TIMEOUT).unwrap();
     for from in [&world.client, &world.a, &world.node] {
         ask(from, VIP).unwrap();
         ask(from, NODE_PORT).unwrap();
-        let error = connect(from, "10.96.1.1:2222", PATIENCE).unwrap_err();
+        let error = connect(from, "10.96.1.1:2222", TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "a port of the host");
     }
     drop(listener);
@@ -122,7 +122,7 @@ fn connections_taken_over_by_nftables_return_or_end() {
         let linger = socket2::SockRef::from(&stream);
         linger.set_linger(Some(Duration::ZERO)).unwrap();
     }
-    let deadline = Instant::now() + 4 * PATIENCE;
+    let deadline = Instant::now() + 4 * TIMEOUT;
     while handover.leave() != Drained::Done {
         assert!(Instant::now() < deadline, "{}", listing(&handover.world));
         std::thread::sleep(Duration::from_millis(500));

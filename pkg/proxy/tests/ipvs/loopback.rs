@@ -7,7 +7,7 @@ use svcnet_proxy::ipvs;
 
 use crate::names;
 use crate::world::{
-    self, A, B, C, NODE, PATIENCE, World, ask, ask_on, ask_udp, connect, node_ports, run, service, slice, udp,
+    self, A, B, C, NODE, TIMEOUT, World, ask, ask_on, ask_udp, connect, node_ports, run, service, slice, udp,
 };
 
 const LOOPBACKS: [(&str, &str); 2] = [
@@ -45,7 +45,7 @@ fn node_ports_answer_on_both_loopbacks() {
             assert_eq!(ask(&world.node, to).unwrap().1, peer, "{to} {policy}");
             let socket = udp(&world.node, to);
             for _ in 0..3 {
-                let (_, from) = ask_udp(&socket, PATIENCE).unwrap();
+                let (_, from) = ask_udp(&socket, TIMEOUT).unwrap();
                 assert_eq!(from, peer, "{to} {policy} over UDP");
             }
         }
@@ -74,18 +74,18 @@ fn node_ports_without_endpoints_refuse_until_cleanup() {
     let mut world = crate::world();
     both_families(&mut world, json!({ "type": "NodePort" }));
     world.slice(slice("web", &[A]));
-    let mut open = connect(&world.node, "127.0.0.1:30080", PATIENCE).unwrap();
+    let mut open = connect(&world.node, "127.0.0.1:30080", TIMEOUT).unwrap();
     ask_on(&mut open).unwrap();
     let mut none = slice("web", &[A]);
     none["endpoints"] = json!([]);
     world.slice(none);
     ask_on(&mut open).unwrap_or_else(|error| panic!("an open connection drains: {error}"));
     for (to, _) in LOOPBACKS {
-        let error = connect(&world.node, to, PATIENCE).unwrap_err();
+        let error = connect(&world.node, to, TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}");
         // The host's own packets are rejected on output.
         let refused = [ErrorKind::PermissionDenied, ErrorKind::ConnectionRefused];
-        let error = ask_udp(&udp(&world.node, to), PATIENCE).unwrap_err();
+        let error = ask_udp(&udp(&world.node, to), TIMEOUT).unwrap_err();
         assert!(refused.contains(&error.kind()), "{to} over UDP: {error}");
     }
     let routes = local_routes(&world);

@@ -28,8 +28,7 @@ use svcnet_proxy::inspect::affinity_of_client;
 use svcnet_proxy::ipvs::{self, Config, Ipvs, LINK};
 use svcnet_proxy::{Backend, Mode, Protocol};
 use world::{
-    A, B, C, CLIENT, NODE, PATIENCE, World, ask, ask_on, ask_udp, connect, ip, node_ports, service, slice,
-    udp,
+    A, B, C, CLIENT, NODE, TIMEOUT, World, ask, ask_on, ask_udp, connect, ip, node_ports, service, slice, udp,
 };
 
 const VIP: &str = "10.96.1.1:80";
@@ -143,7 +142,7 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
             peer, wanted,
             "{name}: a pod that reaches itself is masqueraded, others are not"
         );
-        let (name, peer) = ask_udp(&udp(&world.a, VIP), PATIENCE).unwrap();
+        let (name, peer) = ask_udp(&udp(&world.a, VIP), TIMEOUT).unwrap();
         let wanted = if name == "a" { "10.244.1.1" } else { A };
         assert_eq!(peer, wanted, "{name} over UDP");
         let (name, peer) = ask(&world.client, VIP).unwrap();
@@ -189,7 +188,7 @@ fn two_endpoints_take_turns() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn schedulers_are_changed_in_place() {
     let mut world = web(&[A, B]);
-    let mut established = connect(&world.client, VIP, PATIENCE).unwrap();
+    let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
     ask_on(&mut established).unwrap();
     for scheduler in [
         "rr", "wrr", "lc", "wlc", "dh", "sh", "sed", "nq", "lblc", "lblcr", "mh",
@@ -248,7 +247,7 @@ fn node_ports_answer_on_each_address_of_the_node() {
         let (name, peer) = ask(&world.client, &port).unwrap();
         let wanted = if name == "a" { "10.244.1.1" } else { "172.31.0.1" };
         assert_eq!(peer, wanted, "policy Cluster masquerades");
-        ask_udp(&udp(&world.client, &port), PATIENCE).unwrap();
+        ask_udp(&udp(&world.client, &port), TIMEOUT).unwrap();
     }
     // An address that the node gets later.
     ip(&world.node, "addr add 172.30.0.77/24 dev lan");
@@ -310,26 +309,26 @@ fn nothing_but_the_services_ports_is_open_at_their_addresses() {
         .node
         .run(|| TcpListener::bind("0.0.0.0:2222").unwrap())
         .unwrap();
-    connect(&world.client, &format!("{NODE}:2222"), PATIENCE).expect("the host's own port");
+    connect(&world.client, &format!("{NODE}:2222"), TIMEOUT).expect("the host's own port");
     for (from, what) in [
         (&world.client, "outside"),
         (&world.a, "a pod"),
         (&world.node, "the node"),
     ] {
         let begin = Instant::now();
-        let error = connect(from, "10.96.1.1:2222", PATIENCE).unwrap_err();
+        let error = connect(from, "10.96.1.1:2222", TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "from {what}");
-        assert!(begin.elapsed() < PATIENCE, "at once");
+        assert!(begin.elapsed() < TIMEOUT, "at once");
     }
     world::run(&world.client, "ping", &["-c", "1", "-w", "10", "10.96.1.1"]);
     // Without endpoints it is refused too, though its port stays listed.
     world.slice(slice("web", &[]));
     for from in [&world.client, &world.a, &world.node] {
-        let error = connect(from, VIP, PATIENCE).unwrap_err();
+        let error = connect(from, VIP, TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     }
     for from in [&world.client, &world.a] {
-        let error = ask_udp(&udp(from, VIP), PATIENCE).unwrap_err();
+        let error = ask_udp(&udp(from, VIP), TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "UDP");
     }
     world.slice(slice("web", &[A]));
@@ -381,7 +380,7 @@ fn kept(world: &World) -> Option<String> {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
     let mut world = web(&[A, B]);
-    let mut established = connect(&world.client, VIP, PATIENCE).unwrap();
+    let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
     let (name, _) = ask_on(&mut established).unwrap();
     let (goes, stays, other) = if name == "a" { (A, B, "b") } else { (B, A, "a") };
     world.slice(slice("web", &[stays]));
@@ -412,7 +411,7 @@ fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
     let linger = socket2::SockRef::from(&established);
     linger.set_linger(Some(Duration::ZERO)).unwrap();
     drop(established);
-    let deadline = Instant::now() + 4 * PATIENCE;
+    let deadline = Instant::now() + 4 * TIMEOUT;
     while weights(&world, VIP, 6).len() > 1 {
         assert!(Instant::now() < deadline, "{}", listing(&world));
         std::thread::sleep(Duration::from_millis(500));
@@ -429,7 +428,7 @@ fn udp_clients_come_to_the_endpoints_that_there_are() {
     socket.send(b"?").unwrap();
     world.service(service("web", "10.96.1.1", json!({})));
     let reach = |name: &str| {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         // The kernel may forget the connection only on the first packet to the removed endpoint.
         while ask_udp(&socket, Duration::from_millis(300))
             .ok()
@@ -452,7 +451,7 @@ fn udp_clients_come_to_the_endpoints_that_there_are() {
 #[ignore = "needs IPVS: test/vm/run ipvs-kernel"]
 fn a_restart_writes_nothing_and_repairs_what_is_wrong() {
     let mut world = web(&[A, B]);
-    let mut established = connect(&world.client, VIP, PATIENCE).unwrap();
+    let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
     ask_on(&mut established).unwrap();
     let lists = || {
         (
@@ -482,7 +481,7 @@ fn removed_virtual_services_are_restored() {
     let mut world = web(&[A, B]);
     let before = listing(&world);
     world::run(&world.node, "ipvsadm", &["-C"]);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while listing(&world) != before {
         assert!(Instant::now() < deadline, "{}", listing(&world));
         std::thread::sleep(Duration::from_millis(200));
@@ -530,8 +529,8 @@ fn ipv6_works_too() {
     let vip = "[fd00:96::1]:80";
     assert_eq!(names(&world.a, vip), ["a6", "b6"], "from a pod");
     assert_eq!(names(&world.node, vip), ["a6", "b6"], "from the node");
-    assert_eq!(ask_udp(&udp(&world.b, vip), PATIENCE).map(|_| ()).ok(), Some(()));
-    let error = connect(&world.a, "[fd00:96::1]:81", PATIENCE).unwrap_err();
+    assert_eq!(ask_udp(&udp(&world.b, vip), TIMEOUT).map(|_| ()).ok(), Some(()));
+    let error = connect(&world.a, "[fd00:96::1]:81", TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     for (name, peer) in (0..8).map(|_| ask(&world.a, vip).unwrap()) {
         let wanted = if name == "a6" {

@@ -9,7 +9,7 @@ use serde_json::json;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{A, B, C, CLIENT, NODE, PATIENCE, World, service, slice};
+use crate::world::{A, B, C, CLIENT, NODE, TIMEOUT, World, service, slice};
 use crate::{NODE_PORT, VIP};
 
 /// A socket bound to a single address: SCTP announces all of its addresses to the peer, and those are not
@@ -45,9 +45,9 @@ fn serve(ns: &OwnedNetNs, name: &'static str, address: &str) {
 fn ask(ns: &OwnedNetNs, from: &str, to: &str) -> (String, String) {
     let mut stream = ns.run(|| socket(from, 0).unwrap()).unwrap();
     let at: SocketAddr = to.parse().unwrap();
-    let connected = stream.connect_timeout(&at.into(), PATIENCE);
+    let connected = stream.connect_timeout(&at.into(), TIMEOUT);
     connected.unwrap_or_else(|error| panic!("{from} to {to}: {error}"));
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"?").unwrap();
     let mut answer = [0; 64];
     let length = stream.read(&mut answer).unwrap();
@@ -66,7 +66,7 @@ fn all_answer(ns: &OwnedNetNs, from: &str, to: &str, wanted: [(&str, &str); 2]) 
             found.is_subset(&wanted),
             "{from} to {to}: {found:?}, not {wanted:?}"
         );
-        assert!(begin.elapsed() < 2 * PATIENCE, "{from} to {to}: only {found:?}");
+        assert!(begin.elapsed() < 2 * TIMEOUT, "{from} to {to}: only {found:?}");
     }
 }
 

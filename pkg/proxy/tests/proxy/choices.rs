@@ -51,7 +51,7 @@ fn weighted_round_robin_is_exact_and_weight_zero_gets_no_connections() {
     assert_eq!((count("a"), count("b"), count("c")), (30, 0, 10));
     // An established connection keeps its endpoint when weights change.
     world.service(scheduled("wrr", ""));
-    let mut stream = world::connect(&world.a, VIP, world::PATIENCE).unwrap();
+    let mut stream = world::connect(&world.a, VIP, world::TIMEOUT).unwrap();
     let name = world::ask_on(&mut stream).unwrap().0;
     let address = match name.as_str() {
         "a" => A,
@@ -95,7 +95,7 @@ fn ask_from(ns: &OwnedNetNs, source: &str) -> String {
     let connect = || {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&from.into()).unwrap();
-        socket.connect_timeout(&to.into(), world::PATIENCE).unwrap();
+        socket.connect_timeout(&to.into(), world::TIMEOUT).unwrap();
         TcpStream::from(socket)
     };
     world::ask_on(&mut ns.run(connect).unwrap()).unwrap().0

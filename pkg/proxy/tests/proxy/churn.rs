@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{self, A, B, C, NODE, PATIENCE, World, ask_on, names, service, slice};
+use crate::world::{self, A, B, C, NODE, TIMEOUT, World, ask_on, names, service, slice};
 
 const VIP: &str = "10.96.1.1:80";
 const ROUNDS: usize = 120;
@@ -107,9 +107,9 @@ fn connect_from(port: u16) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
     let vip: SocketAddr = VIP.parse().unwrap();
-    socket.connect_timeout(&vip.into(), PATIENCE)?;
+    socket.connect_timeout(&vip.into(), TIMEOUT)?;
     let stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 

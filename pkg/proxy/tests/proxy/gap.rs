@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use svcnet_netlink::conntrack;
 use svcnet_netlink::nft::{Family, Socket};
 
-use crate::world::{A, PATIENCE, World, ask_on, connect, ip, run, service, slice};
+use crate::world::{A, TIMEOUT, World, ask_on, connect, ip, run, service, slice};
 
 const VIP: &str = "10.96.1.1:80";
 
@@ -78,7 +78,7 @@ fn open_connections_survive_the_loss_of_the_table() {
         if others {
             nat_of_others(&world);
         }
-        let mut stream = connect(&world.node, VIP, PATIENCE).unwrap();
+        let mut stream = connect(&world.node, VIP, TIMEOUT).unwrap();
         ask_on(&mut stream).unwrap();
         lose_the_table(&world);
         if others {
@@ -100,12 +100,12 @@ fn connections_opened_without_the_table_are_served_once_it_is_back() {
     nat_of_others(&world);
     lose_the_table(&world);
     let connecting = {
-        let start = || std::thread::spawn(|| TcpStream::connect_timeout(&VIP.parse().unwrap(), PATIENCE));
+        let start = || std::thread::spawn(|| TcpStream::connect_timeout(&VIP.parse().unwrap(), TIMEOUT));
         world.node.run(start).unwrap()
     };
     let begun = Instant::now();
     while unanswered(&world) == 0 {
-        assert!(begun.elapsed() < PATIENCE, "the connection is tracked");
+        assert!(begun.elapsed() < TIMEOUT, "the connection is tracked");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     make_it_anew(&mut world);
@@ -114,12 +114,12 @@ fn connections_opened_without_the_table_are_served_once_it_is_back() {
 }
 
 /// Connects from the node to the address, from the given source port.
-fn connect_from(world: &World, port: u16, patience: Duration) -> std::io::Result<TcpStream> {
+fn connect_from(world: &World, port: u16, timeout: Duration) -> std::io::Result<TcpStream> {
     let begin = || {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.set_reuse_address(true)?;
         socket.bind(&SocketAddr::from(([0, 0, 0, 0], port)).into())?;
-        socket.connect_timeout(&VIP.parse::<SocketAddr>().unwrap().into(), patience)?;
+        socket.connect_timeout(&VIP.parse::<SocketAddr>().unwrap().into(), timeout)?;
         Ok(socket.into())
     };
     world.node.run(begin).unwrap()
@@ -140,6 +140,6 @@ fn a_source_port_used_for_a_dead_endpoint_reaches_a_live_one() {
     world.slice(slice("web", &[A]));
     world.tidy();
     assert_eq!(unanswered(&world), 0);
-    let mut stream = connect_from(&world, port, PATIENCE).unwrap();
+    let mut stream = connect_from(&world, port, TIMEOUT).unwrap();
     assert_eq!(ask_on(&mut stream).unwrap().0, "a");
 }

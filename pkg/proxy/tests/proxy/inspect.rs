@@ -298,7 +298,7 @@ fn live_connections_are_counted_and_closed_ones_are_not() {
     };
     assert_eq!(counted(&world), open.len());
     drop(open);
-    let deadline = std::time::Instant::now() + world::PATIENCE;
+    let deadline = std::time::Instant::now() + world::TIMEOUT;
     while counted(&world) > 0 {
         assert!(
             std::time::Instant::now() < deadline,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, PATIENCE, World, ask, ask_udp, connect, names, node_ports, run, service,
+    self, A, B, C, CLIENT, NODE, TIMEOUT, World, ask, ask_udp, connect, names, node_ports, run, service,
     slice, udp,
 };
 
@@ -59,7 +59,7 @@ fn node_ports_answer_on_both_loopbacks() {
             let socket = udp(&world.node, to);
             for _ in 0..3 {
                 assert_eq!(
-                    ask_udp(&socket, PATIENCE).unwrap().1,
+                    ask_udp(&socket, TIMEOUT).unwrap().1,
                     peer,
                     "{to} {policy} over UDP"
                 );
@@ -272,7 +272,7 @@ fn draining_endpoints_keep_their_udp_clients() {
     let (inside, outside) = (udp(&world.b, VIP), udp(&world.client, &format!("{NODE}:30080")));
     let asked = |name: &str, why: &str| {
         for socket in [&inside, &outside] {
-            assert_eq!(ask_udp(socket, PATIENCE).unwrap().0, name, "{why}");
+            assert_eq!(ask_udp(socket, TIMEOUT).unwrap().0, name, "{why}");
         }
     };
     asked("a", "the only one");
@@ -280,7 +280,7 @@ fn draining_endpoints_keep_their_udp_clients() {
     assert_eq!(report.cleared, 0);
     asked("a", "it is going away and still answers");
     assert_eq!(
-        ask_udp(&udp(&world.b, VIP), PATIENCE).unwrap().0,
+        ask_udp(&udp(&world.b, VIP), TIMEOUT).unwrap().0,
         "c",
         "a new client"
     );
@@ -297,8 +297,8 @@ fn draining_endpoints_keep_their_udp_clients() {
     asked("c", "both are right");
     let report = world.service(service("web", "10.96.1.1", node_ports(local)));
     assert_eq!(report.cleared, 1);
-    assert_eq!(ask_udp(&outside, PATIENCE).unwrap(), ("b".into(), CLIENT.into()));
-    assert_eq!(ask_udp(&inside, PATIENCE).unwrap().0, "c");
+    assert_eq!(ask_udp(&outside, TIMEOUT).unwrap(), ("b".into(), CLIENT.into()));
+    assert_eq!(ask_udp(&inside, TIMEOUT).unwrap().0, "c");
 }
 
 #[test]

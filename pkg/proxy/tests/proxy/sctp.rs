@@ -8,7 +8,7 @@ use serde_json::json;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::world::{A, B, C, CLIENT, NODE, PATIENCE, World, service, slice};
+use crate::world::{A, B, C, CLIENT, NODE, TIMEOUT, World, service, slice};
 
 const SCTP: i32 = 132;
 /// `SOCK_RAW`
@@ -19,7 +19,7 @@ const INIT_ACK: u8 = 2;
 fn raw(ns: &OwnedNetNs) -> Socket {
     let open = || Socket::new(Domain::IPV4, Type::from(RAW), Some(Protocol::from(SCTP))).unwrap();
     let socket = ns.run(open).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
@@ -61,7 +61,7 @@ fn receive(socket: &Socket, kind: u8, to_port: u16) -> (Ipv4Addr, u16) {
     let begin = Instant::now();
     loop {
         assert!(
-            begin.elapsed() < PATIENCE,
+            begin.elapsed() < TIMEOUT,
             "no packet of kind {kind} for port {to_port}"
         );
         let mut bytes = [0u8; 256];

@@ -10,7 +10,7 @@ use svcnet_proxy::inspect::affinity_of_client;
 use svcnet_proxy::{Mode, Protocol, uplinks};
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, PATIENCE, World, ask, ask_on, ask_udp, connect, names, node_ports, serve,
+    self, A, B, C, CLIENT, NODE, TIMEOUT, World, ask, ask_on, ask_udp, connect, names, node_ports, serve,
     service, slice, udp,
 };
 
@@ -21,10 +21,10 @@ const B6: &str = "fd00:244:1::6";
 
 /// Over TCP and over UDP.
 fn assert_refused(ns: &OwnedNetNs, to: &str) {
-    let error = connect(ns, to, PATIENCE).unwrap_err();
+    let error = connect(ns, to, TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}");
     // The kernel rejects the datagram before it leaves the socket.
-    let error = ask_udp(&udp(ns, to), PATIENCE).unwrap_err().kind();
+    let error = ask_udp(&udp(ns, to), TIMEOUT).unwrap_err().kind();
     assert!(
         matches!(error, ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied),
         "{to} over UDP: {error}"
@@ -46,7 +46,7 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
             peer, wanted,
             "{name} (a pod that reaches itself is masqueraded, others are not)"
         );
-        let (name, peer) = ask_udp(&udp(&world.a, VIP), PATIENCE).unwrap();
+        let (name, peer) = ask_udp(&udp(&world.a, VIP), TIMEOUT).unwrap();
         assert_eq!(
             peer,
             if name == "a" { "10.244.1.1" } else { A },
@@ -65,7 +65,7 @@ fn a_pod_reaches_itself() {
     world.slice(slice("web", &[A]));
     assert_eq!(ask(&world.a, VIP).unwrap(), ("a".into(), "10.244.1.1".into()));
     assert_eq!(
-        ask_udp(&udp(&world.a, VIP), PATIENCE).unwrap(),
+        ask_udp(&udp(&world.a, VIP), TIMEOUT).unwrap(),
         ("a".into(), "10.244.1.1".into())
     );
     assert_eq!(ask(&world.b, VIP).unwrap(), ("a".into(), B.into()));
@@ -96,7 +96,7 @@ fn node_ports_answer_on_every_address_of_the_node() {
             if name == "a" { "10.244.1.1" } else { "172.31.0.1" },
             "policy Cluster masquerades"
         );
-        ask_udp(&udp(&world.client, &port), PATIENCE).unwrap();
+        ask_udp(&udp(&world.client, &port), TIMEOUT).unwrap();
     }
     // Neither ports nor addresses without a Service are affected.
     assert_eq!(
@@ -152,7 +152,7 @@ fn connections_without_endpoints_are_refused_at_once() {
         assert_refused(ns, to);
     }
     // Each connection ended with a reply, not a timeout.
-    assert!(begin.elapsed() < PATIENCE);
+    assert!(begin.elapsed() < TIMEOUT);
     world.slice(slice("web", &[A]));
     assert_eq!(ask(&world.b, VIP).unwrap().0, "a");
 }
@@ -329,7 +329,7 @@ fn udp_flows_follow_endpoint_changes_and_other_flows_stay() {
     // The first packets find no endpoint; the same socket reaches one as soon as it exists.
     let (inside, outside) = (udp(&world.b, VIP), udp(&world.client, &format!("{NODE}:30080")));
     let bystander = udp(&world.b, "10.96.2.2:80");
-    assert_eq!(ask_udp(&bystander, PATIENCE).unwrap().0, "a");
+    assert_eq!(ask_udp(&bystander, TIMEOUT).unwrap().0, "a");
     let entry = || {
         world::run(
             &world.node,
@@ -339,20 +339,20 @@ fn udp_flows_follow_endpoint_changes_and_other_flows_stay() {
     };
     let before = entry().split("id=").nth(1).map(str::to_string);
     for socket in [&inside, &outside] {
-        assert!(ask_udp(socket, PATIENCE).is_err());
+        assert!(ask_udp(socket, TIMEOUT).is_err());
     }
     world.slice(slice("web", &[A]));
     for socket in [&inside, &outside] {
-        assert_eq!(ask_udp(socket, PATIENCE).unwrap().0, "a");
+        assert_eq!(ask_udp(socket, TIMEOUT).unwrap().0, "a");
     }
     let report = world.slice(slice("web", &[C]));
     assert_eq!(report.cleared, 2);
     for socket in [&inside, &outside] {
-        assert_eq!(ask_udp(socket, PATIENCE).unwrap().0, "c", "the endpoint moved");
+        assert_eq!(ask_udp(socket, TIMEOUT).unwrap().0, "c", "the endpoint moved");
     }
     world.slice(slice("web", &[]));
     for socket in [&inside, &outside] {
-        assert!(ask_udp(socket, PATIENCE).is_err(), "no endpoint is left");
+        assert!(ask_udp(socket, TIMEOUT).is_err(), "no endpoint is left");
     }
     let entry = || {
         world::run(
@@ -378,11 +378,11 @@ fn earlier_udp_flows_do_not_bypass_a_new_service() {
     let socket = udp(&world.a, to);
     socket.send(b"?").unwrap();
     let mut buffer = [0; 1];
-    silent.set_read_timeout(Some(PATIENCE)).unwrap();
+    silent.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(silent.recv(&mut buffer).unwrap(), 1);
     let load_balancer = service("web", "10.96.1.1", node_ports(json!({ "type": "LoadBalancer" })));
     assert_eq!(world.service(load_balancer).cleared, 1);
-    let error = ask_udp(&socket, PATIENCE).unwrap_err();
+    let error = ask_udp(&socket, TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 }
 
@@ -391,7 +391,7 @@ fn established_connections_outlive_changes_and_restarts() {
     let mut world = World::new();
     world.service(service("web", "10.96.1.1", json!({})));
     world.slice(slice("web", &[A]));
-    let mut stream = connect(&world.b, VIP, PATIENCE).unwrap();
+    let mut stream = connect(&world.b, VIP, TIMEOUT).unwrap();
     assert_eq!(ask_on(&mut stream).unwrap().0, "a");
     world.slice(slice("web", &[A, C]));
     assert_eq!(ask_on(&mut stream).unwrap().0, "a");

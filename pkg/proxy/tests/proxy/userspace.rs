@@ -13,7 +13,7 @@ use svcnet_proxy::Protocol;
 use tokio::sync::watch;
 
 use crate::world::{
-    self, A, B, C, CLIENT, NODE, PATIENCE, World, ask, ask_on, ask_udp, connect, names, node_ports, service,
+    self, A, B, C, CLIENT, NODE, TIMEOUT, World, ask, ask_on, ask_udp, connect, names, node_ports, service,
     slice, udp,
 };
 
@@ -30,7 +30,7 @@ fn local_addresses(world: &World) -> Vec<String> {
 }
 
 fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !so() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(10));
@@ -44,7 +44,7 @@ fn refused(error: &std::io::Error) -> bool {
 
 /// Whether pod b is refused. A closing socket may accept one more connection.
 fn is_refused(world: &World) -> bool {
-    connect(&world.b, VIP, PATIENCE).is_err_and(|error| refused(&error))
+    connect(&world.b, VIP, TIMEOUT).is_err_and(|error| refused(&error))
 }
 
 #[test]
@@ -61,14 +61,14 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
     ] {
         assert_eq!(names(from, VIP), ["a", "b", "c"], "from {who}");
         let mut heard: Vec<String> = (0..40)
-            .map(|_| ask_udp(&udp(from, VIP), PATIENCE).unwrap().0)
+            .map(|_| ask_udp(&udp(from, VIP), TIMEOUT).unwrap().0)
             .collect();
         heard.sort();
         heard.dedup();
         assert_eq!(heard, ["a", "b", "c"], "over UDP from {who}");
     }
     assert_eq!(ask(&world.a, VIP).unwrap().1.split('.').count(), 4);
-    let other = connect(&world.a, "10.96.1.1:81", PATIENCE).unwrap_err();
+    let other = connect(&world.a, "10.96.1.1:81", TIMEOUT).unwrap_err();
     assert!(refused(&other), "a port without a Service: {other}");
     // Only the owner answers ARP for it.
     let arp = world
@@ -94,11 +94,7 @@ fn node_ports_answer_on_every_address_of_the_node() {
     ] {
         assert_eq!(ask(from, &to).unwrap().0, "a", "{to}");
         // Connected sockets accept replies only from the address they sent to.
-        assert_eq!(
-            ask_udp(&udp(from, &to), PATIENCE).unwrap().0,
-            "a",
-            "{to} over UDP"
-        );
+        assert_eq!(ask_udp(&udp(from, &to), TIMEOUT).unwrap().0, "a", "{to} over UDP");
     }
 }
 
@@ -112,16 +108,16 @@ fn node_ports_answer_only_on_configured_addresses() {
     assert_eq!(ask(&world.node, "127.0.0.1:30080").unwrap().0, "a");
     let port = format!("{NODE}:30080");
     for from in [&world.client, &world.node] {
-        let error = connect(from, &port, PATIENCE).unwrap_err();
+        let error = connect(from, &port, TIMEOUT).unwrap_err();
         assert!(refused(&error), "{error}");
-        assert!(refused(&ask_udp(&udp(from, &port), PATIENCE).unwrap_err()));
+        assert!(refused(&ask_udp(&udp(from, &port), TIMEOUT).unwrap_err()));
     }
     world::ip(&world.node, "addr add 192.0.2.7/32 dev lo");
     until("the new address answers", || {
-        connect(&world.b, "192.0.2.7:30080", PATIENCE).is_ok_and(|mut stream| ask_on(&mut stream).is_ok())
+        connect(&world.b, "192.0.2.7:30080", TIMEOUT).is_ok_and(|mut stream| ask_on(&mut stream).is_ok())
     });
     assert_eq!(
-        ask_udp(&udp(&world.b, "192.0.2.7:30080"), PATIENCE).unwrap().0,
+        ask_udp(&udp(&world.b, "192.0.2.7:30080"), TIMEOUT).unwrap().0,
         "a"
     );
     assert_eq!(ask(&world.node, "127.0.0.1:30080").unwrap().0, "a");
@@ -136,12 +132,9 @@ fn ipv6_services_are_relayed() {
     world.service(service("web", "fd00:96::1", spec));
     world.slice(slice("web", &[pod]));
     assert_eq!(ask(&world.b, vip).unwrap().0, "a");
-    assert_eq!(ask_udp(&udp(&world.b, vip), PATIENCE).unwrap().0, "a");
+    assert_eq!(ask_udp(&udp(&world.b, vip), TIMEOUT).unwrap().0, "a");
     assert_eq!(ask(&world.node, "[::1]:30080").unwrap().0, "a");
-    assert_eq!(
-        ask_udp(&udp(&world.node, "[::1]:30080"), PATIENCE).unwrap().0,
-        "a"
-    );
+    assert_eq!(ask_udp(&udp(&world.node, "[::1]:30080"), TIMEOUT).unwrap().0, "a");
 }
 
 #[test]
@@ -152,9 +145,9 @@ fn relays_refuse_without_endpoints_and_drop_without_local_ones() {
         "10.96.1.1",
         json!({ "internalTrafficPolicy": "Local" }),
     ));
-    let error = connect(&world.a, VIP, PATIENCE).unwrap_err();
+    let error = connect(&world.a, VIP, TIMEOUT).unwrap_err();
     assert!(refused(&error), "{error}");
-    assert!(refused(&ask_udp(&udp(&world.a, VIP), PATIENCE).unwrap_err()));
+    assert!(refused(&ask_udp(&udp(&world.a, VIP), TIMEOUT).unwrap_err()));
     world.slice(slice("web", &[C]));
     let error = connect(&world.a, VIP, A_WHILE).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
@@ -162,7 +155,7 @@ fn relays_refuse_without_endpoints_and_drop_without_local_ones() {
     assert_eq!(error.kind(), ErrorKind::WouldBlock, "{error}");
     world.slice(slice("web", &[A, C]));
     assert_eq!(names(&world.b, VIP), ["a"]);
-    assert_eq!(ask_udp(&udp(&world.b, VIP), PATIENCE).unwrap().0, "a");
+    assert_eq!(ask_udp(&udp(&world.b, VIP), TIMEOUT).unwrap().0, "a");
     world.slice(slice("web", &[]));
     until("it is refused", || is_refused(&world));
 }
@@ -205,9 +198,7 @@ fn source_ranges_admit_only_their_addresses() {
     world.service(of(&format!("{CLIENT}/32")));
     assert_eq!(ask(&world.client, "203.0.113.7:80").unwrap().0, "a");
     assert_eq!(
-        ask_udp(&udp(&world.client, "203.0.113.7:80"), PATIENCE)
-            .unwrap()
-            .0,
+        ask_udp(&udp(&world.client, "203.0.113.7:80"), TIMEOUT).unwrap().0,
         "a"
     );
     assert_eq!(
@@ -222,15 +213,15 @@ fn connections_outlive_their_endpoint_and_their_service() {
     let mut world = World::userspace();
     world.service(service("web", "10.96.1.1", json!({})));
     world.slice(slice("web", &[A]));
-    let mut stream = connect(&world.b, VIP, PATIENCE).unwrap();
+    let mut stream = connect(&world.b, VIP, TIMEOUT).unwrap();
     assert_eq!(ask_on(&mut stream).unwrap().0, "a");
     let datagrams = udp(&world.b, VIP);
-    assert_eq!(ask_udp(&datagrams, PATIENCE).unwrap().0, "a");
+    assert_eq!(ask_udp(&datagrams, TIMEOUT).unwrap().0, "a");
     world.slice(slice("web", &[C]));
     assert_eq!(ask_on(&mut stream).unwrap().0, "a", "the connection drains");
     assert_eq!(names(&world.b, VIP), ["c"]);
     assert_eq!(
-        ask_udp(&datagrams, PATIENCE).unwrap().0,
+        ask_udp(&datagrams, TIMEOUT).unwrap().0,
         "c",
         "datagrams reach the new endpoint"
     );
@@ -260,7 +251,7 @@ fn each_direction_closes_separately_and_resets_are_forwarded() {
     to_own["ports"] = json!([{ "name": "http", "port": 9000, "protocol": "TCP" }]);
     world.service(service("web", "10.96.1.1", json!({})));
     world.slice(to_own);
-    let mut client = connect(&world.a, VIP, PATIENCE).unwrap();
+    let mut client = connect(&world.a, VIP, TIMEOUT).unwrap();
     client.write_all(b"all").unwrap();
     client.shutdown(Shutdown::Write).unwrap();
     let (mut served, _) = own.accept().unwrap();
@@ -273,12 +264,12 @@ fn each_direction_closes_separately_and_resets_are_forwarded() {
     client.read_to_string(&mut text).unwrap();
     assert_eq!(text, "and back");
     // Closing with unread data sends a reset.
-    let mut client = connect(&world.a, VIP, PATIENCE).unwrap();
+    let mut client = connect(&world.a, VIP, TIMEOUT).unwrap();
     client.write_all(b"unread").unwrap();
     let (mut served, _) = own.accept().unwrap();
     served.read_exact(&mut [0]).unwrap();
     drop(served);
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let error = client.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     // An unresponsive endpoint is skipped.
@@ -325,14 +316,14 @@ fn foreign_changes_are_repaired() {
     ));
     world.slice(slice("web", &[A]));
     assert_eq!(
-        ask_udp(&udp(&world.client, &format!("{NODE}:30080")), PATIENCE)
+        ask_udp(&udp(&world.client, &format!("{NODE}:30080")), TIMEOUT)
             .unwrap()
             .0,
         "a"
     );
     drop(thief);
     until("the port is served", || {
-        connect(&world.client, &format!("{NODE}:30080"), PATIENCE)
+        connect(&world.client, &format!("{NODE}:30080"), TIMEOUT)
             .is_ok_and(|mut stream| ask_on(&mut stream).is_ok())
     });
     world::ip(&world.node, "route del local 10.96.1.1 dev lo table local");
@@ -441,7 +432,7 @@ fn relays_enforce_network_policies() {
     for _ in 0..20 {
         let seen = [
             ask(&world.b, VIP).unwrap(),
-            ask_udp(&udp(&world.b, VIP), PATIENCE).unwrap(),
+            ask_udp(&udp(&world.b, VIP), TIMEOUT).unwrap(),
         ];
         for (name, seen) in seen {
             assert_eq!(seen.starts_with(RELAY), name == "c", "{name} saw {seen}");
@@ -453,10 +444,10 @@ fn relays_enforce_network_policies() {
     assert_eq!(names(&world.b, VIP), ["a"]);
     assert_eq!(names(&world.node, VIP), ["a", "c"]);
     // Both are denied: open connections stall, new ones wait, datagrams are dropped; all resume when allowed.
-    let mut stands = connect(&world.b, VIP, PATIENCE).unwrap();
+    let mut stands = connect(&world.b, VIP, TIMEOUT).unwrap();
     assert_eq!(ask_on(&mut stands).unwrap().0, "a");
     let datagrams = udp(&world.b, VIP);
-    assert_eq!(ask_udp(&datagrams, PATIENCE).unwrap().0, "a");
+    assert_eq!(ask_udp(&datagrams, TIMEOUT).unwrap().0, "a");
     policy.deny(&[(B, C), (B, A)]);
     let silent = |stream: &mut std::net::TcpStream| {
         stream.set_read_timeout(Some(A_WHILE)).unwrap();
@@ -465,7 +456,7 @@ fn relays_enforce_network_policies() {
             .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     };
     until("datagrams are lost", || ask_udp(&datagrams, A_WHILE).is_err());
-    let mut begins = connect(&world.b, VIP, PATIENCE).unwrap();
+    let mut begins = connect(&world.b, VIP, TIMEOUT).unwrap();
     for stream in [&mut stands, &mut begins] {
         stream.write_all(b"?").unwrap();
         assert!(silent(stream));
@@ -477,7 +468,7 @@ fn relays_enforce_network_policies() {
     );
     policy.deny(&[(B, C)]);
     for stream in [&mut stands, &mut begins] {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut answer = [0; 64];
         let length = stream.read(&mut answer).unwrap();
         assert!(answer[..length].starts_with(b"a "), "{:?}", &answer[..length]);
@@ -486,7 +477,7 @@ fn relays_enforce_network_policies() {
     // The address stays while a connection needs it, and is removed with the mode.
     policy.deny(&[]);
     world.slice(slice("web", &[C]));
-    let mut far = connect(&world.b, VIP, PATIENCE).unwrap();
+    let mut far = connect(&world.b, VIP, TIMEOUT).unwrap();
     assert_eq!(ask_on(&mut far).unwrap().0, "c");
     let nftables = || -> Box<dyn svcnet_proxy::Backend> {
         Box::new(

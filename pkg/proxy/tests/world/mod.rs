@@ -24,7 +24,7 @@ use svcnet_proxy::{Backend, Engine, Nftables, Report, Settings, Sysctls, Update,
 use svcnet_runtime::Change;
 
 /// Longest wait for an event. Generous: machines can be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct World {
     pub(crate) node: OwnedNetNs,
@@ -406,17 +406,17 @@ pub(crate) fn serve_at(ns: &OwnedNetNs, name: &'static str, at: SocketAddr) {
 
 /// The endpoint that answers over TCP, and the client address it saw.
 pub(crate) fn ask(ns: &OwnedNetNs, to: &str) -> std::io::Result<(String, String)> {
-    let mut stream = connect(ns, to, PATIENCE)?;
+    let mut stream = connect(ns, to, TIMEOUT)?;
     ask_on(&mut stream)
 }
 
-pub(crate) fn connect(ns: &OwnedNetNs, to: &str, patience: Duration) -> std::io::Result<TcpStream> {
+pub(crate) fn connect(ns: &OwnedNetNs, to: &str, timeout: Duration) -> std::io::Result<TcpStream> {
     let to: SocketAddr = to.parse().unwrap();
-    ns.run(|| TcpStream::connect_timeout(&to, patience)).unwrap()
+    ns.run(|| TcpStream::connect_timeout(&to, timeout)).unwrap()
 }
 
 pub(crate) fn ask_on(stream: &mut TcpStream) -> std::io::Result<(String, String)> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"?")?;
     let mut line = String::new();
     let mut byte = [0];
@@ -443,9 +443,9 @@ pub(crate) fn udp(ns: &OwnedNetNs, to: &str) -> UdpSocket {
     .unwrap()
 }
 
-pub(crate) fn ask_udp(socket: &UdpSocket, patience: Duration) -> std::io::Result<(String, String)> {
+pub(crate) fn ask_udp(socket: &UdpSocket, timeout: Duration) -> std::io::Result<(String, String)> {
     let mut buffer = [0; 64];
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
     socket.send(b"?")?;
     let length = socket.recv(&mut buffer)?;
     Ok(words(std::str::from_utf8(&buffer[..length]).unwrap()))

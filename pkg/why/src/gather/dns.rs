@@ -12,7 +12,7 @@ use crate::trace::DnsExpected;
 
 const PORT: u16 = 53;
 /// A server on this node answers in less than a millisecond.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 2;
 /// Limit of responses over UDP without EDNS.
 const ANSWER_MAX: usize = 1232;
@@ -46,7 +46,7 @@ fn addresses(server: IpAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpA
     };
     let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
     socket.connect(SocketAddr::new(server, PORT))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let name = Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?;
     // The socket receives one response, so the ID does not matter.
     let mut question = Message::new(1, MessageType::Query, OpCode::Query);

@@ -18,7 +18,7 @@ use crate::trace::Origin;
 /// Limit of endpoints whose replies are traced.
 const ENDPOINTS_MAX: usize = 16;
 /// Includes two retransmissions.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long other nodes trace: a second for the client to start, and its first retransmission.
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
@@ -125,7 +125,7 @@ fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Questi
         Err(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused => ProbeResult::Refused,
             io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-                ProbeResult::Failed(format!("no answer in {} s", PATIENCE.as_secs()))
+                ProbeResult::Failed(format!("no answer in {} s", TIMEOUT.as_secs()))
             }
             _ => ProbeResult::Failed(error.to_string()),
         },
@@ -134,7 +134,7 @@ fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Questi
 
 fn attempt(to: SocketAddr) -> io::Result<(Duration, SocketAddr)> {
     let begun = Instant::now();
-    let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+    let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     Ok((begun.elapsed(), stream.local_addr()?))
 }
 

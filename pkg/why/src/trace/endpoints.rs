@@ -240,11 +240,11 @@ impl Tracer<'_> {
         if endpoints.len() > NAMED_MAX {
             text += &format!(" and {} more", endpoints.len() - NAMED_MAX);
         }
-        let troubled = diagnose::troubles(self.cluster, service);
+        let problems = diagnose::pod_problems(self.cluster, service);
         // A terminating pod may still be an endpoint.
-        let idle: Vec<String> = troubled
+        let idle: Vec<String> = problems
             .iter()
-            .filter(|trouble| !endpoints.iter().any(|e| e.pod.as_ref() == Some(&trouble.pod)))
+            .filter(|problem| !endpoints.iter().any(|e| e.pod.as_ref() == Some(&problem.pod)))
             .take(NAMED_MAX)
             .map(ToString::to_string)
             .collect();

@@ -20,7 +20,7 @@ const NODE: (&str, &str) = ("n2", "172.30.0.12:80");
 const CLIENTS: usize = 4;
 /// Between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every so many changes, a new pod replaces the oldest.
 const ROLLOUT: usize = 20;
 /// What the agent may grow by, in kB, from the second quarter of the changes to the last: the allocator keeps pages.
@@ -30,7 +30,7 @@ const GROWTH_MAX: u64 = 4096;
 fn client(netns: &NetNs, ended: Arc<AtomicBool>) -> JoinHandle<io::Result<usize>> {
     let requests = move || {
         let stream = TcpStream::connect(NODE.1)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = BufReader::new(stream);
         let mut done = 0;
         while !ended.load(Ordering::SeqCst) {
@@ -114,7 +114,7 @@ fn no_request_fails_while_ingresses_and_their_pods_change() {
     let netns = NetNs::open(&lab.namespace("client")).unwrap();
     let try_once = || {
         let stream = TcpStream::connect(NODE.1)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         request(&mut BufReader::new(stream))
     };
     until("the ingress answers", || netns.run(try_once).unwrap().ok());

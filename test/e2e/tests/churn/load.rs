@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::NetNs;
 
 /// How long a connection may take. Generous: machines can be busy.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Source ports, used in order: conntrack remembers each for two minutes.
 const PORTS: std::ops::Range<u16> = 1100..65_000;
 /// Pause between a client's connections, so that no port is reused within that time.
@@ -108,8 +108,8 @@ fn ask(port: u16, to: SocketAddr) -> io::Result<()> {
         Ipv6Addr::UNSPECIFIED.into()
     };
     socket.bind(&SocketAddr::new(any, port).into())?;
-    socket.connect_timeout(&to.into(), PATIENCE)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.connect_timeout(&to.into(), TIMEOUT)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let mut stream = TcpStream::from(socket);
     stream.write_all(b"?")?;
     // The server closes first, so that the client's port is free again at once.
@@ -160,7 +160,7 @@ impl Endpoint {
 
 /// Errors are ignored here: the client reports its own.
 fn answer(mut stream: TcpStream) {
-    let _ = stream.set_read_timeout(Some(PATIENCE));
+    let _ = stream.set_read_timeout(Some(TIMEOUT));
     let mut question = [0];
     if stream.read_exact(&mut question).is_ok() {
         let _ = stream.write_all(b"!");

@@ -13,7 +13,7 @@ use crate::count;
 
 /// Between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a deleted pod still serves. All nodes must learn of its deletion meanwhile, also on a busy machine.
 const PRE_STOP_SECONDS: u32 = 10;
 /// A node runs 110 pods at most, and a rollout needs room for old and new ones.
@@ -41,8 +41,8 @@ fn application(name: &str, replicas: usize) -> [Value; 2] {
 }
 
 fn request(to: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

@@ -20,7 +20,7 @@ const WORKERS: usize = 4;
 /// Longest life of an agent.
 const LIFE_MS_MAX: u64 = 900;
 /// How long a runtime retries without an answer. Generous: machines can be busy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Marsaglia's xorshift. A failure prints the seed.
 struct Random(u64);
@@ -295,7 +295,7 @@ fn patiently<T>(what: &str, mut call: impl FnMut() -> Result<T, Value>) -> T {
     loop {
         match call() {
             Ok(value) => return value,
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{what}: {error}"),
+            Err(error) => assert!(begun.elapsed() < TIMEOUT, "{what}: {error}"),
         }
         thread::sleep(Duration::from_millis(50));
     }

@@ -117,7 +117,7 @@ fn ask(question: &Question) -> Asked {
 
 /// Asks all questions in parallel, for the `number`th time; returns the answers in the same order.
 pub(crate) fn round(probers: &[Prober], questions: &[Question], number: u32) -> Vec<bool> {
-    let patience = ROUND * (1 << (number / ROUNDS).min(DOUBLED_MAX));
+    let timeout = ROUND * (1 << (number / ROUNDS).min(DOUBLED_MAX));
     probers.iter().for_each(|prober| _ = prober.arrived());
     let mut asked: Vec<(Question, Asked)> = thread::scope(|scope| {
         let threads: Vec<_> = (0..probers.len())
@@ -146,7 +146,7 @@ pub(crate) fn round(probers: &[Prober], questions: &[Question], number: u32) -> 
                 .collect()
         })
         .collect();
-    while begin.elapsed() < patience && !asked.is_empty() {
+    while begin.elapsed() < timeout && !asked.is_empty() {
         let arrived: Vec<HashSet<(IpAddr, u16)>> = probers.iter().map(Prober::arrived).collect();
         for (question, asked) in &mut asked {
             let yes = match asked {
@@ -236,9 +236,9 @@ pub(crate) fn echo(namespace: &str, port: u16) {
 /// A connection from a namespace.
 pub(crate) fn connect(namespace: &str, to: (IpAddr, u16)) -> std::io::Result<std::net::TcpStream> {
     let ns = NetNs::open(namespace).unwrap();
-    let patience = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     let stream = ns
-        .run(|| std::net::TcpStream::connect_timeout(&to.into(), patience))
+        .run(|| std::net::TcpStream::connect_timeout(&to.into(), timeout))
         .unwrap()?;
     stream.set_read_timeout(Some(Duration::from_millis(300)))?;
     Ok(stream)

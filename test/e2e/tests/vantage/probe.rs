@@ -7,7 +7,7 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 /// How long a reply may take. Generous: machines can be busy.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait before a packet counts as dropped. A refusal comes without delay, from the same host or
 /// the next hop.
 const SILENCE: Duration = Duration::from_millis(1200);
@@ -35,10 +35,10 @@ pub(crate) enum Outcome {
 /// Sends a request from this thread's namespace. `mark` is the socket's firewall mark, 0 for none.
 /// `expects_silence` shortens the wait for a reply.
 pub(crate) fn ask(transport: Transport, to: SocketAddr, mark: u32, expects_silence: bool) -> Outcome {
-    let patience = if expects_silence { SILENCE } else { PATIENCE };
+    let timeout = if expects_silence { SILENCE } else { TIMEOUT };
     let asked = match transport {
-        Transport::Tcp => ask_tcp(to, mark, patience),
-        Transport::Udp => ask_udp(to, mark, patience),
+        Transport::Tcp => ask_tcp(to, mark, timeout),
+        Transport::Udp => ask_udp(to, mark, timeout),
     };
     match asked {
         Ok((who, seen)) => match seen.parse::<SocketAddr>() {
@@ -57,13 +57,13 @@ pub(crate) fn ask(transport: Transport, to: SocketAddr, mark: u32, expects_silen
     }
 }
 
-fn ask_tcp(to: SocketAddr, mark: u32, patience: Duration) -> io::Result<(String, String)> {
+fn ask_tcp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
     if mark != 0 {
         socket.set_mark(mark)?;
     }
-    socket.connect_timeout(&SockAddr::from(to), patience)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.connect_timeout(&SockAddr::from(to), timeout)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let mut stream = std::net::TcpStream::from(socket);
     stream.write_all(b"hostname\nclientip\n")?;
     let mut text = String::new();
@@ -82,13 +82,13 @@ fn ask_tcp(to: SocketAddr, mark: u32, patience: Duration) -> io::Result<(String,
 }
 
 /// Both requests use one socket: one flow, and so one endpoint.
-fn ask_udp(to: SocketAddr, mark: u32, patience: Duration) -> io::Result<(String, String)> {
+fn ask_udp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
     let socket = Socket::new(Domain::for_address(to), Type::DGRAM, Some(Protocol::UDP))?;
     if mark != 0 {
         socket.set_mark(mark)?;
     }
     socket.connect(&SockAddr::from(to))?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
     let word = |word: &str| -> io::Result<String> {
         socket.send(word.as_bytes())?;
         let mut answer = [0; 256];

@@ -17,7 +17,7 @@ use crate::probe::{self, Outcome, Transport};
 use crate::stage::{Family, Mode, Service, Stage};
 
 /// How long a change may take to be programmed on every node.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests after which the absence of a wrong answer counts.
 const QUESTIONS: usize = 12;
 /// Requests within which every endpoint must have answered. With two endpoints, the chance to miss one is
@@ -179,7 +179,7 @@ impl Case {
         let begun = Instant::now();
         loop {
             match self.holds() {
-                Err(why) if begun.elapsed() > PATIENCE => return Err(why),
+                Err(why) if begun.elapsed() > TIMEOUT => return Err(why),
                 Err(_) => std::thread::sleep(Duration::from_millis(50)),
                 Ok(()) => return Ok(()),
             }
