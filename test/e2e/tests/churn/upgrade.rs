@@ -15,16 +15,15 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// Connections that each client must make before the next node is upgraded.
 const CONNECTIONS: usize = 200;
 const ADDRESS: &str = "172.30.0.200";
-/// The pool is in the namespace that the released version's documentation used.
 const OBJECTS: &str = "
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool
-metadata: {name: lan}
+metadata: {name: lan, namespace: POOL_NAMESPACE}
 spec: {addresses: [172.30.0.200-172.30.0.220]}
 ---
 apiVersion: metallb.io/v1beta1
 kind: L2Advertisement
-metadata: {name: lan}
+metadata: {name: lan, namespace: POOL_NAMESPACE}
 ---
 apiVersion: v1
 kind: Service
@@ -96,7 +95,8 @@ fn an_upgrade_node_by_node_fails_no_connection() {
     ];
     lab.pod("closed", "n2", "app=closed");
     let closed = format!("http://{}/", lab.pod_ip("closed"));
-    lab.apply(OBJECTS);
+    let namespace = environment("SVCNET_POOL_NAMESPACE");
+    lab.apply(&OBJECTS.replace("POOL_NAMESPACE", &namespace.to_string_lossy()));
     let cluster_ip = lab.cluster_ip("web");
     until("the Service has its address", || {
         let path = "{.status.loadBalancer.ingress[0].ip}";
