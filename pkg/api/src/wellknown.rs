@@ -17,6 +17,8 @@ pub const ANNOTATION_RUNTIME_UID: &str = "svcnet.io/runtime-uid";
 /// Annotation of a Pod that a kubelet must not start, because it runs already: a process or container that svcnet has found or started.
 /// The API server hides these Pods from kubelets.
 pub const ANNOTATION_NOT_FOR_KUBELETS: &str = "svcnet.io/not-for-kubelets";
+/// Label with the value `cni` on Pods that the CNI daemon creates.
+pub const LABEL_CREATED_BY: &str = "svcnet.io/created-by";
 pub const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
 /// The ClusterRoles whose bindings grant rights.
 pub const GRANTED_ROLES: [&str; 4] = ["view", "edit", "admin", "cluster-admin"];

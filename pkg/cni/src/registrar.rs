@@ -19,7 +19,9 @@ use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions
 use kube::core::Status;
 use serde_json::{Value, json};
 use svcnet_api::types::Pod;
-use svcnet_api::wellknown::{ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID};
+use svcnet_api::wellknown::{
+    ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID, LABEL_CREATED_BY,
+};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::{create, reason};
 use tokio::sync::Notify;
@@ -39,9 +41,6 @@ pub(crate) async fn is_known(client: &kube::Client, pod: &PodRef, uid: &str) -> 
         Err(_) => true,
     }
 }
-
-/// Has the value `cni` on Pods that the daemon creates.
-const LABEL_CREATED_BY: &str = "svcnet.io/created-by";
 
 /// How long to query the runtime for the labels of a sandbox that it has not registered yet.
 const LABEL_TIMEOUT: Duration = Duration::from_secs(20);

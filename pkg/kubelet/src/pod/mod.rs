@@ -28,6 +28,7 @@ mod services;
 mod shared;
 mod sources;
 mod start;
+mod started_elsewhere;
 mod state;
 mod status;
 mod tasks;

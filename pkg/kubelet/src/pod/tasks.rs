@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
 use svcnet_runtime::{Change, Context, ResourceName, Scope, WholeObject};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -14,6 +13,7 @@ use super::access::Pods;
 use super::entry::{LatestPod, PodEntry};
 use super::files::{PodFiles, read_json, replace};
 use super::shared::{Config, Shared};
+use super::started_elsewhere::is_started_elsewhere;
 use super::view::PodView;
 use super::worker::{Survivors, Worker};
 use crate::container::ContainerRuntime;
@@ -129,8 +129,7 @@ impl PodTasks {
     }
 
     fn apply(&mut self, object: &Arc<WholeObject>) {
-        let annotations = object.metadata.annotations.as_ref();
-        if annotations.is_some_and(|all| all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)) {
+        if is_started_elsewhere(object) {
             return;
         }
         let view = match PodView::of(object) {

@@ -1,0 +1,54 @@
+//! Recognizes the Pods that only describe something that runs already. A second copy would take over the Pod's address.
+
+use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
+use svcnet_runtime::WholeObject;
+
+/// Whether the Pod stands for a process of `lab pod run`, or for a container that the CNI daemon has registered.
+pub(super) fn is_started_elsewhere(pod: &WholeObject) -> bool {
+    let annotations = pod.metadata.annotations.as_ref();
+    annotations.is_some_and(|all| all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)) || is_of_first_release(pod)
+}
+
+/// Release b11d89b did not write the annotation.
+fn is_of_first_release(pod: &WholeObject) -> bool {
+    let creator = pod
+        .metadata
+        .labels
+        .as_ref()
+        .and_then(|all| all.get(LABEL_CREATED_BY));
+    let containers = pod
+        .fields
+        .get("spec")
+        .and_then(|spec| spec["containers"].as_array());
+    let is_process = matches!(
+        containers.map(Vec::as_slice),
+        Some([only]) if only["name"] == "main" && only["image"].as_str().is_some_and(|image| image.starts_with("process/"))
+    );
+    is_process || creator.is_some_and(|creator| creator == "cni")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn is_skipped(metadata: Value, name: &str, image: &str) -> bool {
+        let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": name, "image": image}]}});
+        is_started_elsewhere(&serde_json::from_value(pod).unwrap())
+    }
+
+    #[test]
+    fn pods_that_run_already_are_recognized_in_the_forms_of_all_releases() {
+        let annotated = json!({"annotations": {"svcnet.io/not-for-kubelets": "true"}});
+        assert!(is_skipped(annotated, "main", "(process sleep)"));
+        assert!(is_skipped(json!({}), "main", "process/svcnet-responder"));
+        assert!(is_skipped(
+            json!({"labels": {"svcnet.io/created-by": "cni"}}),
+            "main",
+            "unknown"
+        ));
+        assert!(!is_skipped(json!({}), "main", "nginx"));
+        assert!(!is_skipped(json!({}), "web", "process/manager"));
+    }
+}
