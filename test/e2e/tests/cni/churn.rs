@@ -140,10 +140,12 @@ fn settled(lab: &Lab, node: &str) -> [String; 4] {
         let rests = previous
             .replace(now.clone())
             .is_some_and(|previous| previous == now);
-        (whole && rests).then_some(now).or_else(|| {
-            thread::sleep(Duration::from_secs(1));
-            None
-        })
+        if whole && rests {
+            return Some(now);
+        }
+        eprintln!("{node} has not settled: {now:?}; pod CIDRs: {listed:?}");
+        thread::sleep(Duration::from_secs(1));
+        None
     })
 }
 
