@@ -1,12 +1,12 @@
 //! Requests to rtnetlink, and the kernel's errors.
 //!
-//! Roles use [`Rtnl::shared`]: a connection of the crate `rtnetlink`, which runs as a task and which clones share. Its operations
-//! are futures.
+//! Roles sync through [`Rtnl::shared`]: a connection of the crate `rtnetlink`, which runs as a task and which clones share. Its
+//! operations are futures.
 //!
 //! [`Rtnl::open`] opens a socket that blocks, whose operations return their result. That is for code outside tasks: commands, the
 //! CNI plugin, the proxy's thread, and work in other network namespaces. It is also for calls that a client waits for (CNI ADD and
 //! DEL, a DNS query, a new connection): the kernel answers before the sending call returns, whereas a connection costs two
-//! switches of tasks for each request.
+//! switches of tasks for each request. Host ports and a few lookups at the start of a role block too, although they run in tasks.
 //!
 //! A socket belongs to the network namespace of the thread that opened it, wherever it is used afterwards. One visit to a
 //! namespace ([`Rtnl::open_in`]) is enough to work in it from anywhere.

@@ -74,7 +74,10 @@ pub fn binary() -> PathBuf {
 
 /// The svcnet under test, without the settings of the host's own svcnet.
 pub fn command() -> Command {
-    let mut command = Command::new(binary());
+    without_host_settings(Command::new(binary()))
+}
+
+fn without_host_settings(mut command: Command) -> Command {
     command.env("SVCNET_CONFIG", "/dev/null").env_remove("KUBECONFIG");
     command
 }
@@ -94,8 +97,7 @@ pub fn role_command() -> Command {
     command
         .args(["--mount", "--", "sh", "-c", &script, "sh"])
         .arg(binary());
-    command.env("SVCNET_CONFIG", "/dev/null").env_remove("KUBECONFIG");
-    command
+    without_host_settings(command)
 }
 
 /// Covers what the host's own svcnet, if there is one, has stored. Labs, which are in /run, stay visible.

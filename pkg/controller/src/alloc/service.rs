@@ -168,11 +168,11 @@ impl ServiceAllocator {
         let Some(mut fields) = ServiceFields::read(new) else {
             return Ok(None);
         };
-        let step = self
+        let change = self
             .allocate(&mut fields, old.as_ref())
             .map_err(|failure| failure.into_error(request.kind, request.name))?;
         fields.write(new);
-        Ok(step)
+        Ok(change)
     }
 }
 
@@ -182,12 +182,12 @@ impl Admission for ServiceAllocator {
         request: &Request<'_>,
         new: Option<&mut Value>,
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
-        let step = match AllocationKind::of(request.kind) {
+        let change = match AllocationKind::of(request.kind) {
             Some(AllocationKind::Service) => self.admit_service(request, new)?,
             Some(subject) => objects::admit(&mut self.lock(), subject, request, new)?,
             None => None,
         };
-        let pending = step.map(|step| Box::new(Pending::new(self.allocators.clone(), step)));
+        let pending = change.map(|change| Box::new(Pending::new(self.allocators.clone(), change)));
         // Dropping it releases what a dry run took.
         Ok(pending
             .filter(|_| !request.dry_run)
