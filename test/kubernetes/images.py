@@ -23,9 +23,16 @@ WEB_IMAGE = "docker.io/library/nginx:latest"
 WEB = ["/bin/sh", "-c", "trap 'exit 0' TERM; httpd -f -p 80 -h /usr/share/nginx/html & wait $!"]
 WELCOME = b"<h1>Welcome to nginx!</h1>\n"
 
+COMMANDS = {SANDBOX_IMAGE: WAIT, CLIENT_IMAGE: WAIT, WEB_IMAGE: WEB}
+# Different images with one repository and tag, for the check `registries`. Each prints its own reference.
+ECHO_COMMANDS = {
+    reference: ["/bin/echo", reference]
+    for reference in ("team/echo:1", "registry.k8s.io/team/echo:1", "registry.example:5443/team/echo:1")
+}
 
-def write(path: Path) -> None:
-    """Writes an archive for `ctr images import`."""
+
+def write(path: Path, commands: dict[str, list[str]] = COMMANDS) -> None:
+    """Writes an archive for `ctr images import`, with an image for each reference in `commands`."""
     busybox = Path(shutil.which("busybox") or "busybox")
     program = busybox.read_bytes()
     if b"ld-linux" in program[:4096]:
@@ -35,7 +42,7 @@ def write(path: Path) -> None:
     digest = hashlib.sha256(layer).hexdigest()
     files = {f"{digest}.tar": layer}
     manifest = []
-    for reference, arguments in ((SANDBOX_IMAGE, WAIT), (CLIENT_IMAGE, WAIT), (WEB_IMAGE, WEB)):
+    for reference, arguments in commands.items():
         config = {
             "architecture": ARCHITECTURES.get(platform.machine(), "amd64"),
             "os": "linux",

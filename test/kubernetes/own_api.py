@@ -27,14 +27,15 @@ class OwnApi(Cluster):
 
     group: str
     images: list[Path]
-    mirror: str
+    # containerd's hosts.toml, by registry.
+    mirrors: dict[str, str]
 
     def start(self, group: str, images: list[Path]) -> None:
         self.group, self.images = group, images[:1]
         start_switch(self.versions)
         for gateway in self.gateways:
             name_server.start(gateway)
-        self.mirror = registry.start(self.gateways[0], images)
+        self.mirrors = registry.start(self.gateways[0], images)
         with ThreadPoolExecutor() as pool:
             list(pool.map(Machine.start, self.machines))
             self.start_server(self.machines[0])
@@ -55,7 +56,8 @@ class OwnApi(Cluster):
 
     def start_runtime(self, machine: Machine) -> None:
         """containerd, and the settings that `svcnet kubelet` needs on this machine."""
-        machine.write("/etc/containerd/certs.d/docker.io/hosts.toml", self.mirror)
+        for name, hosts in self.mirrors.items():
+            machine.write(f"/etc/containerd/certs.d/{name}/hosts.toml", hosts)
         node.start_runtime(machine, self.images)
         cgroup = cgroups.create_below(self.group, machine.name)
         machine.write(SETTINGS, json.dumps(node.machine_settings(cgroup)))
