@@ -13,6 +13,7 @@ from .both import Both
 from .case import Part
 from .parts.api import Api
 from .parts.apply import Apply
+from .parts.authorization import Authorization
 from .parts.dns import Dns
 from .parts.endpoints import Endpoints
 from .parts.loadbalancer import LoadBalancer
@@ -21,10 +22,12 @@ from .parts.proxy import Proxy
 from .parts.workloads import Workloads
 from .programs import Failure, Programs
 
-# In this order. The proxies come last because they refuse what the other parts need.
+# In this order. `authorization` must precede the controllers, which would change its objects.
+# The proxies come last because they refuse what the other parts need.
 PARTS: dict[str, Callable[[Both], Part]] = {
     "api": Api,
     "apply": Apply,
+    "authorization": Authorization,
     "endpoints": Endpoints,
     "workloads": Workloads,
     "loadbalancer": LoadBalancer,
@@ -37,6 +40,8 @@ SHORT_PARTS = [name for name in PARTS if name not in ("policy", "workloads")]
 
 # Minutes of comparisons in `test/run`. The programs need some more to start.
 SHORT = 1.2
+# Seconds of these for `authorization`. The other parts share the rest.
+SHORT_AUTHORIZATION = 6
 
 
 def arguments() -> argparse.Namespace:
@@ -66,6 +71,14 @@ def arguments() -> argparse.Namespace:
     return given
 
 
+def seconds(name: str, names: list[str], given: argparse.Namespace) -> float:
+    """The time for one of the parts."""
+    total: float = given.minutes * 60
+    if not given.short:
+        return total / len(names)
+    return SHORT_AUTHORIZATION if name == "authorization" else (total - SHORT_AUTHORIZATION) / (len(names) - 1)
+
+
 def main() -> int:
     given = arguments()
     seed = random.randrange(10**6) if given.seed is None else given.seed
@@ -80,7 +93,7 @@ def main() -> int:
         both = Both(Programs(kubernetes, svcnet, logs), table)
         nodes.create(both)
         for name in names:
-            result = engine.run(PARTS[name](both), given.minutes * 60 / len(names), seed, given.case, table)
+            result = engine.run(PARTS[name](both), seconds(name, names, given), seed, given.case, table)
             both.programs.check()
             report.show(result, seed, table.rows)
             sys.stdout.flush()

@@ -77,7 +77,8 @@ class Kubernetes:
             "--bind-address=127.0.0.1",
             f"--advertise-address={node.NODE_IPS[0]}",
             f"--service-cluster-ip-range={node.SERVICE_CIDRS}",
-            "--authorization-mode=AlwaysAllow",
+            "--authorization-mode=Node,RBAC",
+            "--enable-admission-plugins=NodeRestriction",
             f"--token-auth-file={tokens}",
             f"--cert-dir={self.files}/certificates",
             "--service-account-issuer=https://kubernetes.default.svc",
@@ -103,6 +104,12 @@ class Kubernetes:
             "--kube-api-qps=500",
             "--kube-api-burst=500",
         )
+
+    def start_aggregation(self) -> None:
+        """Starts only the controller that fills aggregated ClusterRoles, such as `view`."""
+        flags = ("--controllers=clusterrole-aggregation-controller", "--leader-elect=false", "--secure-port=0", "--kube-api-qps=500")
+        program = self.programs.kubernetes / "kube-controller-manager"
+        self.programs.start("kube-controller-manager-aggregation", NAMESPACE, program, f"--kubeconfig={self.kubeconfig}", *flags)
 
     def start_proxy(self) -> None:
         config = self.files / "kube-proxy.yaml"
