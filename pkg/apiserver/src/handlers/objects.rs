@@ -19,6 +19,7 @@ use super::write_options::Options;
 use super::{accounts, kubelet, list_options, needs_secret, proxy, read, verbs, watch};
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
 use crate::http::errors::{method_not_allowed, not_found, unsupported};
+use crate::http::request_info::VERB_OPTIONS;
 use crate::http::response::{self, notes};
 use crate::http::{
     AuditTrail, Connection, ErrorResponse, Form, Permit, Query, RequestInfo, negotiate, request_body,
@@ -108,7 +109,7 @@ impl Call {
             server, info, query, ..
         } = self;
         let served = verbs::verbs(info.kind, &info.subresource).unwrap_or_default();
-        if !served.contains(&info.verb) {
+        if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
             return Err(method_not_allowed());
         }
         auth::may(&self.user, &info.attributes(), |_| false)?;

@@ -11,11 +11,14 @@ use super::errors::not_found;
 use super::{ErrorResponse, Query};
 use crate::auth::{Attributes, PROXY};
 
+/// The verb of `OPTIONS` requests to the subresource `proxy`. Kubernetes has none for them, so in practice only `*` grants it.
+pub(crate) const VERB_OPTIONS: &str = "options";
+
 /// The objects of a request, and what it does to them (k8s.io/apiserver, pkg/endpoints/request).
 #[derive(Debug, Clone)]
 pub(crate) struct RequestInfo {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`; empty if the path does not allow the
-    /// method.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`; [`VERB_OPTIONS`]; empty if the path does
+    /// not allow the method.
     pub(crate) verb: &'static str,
     pub(crate) kind: &'static Kind,
     /// Empty for kinds without a namespace, and for all namespaces.
@@ -59,6 +62,7 @@ impl RequestInfo {
             Method::PATCH if one => "patch",
             Method::DELETE if one => "delete",
             Method::DELETE => "deletecollection",
+            Method::OPTIONS if self.subresource == PROXY => VERB_OPTIONS,
             _ => "",
         };
     }

@@ -2,8 +2,10 @@
 
 use http::Method;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpListener;
 
-use crate::harness::Running;
+use crate::harness::{Running, read_until};
 
 const WEB: &str = "/api/v1/namespaces/default/services/web:80/proxy/";
 const POD: &str = "/api/v1/namespaces/default/pods/web:80/proxy/";
@@ -60,7 +62,7 @@ async fn only_administrators_use_the_proxy() {
     for (user, group) in [("alice", "svcnet:viewers"), ("system:node:n2", "system:nodes")] {
         let headers = [("impersonate-user", user), ("impersonate-group", group)];
         for path in [WEB, POD] {
-            for method in [Method::GET, Method::POST] {
+            for method in [Method::GET, Method::POST, Method::OPTIONS] {
                 let (code, _, _) = server.http_full(method.clone(), path, &headers, "").await;
                 assert_eq!(code, 403, "{user} {method} {path}");
             }
@@ -74,5 +76,56 @@ async fn only_administrators_use_the_proxy() {
         (code, headers["location"].to_str().unwrap()),
         (301, &*format!("{WEB}?a=b"))
     );
+    server.stop().await;
+}
+
+/// Answers with a page that shows the request line, or with a redirect.
+async fn serve_pages(listener: TcpListener) {
+    let address = listener.local_addr().unwrap();
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let request = read_until(&mut stream, "\r\n\r\n").await;
+        let line = request.split(" HTTP/").next().unwrap();
+        let page = format!("<a href=\"/next\">{line}</a>");
+        let head = match line {
+            "GET /old" => format!("302 Found\r\nLocation: http://{address}/new?a=b"),
+            "GET /text" => "200 OK\r\nContent-Type: text/plain".to_string(),
+            _ => "200 OK\r\nContent-Type: text/html\r\nAccess-Control-Allow-Origin: *".to_string(),
+        };
+        let body = if line.starts_with("HEAD") { "" } else { &page };
+        let response = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", page.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+    }
+}
+
+/// Pods, Services and nodes share this code. Only a node may have a loopback address.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_methods_are_forwarded_and_links_point_through_the_proxy() {
+    let server = Running::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = format!("/api/v1/nodes/n1:{}/proxy", listener.local_addr().unwrap().port());
+    tokio::spawn(serve_pages(listener));
+    let addresses = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
+    let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
+    assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
+    let request = async |method: &str, path: &str| {
+        server
+            .http_full(method.parse().unwrap(), &format!("{proxy}{path}"), &[], "")
+            .await
+    };
+
+    for method in ["DELETE", "GET", "OPTIONS", "PATCH", "POST", "PUT"] {
+        let (code, headers, page) = request(method, "/a").await;
+        assert_eq!(code, 200, "{method}");
+        assert_eq!(page, format!("<a href=\"{proxy}/next\">{method} /a</a>"));
+        assert!(!headers.contains_key("access-control-allow-origin"));
+    }
+    assert_eq!(request("HEAD", "/a").await.0, 200);
+    assert_eq!(request("OPTIONS", "").await.0, 200);
+    assert_eq!(request("TRACE", "/a").await.0, 405);
+    assert_eq!(
+        request("GET", "/old").await.1["location"],
+        format!("{proxy}/new?a=b")
+    );
+    assert_eq!(request("GET", "/text").await.2, "<a href=\"/next\">GET /text</a>");
     server.stop().await;
 }

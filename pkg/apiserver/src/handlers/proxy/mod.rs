@@ -2,11 +2,13 @@
 //! ([`containers`]), and port-forwarding to [`agents`].
 //!
 //! The server is an ordinary client of its host's network here. Bodies are streamed in both directions, and upgraded connections are
-//! passed on unchanged. Unlike kube-apiserver, it does not rewrite the links in HTML.
+//! passed on unchanged. Redirects and the links in HTML are rewritten ([`links`]).
 
 pub(super) mod agents;
 mod containers;
+mod html;
 mod kubelet;
+mod links;
 mod target;
 mod tunnel;
 mod upstream;
@@ -25,6 +27,7 @@ use svcnet_api::{ApiError, Reason};
 use svcnet_runtime::any_certificate;
 
 pub(super) use self::containers::serve as serve_containers;
+use self::links::Links;
 use self::target::Reference;
 pub(super) use self::tunnel::Client;
 use self::upstream::Upstream;
@@ -44,6 +47,14 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::TRAILER,
     header::TRANSFER_ENCODING,
     header::UPGRADE,
+];
+
+/// Removed from responses, as in kube-apiserver: a backend must not grant other sites access to the API's origin.
+const CORS: [HeaderName; 4] = [
+    header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+    header::ACCESS_CONTROL_ALLOW_HEADERS,
+    header::ACCESS_CONTROL_ALLOW_METHODS,
+    header::ACCESS_CONTROL_ALLOW_ORIGIN,
 ];
 
 /// Forwards an authorized request for the subresource `proxy`.
@@ -68,11 +79,21 @@ pub(super) async fn forward(
     }
     let upstream = upstream(server, info, &reference)?;
     let path = format!("/{}{}", rest.unwrap_or_default(), query(&uri));
+    let authority = uri.authority().map(ToString::to_string);
+    let host = authority.or_else(|| host(request.headers())).unwrap_or_default();
     let sent = upstream.send(server, client, |address| outgoing(request, address, &path, &uri));
     let (address, mut response) = sent.await.map_err(|error| explained(server, error))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
-        keep_redirect(response.headers_mut(), prefix, address);
+        for name in CORS {
+            response.headers_mut().remove(name);
+        }
+        let links = Links {
+            prefix: prefix.to_string(),
+            backend: address.to_string(),
+            host,
+        };
+        response = links.apply(response);
     }
     notes(&mut response).is_forwarded = true;
     Ok(response)
@@ -221,22 +242,4 @@ fn redirect(path: &str, uri: &Uri) -> Result<Response, ApiError> {
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)
-}
-
-/// Redirects within the pod stay behind the proxy.
-fn keep_redirect(headers: &mut HeaderMap, prefix: &str, address: SocketAddr) {
-    let location = headers
-        .get(header::LOCATION)
-        .and_then(|location| location.to_str().ok());
-    let inside = location.and_then(|location| {
-        let own = ["http", "https"].map(|scheme| format!("{scheme}://{address}"));
-        let path = own
-            .iter()
-            .find_map(|own| location.strip_prefix(own.as_str()))
-            .unwrap_or(location);
-        (path.starts_with('/') && !path.starts_with("//")).then(|| format!("{prefix}{path}"))
-    });
-    if let Some(Ok(inside)) = inside.map(|inside| HeaderValue::from_str(&inside)) {
-        headers.insert(header::LOCATION, inside);
-    }
 }
