@@ -1,9 +1,12 @@
 //! Garbage collection as clients see it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation};
 
 use crate::harness::{Running, SOON};
 
@@ -26,7 +29,7 @@ async fn get(server: &Running, name: &str) -> Option<Value> {
     (code == 200).then_some(object)
 }
 
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !is_so().await {
         assert!(start.elapsed() < SOON, "never: {what}");
@@ -148,6 +151,80 @@ async fn an_owner_waits_for_dependents_that_block_it() {
     server
         .kubectl(&["delete", "configmap", "alone", "--cascade=foreground"])
         .await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cycle_of_owners_is_deleted_in_the_foreground() {
+    let server = Running::start().await;
+    for size in 1..=3 {
+        let names: Vec<String> = (0..size).map(|at| format!("ring{size}-{at}")).collect();
+        let mut owners = Vec::new();
+        for name in &names {
+            owners.push(owner(name, &map(&server, name, &[], &[]).await, true));
+        }
+        for (at, name) in names.iter().enumerate() {
+            let patch = json!({"metadata": {"ownerReferences": [owners[(at + 1) % size]]}}).to_string();
+            let (path, merge) = (format!("{MAPS}/{name}"), "application/merge-patch+json");
+            assert_eq!(server.http(Method::PATCH, &path, merge, patch).await.0, 200);
+        }
+        // A dependent outside the cycle still blocks its owner.
+        let outside = format!("outside{size}");
+        map(&server, &outside, &owners[..1], &["example.com/hold"]).await;
+
+        assert_eq!(delete(&server, &names[0], "Foreground").await.0, 200);
+        until("the dependent outside the cycle is deleted", async || {
+            get(&server, &outside).await.unwrap()["metadata"]["deletionTimestamp"].is_string()
+        })
+        .await;
+        assert!(get(&server, &names[0]).await.is_some());
+
+        let (path, release) = (
+            format!("{MAPS}/{outside}"),
+            r#"{"metadata": {"finalizers": null}}"#,
+        );
+        server
+            .http(Method::PATCH, &path, "application/merge-patch+json", release)
+            .await;
+        for name in &names {
+            until(name, async || get(&server, name).await.is_none()).await;
+        }
+    }
+    server.stop().await;
+}
+
+/// Refuses the first deletions of the object `of-a`.
+struct FailingDeletions(AtomicUsize);
+
+impl Admission for FailingDeletions {
+    fn admit(
+        &self,
+        request: &Request<'_>,
+        _: Option<&mut Value>,
+    ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
+        let is_counted = request.operation == Operation::Delete && request.name == "of-a";
+        if is_counted && self.0.fetch_add(1, Ordering::Relaxed) < 3 {
+            return Err(ApiError::internal("a transient failure"));
+        }
+        Ok(None)
+    }
+
+    fn restore(&self, _: &'static Kind, _: &Value) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_deletion_is_retried() {
+    let failing = Arc::new(FailingDeletions(AtomicUsize::new(0)));
+    let server = Running::start_with(Arc::new(tempfile::tempdir().unwrap()), vec![failing.clone()]).await;
+    let a = map(&server, "a", &[], &[]).await;
+    map(&server, "of-a", &[owner("a", &a, false)], &[]).await;
+
+    assert_eq!(delete(&server, "a", "Background").await.0, 200);
+    until("the dependent is deleted", async || {
+        get(&server, "of-a").await.is_none()
+    })
+    .await;
+    assert_eq!(failing.0.load(Ordering::Relaxed), 4);
     server.stop().await;
 }
 

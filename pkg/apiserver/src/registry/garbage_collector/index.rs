@@ -1,6 +1,6 @@
 //! The index of owners and dependents.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::Deserialize;
 use svcnet_api::Kind;
@@ -61,6 +61,7 @@ pub(super) struct Reference {
 pub(super) struct Meta {
     key: ObjectKey,
     pub(super) uid: String,
+    pub(super) revision: String,
     pub(super) terminating: bool,
     finalizers: Vec<String>,
     pub(super) owners: Vec<Reference>,
@@ -77,6 +78,7 @@ struct Metadata {
     namespace: String,
     name: String,
     uid: String,
+    resource_version: String,
     deletion_timestamp: Option<String>,
     finalizers: Option<Vec<String>>,
     owner_references: Option<Vec<Reference>>,
@@ -89,6 +91,7 @@ impl Meta {
         Some(Self {
             key: ObjectKey::new(metadata.namespace, metadata.name),
             uid: metadata.uid,
+            revision: metadata.resource_version,
             terminating: metadata.deletion_timestamp.is_some(),
             finalizers: metadata.finalizers.unwrap_or_default(),
             owners: metadata.owner_references.unwrap_or_default(),
@@ -98,6 +101,12 @@ impl Meta {
     /// Whether the object is being deleted and this finalizer holds it.
     pub(super) fn is_held_by(&self, finalizer: &str) -> bool {
         self.terminating && self.finalizers.iter().any(|f| f == finalizer)
+    }
+
+    /// The uids of the owners whose foreground deletion waits for this object.
+    pub(super) fn blocked_owners(&self) -> impl Iterator<Item = &str> {
+        let blocked = self.owners.iter().filter(|owner| owner.block_owner_deletion);
+        blocked.map(|owner| owner.uid.as_str())
     }
 
     /// Whether garbage collection concerns the object.
@@ -130,7 +139,14 @@ pub(super) struct Index {
     dependents: HashMap<String, BTreeSet<Id>>,
     named: BTreeMap<Id, Vec<String>>,
     /// Owners held by a finalizer of the garbage collector, by uid.
-    held: HashMap<String, Id>,
+    held: HashMap<String, Held>,
+}
+
+#[derive(Debug)]
+struct Held {
+    id: Id,
+    /// For an object in foreground deletion: the uids of the owners that it blocks in turn.
+    blocks: Option<Vec<String>>,
 }
 
 impl Index {
@@ -141,7 +157,7 @@ impl Index {
         for id in before {
             self.forget(&id);
         }
-        self.held.retain(|_, id| !is_of(id));
+        self.held.retain(|_, held| !is_of(&held.id));
         for meta in all.filter(Meta::is_relevant) {
             self.put(kind, &meta);
         }
@@ -156,12 +172,17 @@ impl Index {
         let mut touched: Vec<Id> = Vec::new();
         // Owners may have waited for this object.
         let before = self.named.get(&at).into_iter().flatten();
-        touched.extend(before.filter_map(|uid| self.held.get(uid).cloned()));
+        touched.extend(before.filter_map(|uid| Some(self.held.get(uid)?.id.clone())));
         self.forget(&at);
-        self.held.remove(&meta.uid);
-        if event.deleted {
-            touched.extend(self.dependents(&meta.uid));
-        } else if meta.is_relevant() {
+
+        let was_foreground = self
+            .held
+            .remove(&meta.uid)
+            .is_some_and(|held| held.blocks.is_some());
+        if event.deleted || meta.is_held_by(FOREGROUND) && !was_foreground {
+            touched.extend(self.dependents(&meta.uid).cloned());
+        }
+        if !event.deleted && meta.is_relevant() {
             self.put(kind, &meta);
             touched.push(at);
         }
@@ -170,11 +191,27 @@ impl Index {
 
     /// All objects that may need an action.
     pub(super) fn ids(&self) -> Vec<Id> {
-        self.named.keys().chain(self.held.values()).cloned().collect()
+        let held = self.held.values().map(|held| &held.id);
+        self.named.keys().chain(held).cloned().collect()
     }
 
-    pub(super) fn dependents(&self, uid: &str) -> Vec<Id> {
-        self.dependents.get(uid).into_iter().flatten().cloned().collect()
+    pub(super) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Id> {
+        self.dependents.get(uid).into_iter().flatten()
+    }
+
+    /// The uids of the objects whose foreground deletion waits for this one, directly or through others.
+    pub(super) fn waiting_for(&self, uid: &str) -> HashSet<&str> {
+        let blocked_by = |uid: &str| self.held.get(uid).and_then(|held| held.blocks.as_ref());
+        let mut waiting = HashSet::new();
+        let mut unvisited: Vec<&String> = blocked_by(uid).into_iter().flatten().collect();
+        while let Some(owner) = unvisited.pop() {
+            if let Some(next) = blocked_by(owner)
+                && waiting.insert(owner.as_str())
+            {
+                unvisited.extend(next);
+            }
+        }
+        waiting
     }
 
     fn put(&mut self, kind: &'static Kind, meta: &Meta) {
@@ -184,7 +221,16 @@ impl Index {
             self.dependents.entry(uid.clone()).or_default().insert(at.clone());
         }
         if meta.is_held() {
-            self.held.insert(meta.uid.clone(), at.clone());
+            let blocks = meta
+                .is_held_by(FOREGROUND)
+                .then(|| meta.blocked_owners().map(str::to_string).collect());
+            self.held.insert(
+                meta.uid.clone(),
+                Held {
+                    id: at.clone(),
+                    blocks,
+                },
+            );
         }
         if !uids.is_empty() {
             self.named.insert(at, uids);
@@ -281,7 +327,7 @@ mod tests {
         owner["metadata"]["finalizers"] = json!([FOREGROUND]);
         owner["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         index.change(maps(), &event(&map("b", &["a"]), false));
-        assert_eq!(names(&index.change(maps(), &event(&owner, false))), ["a"]);
+        assert_eq!(names(&index.change(maps(), &event(&owner, false))), ["b", "a"]);
         assert_eq!(
             names(&index.change(maps(), &event(&map("b", &["a"]), true))),
             ["a"]
@@ -294,6 +340,6 @@ mod tests {
         index.change(maps(), &event(&map("b", &["a"]), false));
         let meta = Meta::parse(map("c", &["a"]).to_string().as_bytes()).unwrap();
         index.replace(maps(), [meta].into_iter());
-        assert_eq!(names(&index.dependents("a")), ["c"]);
+        assert_eq!(names(&index.dependents("a").cloned().collect::<Vec<_>>()), ["c"]);
     }
 }

@@ -4,9 +4,11 @@
 //! An index of owners and dependents follows the store's watches. An object whose owners are all gone is deleted; if some
 //! remain, it loses the references to the others. Owners of kinds that svcnet does not serve count as present.
 //! A deletion's `propagationPolicy` becomes a finalizer: `foregroundDeletion` holds an owner until the dependents that
-//! block it are gone, `orphan` until no object names it any more.
+//! block it are gone, `orphan` until no object names it any more. A dependent that itself waits for the owner does not block it, so a
+//! cycle of owners is deleted too. Failed operations are retried with back-off.
 
 mod index;
+mod queue;
 
 use std::sync::Arc;
 
@@ -15,9 +17,11 @@ use svcnet_api::registry::stored_kinds;
 use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason};
 use svcnet_store::{Event, Range, WatchError};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::index::{Id, Index, Meta, Owner};
+use self::queue::Queue;
 use super::delete::DeleteOptions;
 use super::{Registry, WriteRequest};
 use crate::object;
@@ -92,27 +96,34 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         followers.spawn(follow(registry.clone(), kind, sender.clone()));
     }
     drop(sender);
+
     let mut collector = Collector {
         registry,
         index: Index::default(),
+        queue: Queue::default(),
+        unlisted: stored_kinds().count(),
     };
-    // An owner may be of a kind that is listed later: no object is checked before all kinds are listed.
-    let mut unlisted = stored_kinds().count();
-    while let Some(Some(update)) = shutdown.run_until_cancelled(updates.recv()).await {
-        let touched = match update {
-            Update::All(kind, values) => {
-                let objects = values.iter().filter_map(|value| Meta::parse(value));
-                collector.index.replace(kind, objects);
-                unlisted = unlisted.saturating_sub(1);
-                if unlisted > 0 {
-                    continue;
-                }
-                collector.index.ids()
+    while !shutdown.is_cancelled() {
+        // Updates come first, so that checks see a recent index, and many changes of one object cause one check.
+        for _ in 0..updates.len() {
+            if let Ok(update) = updates.try_recv() {
+                collector.update(update);
             }
-            Update::Change(kind, event) => collector.index.change(kind, &event),
-        };
-        for id in touched.iter().filter(|_| unlisted == 0) {
-            collector.check(id).await;
+        }
+        if let Some(id) = collector.queue.pop(Instant::now()) {
+            collector.check(&id).await;
+            // A check that writes nothing does not yield.
+            tokio::task::consume_budget().await;
+            continue;
+        }
+
+        tokio::select! {
+            update = updates.recv() => match update {
+                Some(update) => collector.update(update),
+                None => return,
+            },
+            () = svcnet_runtime::if_any(collector.queue.next_retry().map(sleep_until)) => {}
+            () = shutdown.cancelled() => {}
         }
     }
 }
@@ -146,32 +157,66 @@ async fn follow(registry: Arc<Registry>, kind: &'static Kind, sender: mpsc::Send
 struct Collector {
     registry: Arc<Registry>,
     index: Index,
+    queue: Queue,
+    /// Number of kinds that are not listed yet. Nothing is checked before, because the index would lack dependents.
+    unlisted: usize,
 }
 
 impl Collector {
+    fn update(&mut self, update: Update) {
+        let touched = match update {
+            Update::All(kind, values) => {
+                self.index
+                    .replace(kind, values.iter().filter_map(|value| Meta::parse(value)));
+                self.unlisted = self.unlisted.saturating_sub(1);
+                if self.unlisted > 0 {
+                    return;
+                }
+                self.index.ids()
+            }
+            Update::Change(kind, event) => self.index.change(kind, &event),
+        };
+
+        if self.unlisted == 0 {
+            touched.into_iter().for_each(|id| self.queue.push(id));
+        }
+    }
+
     fn meta(&self, id: &Id) -> Option<Meta> {
         let entry = self.registry.get(id.kind, &id.key.namespace, &id.key.name)?;
         Meta::parse(&entry.value)
     }
 
-    /// Does what is due for an object. After a failure, the next change of the object or its owners tries again.
+    /// Does what is due for an object, and schedules a retry if that fails.
     async fn check(&mut self, id: &Id) {
-        let Some(meta) = self.meta(id) else { return };
-        let done = if meta.is_held_by(ORPHAN) {
-            self.orphan(id, &meta).await
-        } else if meta.is_held_by(FOREGROUND) {
-            self.foreground(id, &meta).await
-        } else {
-            self.dependent(id, &meta).await
+        let done = match self.meta(id) {
+            None => Ok(()),
+            Some(meta) if meta.is_held_by(ORPHAN) => self.orphan(id, &meta).await,
+            Some(meta) if meta.is_held_by(FOREGROUND) => self.foreground(id, &meta).await,
+            Some(meta) => self.dependent(id, &meta).await,
         };
+
+        let (kind, namespace, name) = (id.kind.kind, &id.key.namespace, &id.key.name);
         match done {
+            // A conflict means that the object has changed, which queues it again.
             Err(error) if !matches!(error.reason, Reason::NotFound | Reason::Conflict) => {
-                tracing::warn!(
-                    object.kind = id.kind.kind, object.ns = id.key.namespace, object.name = id.key.name, reason = %error,
-                    "garbage collection of an object failed"
-                );
+                if self.queue.retry(id, Instant::now()) {
+                    tracing::warn!(
+                        object.kind = kind, object.ns = namespace, object.name = name, reason = %error,
+                        "garbage collection of an object failed; retrying with back-off"
+                    );
+                }
             }
-            _ => {}
+            _ => {
+                if self.queue.cancel_retry(id).is_some() {
+                    tracing::info!(
+                        object.kind = kind,
+                        object.ns = namespace,
+                        object.name = name,
+                        "garbage collection of an object no longer fails"
+                    );
+                }
+            }
         }
     }
 
@@ -192,7 +237,9 @@ impl Collector {
             let is_gone = |uid: &str| leaving.iter().any(|(gone, _)| *gone == uid);
             return self.remove_references(id, is_gone).await;
         }
-        let foreground = leaving.iter().any(|(_, state)| *state == Owner::Terminating);
+
+        let foreground = leaving.iter().any(|(_, state)| *state == Owner::Terminating)
+            && self.index.dependents(&meta.uid).next().is_some();
         let options = DeleteOptions {
             propagation: if foreground {
                 Propagation::Foreground
@@ -200,6 +247,8 @@ impl Collector {
                 Propagation::Background
             },
             uid: meta.uid.clone(),
+            // The object may have been orphaned or adopted since it was read.
+            revision: meta.revision.clone(),
             ..DeleteOptions::default()
         };
         tracing::debug!(
@@ -212,34 +261,35 @@ impl Collector {
         deleted.map(|_| ())
     }
 
-    /// Deletes the dependents of an owner that is deleted in the foreground, and then lets the owner go.
+    /// Releases an owner in foreground deletion once no dependent blocks it. The index has queued the dependents themselves.
     async fn foreground(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
-        let mut blocked = false;
-        for dependent in self.index.dependents(&meta.uid) {
-            let Some(theirs) = self.meta(&dependent) else {
-                continue;
-            };
-            blocked |= theirs
-                .owners
-                .iter()
-                .any(|o| o.uid == meta.uid && o.block_owner_deletion);
-            self.dependent(&dependent, &theirs).await?;
-        }
-        if blocked {
+        let waiting = self.index.waiting_for(&meta.uid);
+        let is_blocked = self
+            .index
+            .dependents(&meta.uid)
+            .filter_map(|id| self.meta(id))
+            .any(|dependent| {
+                dependent.blocked_owners().any(|uid| uid == meta.uid)
+                    && !waiting.contains(dependent.uid.as_str())
+            });
+        if is_blocked {
             return Ok(());
         }
         self.remove_finalizer(id, FOREGROUND).await
     }
 
-    /// Removes all references to an owner, and then lets the owner go.
+    /// Removes all references to an owner, and then releases the owner.
     async fn orphan(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
+        let mut failure = None;
         for dependent in self.index.dependents(&meta.uid) {
-            match self.remove_references(&dependent, |uid| uid == meta.uid).await {
-                Err(error) if error.reason != Reason::NotFound => return Err(error),
-                _ => {}
-            }
+            let removed = self.remove_references(dependent, |uid| uid == meta.uid).await;
+            failure = failure.or(removed.err().filter(|error| error.reason != Reason::NotFound));
         }
-        self.remove_finalizer(id, ORPHAN).await
+
+        match failure {
+            Some(error) => Err(error),
+            None => self.remove_finalizer(id, ORPHAN).await,
+        }
     }
 
     async fn remove_references(&self, id: &Id, is_gone: impl Fn(&str) -> bool) -> Result<(), ApiError> {
