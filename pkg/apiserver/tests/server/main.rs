@@ -26,6 +26,7 @@ mod lifecycle;
 mod limits;
 mod managed;
 mod objects;
+mod patch_order;
 mod pools;
 mod proxy;
 mod reviews;

@@ -3,6 +3,11 @@
 //! Like RFC 7396, but lists are merged where the schema says so: objects by the schema's merge key, plain values as sets.
 //! Directives in the patch express what a plain merge cannot: `$patch` (`replace`, `delete`, `merge`) in a map or an item,
 //! `$retainKeys` (union types), `$setElementOrder/LIST`, `$deleteFromPrimitiveList/LIST`.
+//!
+//! In a merged list, the items of the patch keep the patch's order, and the others their own. A new item precedes every unnamed item
+//! that is not placed yet, so a patch with only new items prepends them.
+
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 use svcnet_api::schema::SchemaNode;
@@ -34,6 +39,7 @@ pub(crate) enum StrategicError {
 
 type Result<T> = std::result::Result<T, StrategicError>;
 type Object = Map<String, Value>;
+type Positions = HashMap<Value, usize>;
 
 /// Merges a patch into a value.
 pub(crate) fn merge(original: Value, patch: Value, schema: Option<SchemaNode>) -> Result<Value> {
@@ -61,6 +67,7 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
                 return Err(StrategicError::NoList(key));
             };
             if let Some(Value::Array(items)) = original.get_mut(list) {
+                let gone: HashSet<Value> = gone.into_iter().collect();
                 items.retain(|item| !gone.contains(item));
             }
             continue;
@@ -72,8 +79,10 @@ fn merge_maps(mut original: Object, mut patch: Object, schema: Option<SchemaNode
                 Value::Object(merge_maps(old, new, below)?)
             }
             (Some(Value::Array(old)), Value::Array(new)) if below.is_some_and(SchemaNode::merges) => {
-                Value::Array(merge_lists(old, new, below, &key)?)
+                Value::Array(merge_lists(old, new, None, below, &key)?)
             }
+            // Kubernetes ignores a map with a directive if there is nothing to apply it to.
+            (None, new) if new.get(PATCH).is_some() => continue,
             (_, new) => without_directives(new),
         };
         original.insert(key, merged);
@@ -93,7 +102,8 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<()> {
     let Value::Array(keys) = list else {
         return Err(StrategicError::NoList(RETAIN_KEYS.to_string()));
     };
-    let kept = |key: &String| keys.iter().any(|k| k.as_str() == Some(key));
+    let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
+    let kept = |key: &String| keys.contains(key.as_str());
     let fields = patch.iter().filter(|(k, v)| !k.starts_with('$') && !v.is_null());
     if fields.map(|(k, _)| k).any(|k| !kept(k)) {
         return Err(StrategicError::RetainKeys(RETAIN_KEYS));
@@ -116,7 +126,6 @@ fn set_orders(original: &mut Object, patch: &mut Object, schema: Option<SchemaNo
         let name = directive.trim_start_matches(ELEMENT_ORDER);
         let below = schema.and_then(|s| s.child(name));
         let key = below.and_then(SchemaNode::merge_key);
-        let gone = patch.remove(&format!("{DELETE_FROM}{name}"));
         let change = match patch.remove(name) {
             Some(Value::Array(change)) => change,
             // `ports: null` with an order deletes the list.
@@ -133,21 +142,14 @@ fn set_orders(original: &mut Object, patch: &mut Object, schema: Option<SchemaNo
         if !follows(&change, &order, key) {
             return Err(StrategicError::Order(name.to_string()));
         }
-        let before = match original.get(name) {
-            Some(Value::Array(items)) => items.clone(),
+
+        let before = match original.remove(name) {
+            Some(Value::Array(items)) => items,
+            None if change.is_empty() => continue,
             _ => Vec::new(),
         };
-        let mut merged = merge_lists(before.clone(), change, below, name)?;
-        if let Some(Value::Array(gone)) = gone {
-            merged.retain(|item| !gone.contains(item));
-        }
-        if merged.is_empty() && !original.contains_key(name) {
-            continue;
-        }
-        original.insert(
-            name.to_string(),
-            Value::Array(ordered(merged, &order, &before, key)),
-        );
+        let merged = merge_lists(before, change, Some(&order), below, name)?;
+        original.insert(name.to_string(), Value::Array(merged));
     }
     Ok(())
 }
@@ -158,84 +160,107 @@ fn follows(change: &[Value], order: &[Value], key: Option<&str>) -> bool {
     change
         .iter()
         .filter(|item| item.get(PATCH).is_none())
-        .all(|item| rest.any(|o| is_same_item(o, item, key)))
+        .all(|item| rest.any(|o| identity(o, key) == identity(item, key)))
 }
 
-/// Sorts the items that the order names. The others keep their place among them where possible.
-fn ordered(items: Vec<Value>, order: &[Value], before: &[Value], key: Option<&str>) -> Vec<Value> {
-    let place = |list: &[Value], item: &Value| list.iter().position(|o| is_same_item(o, item, key));
-    let (mut named, others): (Vec<Value>, Vec<Value>) =
-        items.into_iter().partition(|i| place(order, i).is_some());
-    named.sort_by_key(|item| place(order, item));
+/// What identifies an item of a list: its merge key, or the whole item if there is none.
+fn identity<'a>(item: &'a Value, key: Option<&str>) -> &'a Value {
+    key.map_or(item, |key| &item[key])
+}
+
+/// The first position of each identity in a list.
+fn positions<'a>(list: impl IntoIterator<Item = &'a Value>, key: Option<&str>) -> Positions {
+    let mut positions = Positions::new();
+    for (at, item) in list.into_iter().enumerate() {
+        positions.entry(identity(item, key).clone()).or_insert(at);
+    }
+    positions
+}
+
+/// Sorts the items that `order` names. The others keep their position in `before` relative to those, where possible.
+fn ordered(items: Vec<Value>, order: &Positions, before: &Positions, key: Option<&str>) -> Vec<Value> {
+    let place = |positions: &Positions, item: &Value| positions.get(identity(item, key)).copied();
+    let (mut named, mut others): (Vec<Value>, Vec<Value>) =
+        items.into_iter().partition(|item| place(order, item).is_some());
+    named.sort_by_cached_key(|item| place(order, item));
+    others.sort_by_cached_key(|item| place(before, item));
+
     let mut merged = Vec::with_capacity(named.len() + others.len());
-    let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
-    loop {
-        let other_first = match (others.peek(), named.peek()) {
-            (Some(other), Some(named)) => {
-                let (other, named) = (place(before, other), place(before, named));
-                other.zip(named).is_some_and(|(other, named)| other < named)
-            }
-            (Some(_), None) => true,
-            (None, Some(_)) => false,
-            (None, None) => return merged,
-        };
-        merged.extend(if other_first { others.next() } else { named.next() });
+    let mut others = others.into_iter().peekable();
+    for item in named {
+        if let Some(at) = place(before, &item) {
+            let preceded = |other: &Value| place(before, other).is_some_and(|other| other < at);
+            merged.extend(std::iter::from_fn(|| others.next_if(preceded)));
+        }
+        merged.push(item);
     }
+    merged.extend(others);
+    merged
 }
 
-/// Whether two items are the same: by the key, or as a whole without one.
-fn is_same_item(a: &Value, b: &Value, key: Option<&str>) -> bool {
-    match key {
-        Some(key) => a.get(key).is_some() && a.get(key) == b.get(key),
-        None => a == b,
-    }
-}
-
+/// Merges two lists, and sorts the result by `order` (`$setElementOrder`), or else by the patch.
 fn merge_lists(
     mut original: Vec<Value>,
     patch: Vec<Value>,
+    order: Option<&[Value]>,
     schema: Option<SchemaNode>,
     name: &str,
 ) -> Result<Vec<Value>> {
-    if !original.iter().chain(&patch).any(Value::is_object) {
-        for item in patch {
-            if !original.contains(&item) {
-                original.push(item);
-            }
-        }
-        return Ok(original);
+    let has_objects = original.iter().chain(&patch).any(Value::is_object);
+    let key = schema.and_then(SchemaNode::merge_key).filter(|_| has_objects);
+    let (directives, patch): (Vec<Value>, Vec<Value>) =
+        patch.into_iter().partition(|i| i.get(PATCH).is_some());
+
+    let length = original.len();
+    if apply_directives(&mut original, &directives, key, name)? {
+        return Ok(patch.into_iter().map(without_directives).collect());
     }
-    let key = schema.and_then(SchemaNode::merge_key);
-    let items = schema.and_then(SchemaNode::items);
-    let (special, patch): (Vec<Value>, Vec<Value>) = patch.into_iter().partition(|i| i.get(PATCH).is_some());
+    if has_objects && key.is_none() {
+        return Err(StrategicError::NoMergeKey(name.to_string()));
+    }
+
+    // With `$setElementOrder`, Kubernetes counts as many new items as existing ones as the patch deletes, because it merges in place.
+    let existing = if order.is_some() { length } else { original.len() };
+    let order = positions(order.unwrap_or(&patch), key);
+    let mut slots = positions(&original, key);
+    for item in patch {
+        if let Some(key) = key.filter(|key| item.get(key).is_none()) {
+            return Err(key_missing(&item, key));
+        }
+        if let Some(&at) = slots.get(identity(&item, key)) {
+            original[at] = merge(original[at].take(), item, schema.and_then(SchemaNode::items))?;
+        } else {
+            slots.insert(identity(&item, key).clone(), original.len());
+            original.push(without_directives(item));
+        }
+    }
+
+    let before = positions(original.iter().take(existing), key);
+    Ok(ordered(original, &order, &before, key))
+}
+
+/// Applies the `$patch` items of a list. Returns whether the patch replaces the list.
+fn apply_directives(
+    original: &mut Vec<Value>,
+    directives: &[Value],
+    key: Option<&str>,
+    name: &str,
+) -> Result<bool> {
     let mut is_replaced = false;
-    for item in special {
+    let mut deleted = HashSet::new();
+    for item in directives {
         match item[PATCH].as_str() {
             Some("replace") => is_replaced = true,
             Some("delete") => {
                 let key = key.ok_or_else(|| StrategicError::NoMergeKey(name.to_string()))?;
-                if item.get(key).is_none() {
-                    return Err(key_missing(&item, key));
-                }
-                original.retain(|o| !is_same_item(o, &item, Some(key)));
+                deleted.insert(item.get(key).ok_or_else(|| key_missing(item, key))?);
             }
             _ => return Err(StrategicError::Directive(item[PATCH].to_string())),
         }
     }
-    if is_replaced {
-        return Ok(patch.into_iter().map(without_directives).collect());
-    }
-    let key = key.ok_or_else(|| StrategicError::NoMergeKey(name.to_string()))?;
-    for item in patch {
-        if item.get(key).is_none() {
-            return Err(key_missing(&item, key));
-        }
-        match original.iter_mut().find(|o| is_same_item(o, &item, Some(key))) {
-            Some(slot) => *slot = merge(slot.take(), item, items)?,
-            None => original.push(without_directives(item)),
-        }
-    }
-    Ok(original)
+
+    original.retain(|item| !deleted.contains(identity(item, key)));
+    Ok(is_replaced)
 }
 
 fn key_missing(item: &Value, key: &str) -> StrategicError {
@@ -250,9 +275,7 @@ fn without_directives(value: Value) -> Value {
     match value {
         Value::Object(fields) => Value::Object(plain(fields)),
         Value::Array(items) => {
-            let kept = items
-                .into_iter()
-                .filter(|i| i.get(PATCH).is_none_or(|how| how != "delete"));
+            let kept = items.into_iter().filter(|item| item.get(PATCH).is_none());
             Value::Array(kept.map(without_directives).collect())
         }
         other => other,

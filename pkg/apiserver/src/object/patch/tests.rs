@@ -25,8 +25,8 @@ fn list_items_merge_by_their_key() {
         strategic(current, patch),
         ports(json!([
             {"name": "a", "port": 80, "nodePort": 30080, "targetPort": 8080},
-            {"name": "b", "port": 81},
             {"name": "c", "port": 82},
+            {"name": "b", "port": 81},
         ]))
     );
 }
