@@ -75,7 +75,7 @@ pub struct Kind {
     pub finalize: bool,
     /// A new object keeps the status that it is created with: an agent registers its Node with one request.
     pub status_on_create: bool,
-    /// An object bound to a node is deleted once the node confirms that it has ended, or after its grace period.
+    /// An object bound to a node is deleted once the node confirms that it has stopped.
     pub graceful: bool,
     /// Schedulers assign objects to nodes through the subresource `binding`, and the kubelets there answer for their containers
     /// (`exec`, `log`, …).

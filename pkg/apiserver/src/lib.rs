@@ -56,7 +56,7 @@ use crate::kubeconfigs::Kubeconfigs;
 use crate::pki::{Authority, ClusterKeys, Serving, Token};
 use crate::records::Records;
 pub use crate::registry::Advertiser;
-use crate::registry::{garbage_collector, quota};
+use crate::registry::{compaction, garbage_collector, quota};
 use crate::server::Server;
 
 #[derive(Debug, thiserror::Error)]
@@ -222,6 +222,7 @@ impl ApiServer {
         let publisher = tokio::spawn(namespace_objects::keep(server.clone()));
         let tokens = tokio::spawn(account_secrets::keep(server.clone()));
         let quotas = tokio::spawn(quota::keep(server.registry.clone(), server.shutdown.clone()));
+        let compactor = tokio::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
         let stop = server.shutdown.clone();
         let stopper = tokio::spawn(async move {
             shutdown.cancelled().await;
@@ -232,7 +233,9 @@ impl ApiServer {
         }
         let frontend = handlers::frontend(&server);
         connections::serve(frontend, self.listeners, self.plain, self.tls).await;
-        for task in [bootstrap, renewer, collector, publisher, tokens, quotas, stopper] {
+        for task in [
+            bootstrap, renewer, collector, publisher, tokens, quotas, compactor, stopper,
+        ] {
             _ = task.await;
         }
         if let Some(audit) = &server.audit {

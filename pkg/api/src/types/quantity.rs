@@ -135,6 +135,15 @@ impl Total {
         }
     }
 
+    /// Subtracts an amount. The result is never negative.
+    #[must_use]
+    pub fn minus(self, other: Self) -> Self {
+        Self {
+            nano: self.nano.saturating_sub(other.nano),
+            ..self
+        }
+    }
+
     #[must_use]
     pub fn max(self, other: Self) -> Self {
         if other.exceeds(self) { other } else { self }

@@ -294,8 +294,7 @@ fn page(
         entries,
         remaining,
     } = registry
-        .store
-        .list(collection, &range, at)
+        .list_at(collection, &range, at)
         .map_err(|e| list_error(e, range.after.as_deref()))?;
     range.after = None;
     let mut meta = json!({"resourceVersion": revision.to_string()});

@@ -1,17 +1,20 @@
 //! Deletion: at once, after a grace period, or when the last finalizer is gone (apiserver, registry/rest/delete.go,
 //! registry/core/pod/kind.go).
 //!
-//! A pod that its node has started is only marked. Its node stops it, and then deletes it with a grace period of zero. If the
-//! node does not, or no longer exists, the server deletes the pod [`OVERDUE`] after the grace period.
+//! A pod on a node with a kubelet is only marked. The kubelet stops it, and then deletes it with a grace period of zero. The server
+//! does not delete it in the kubelet's place unless the Node is gone: an unreachable node may still run the pod, and a StatefulSet
+//! would start a second copy.
 //!
-//! Unlike in kube-apiserver, a pod that was never started (`status.startTime`, which a kubelet sets first) is deleted at once:
-//! nodes here run the containers of other programs, so no node would stop a pod that was written by hand.
+//! Unlike in Kubernetes, pods may have no kubelet: they describe processes or containers of other programs, or were written by hand.
+//! Nothing may ever confirm their deletion. They are deleted at once if they never started (`status.startTime`), and otherwise
+//! [`OVERDUE`] after the grace period.
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use svcnet_api::registry::{by_resource, stored_kinds};
-use svcnet_api::{ApiError, Kind, Operation, Reason};
+use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY, is_kubelet};
+use svcnet_api::{ApiError, Fields as _, Kind, Operation, Reason};
 use svcnet_store::{Change, Write};
 
 use super::Registry;
@@ -21,7 +24,7 @@ use super::write::{GUARD_TRIES, Outcome, Stop, WriteRequest, WriteResult};
 use crate::auth;
 use crate::object::{self, text};
 
-/// How long after the grace period a node may still confirm that a pod has ended.
+/// How long after the grace period the program that runs a pod without a kubelet may still confirm its deletion.
 const OVERDUE: SignedDuration = SignedDuration::from_secs(15);
 
 /// `metav1.DeleteOptions`, from the body or the query of a deletion.
@@ -67,7 +70,7 @@ enum GracePeriod {
 }
 
 /// The grace period of an object that is being deleted, in seconds.
-fn grace_period(object: &Value) -> i64 {
+pub(super) fn grace_period(object: &Value) -> i64 {
     let seconds = &object["metadata"]["deletionGracePeriodSeconds"];
     seconds.as_i64().unwrap_or_default()
 }
@@ -77,11 +80,51 @@ pub(super) fn is_done(object: &Value, kind: &Kind) -> bool {
     object::is_terminating(object) && grace_period(object) == 0 && !object::is_held(object, kind.finalize)
 }
 
-fn deletion_time(object: &Value) -> Option<Timestamp> {
+pub(super) fn deletion_time(object: &Value) -> Option<Timestamp> {
     object::meta_text(object, "deletionTimestamp").parse().ok()
 }
 
-fn grace(kind: &Kind, object: &Value, asked: Option<i64>, now: Timestamp) -> GracePeriod {
+/// Adds a duration that an object or a client has chosen, and that may therefore be out of range.
+pub(super) fn later(time: Timestamp, by: SignedDuration) -> Timestamp {
+    time.saturating_add(by).unwrap_or(Timestamp::MAX)
+}
+
+/// Whether a kubelet is responsible for a pod. That depends on what the node last reported, not on whether it is reachable.
+fn has_kubelet(pod: &Value, node: &Value) -> bool {
+    let metadata = &pod["metadata"];
+    // The first release did not annotate the Pods that its CNI daemon registered.
+    let is_foreign = metadata["annotations"].has(ANNOTATION_NOT_FOR_KUBELETS)
+        || metadata["labels"][LABEL_CREATED_BY] == "cni";
+    !is_foreign && is_kubelet(text(node, "/status/nodeInfo/kubeletVersion"))
+}
+
+/// Whether the server deletes a terminating pod without a confirmation. `node` is `None` if the Node does not exist.
+fn is_overdue(pod: &Value, node: Option<&Value>, now: Timestamp) -> bool {
+    let Some(deadline) = deletion_time(pod).filter(|_| grace_period(pod) > 0) else {
+        return false;
+    };
+    let Some(node) = node else {
+        return true;
+    };
+
+    // Whatever runs a controller's pod on an unreachable node may still run it, and the controller would start another.
+    let owners = pod["metadata"].list("ownerReferences");
+    let conditions = node["status"].list("conditions");
+    let may_run_twice = owners.iter().any(|owner| owner.flag("controller"))
+        && conditions
+            .iter()
+            .any(|c| c["type"] == "Ready" && c["status"] == "Unknown");
+
+    !has_kubelet(pod, node) && !may_run_twice && now > later(deadline, OVERDUE)
+}
+
+fn grace(
+    kind: &Kind,
+    object: &Value,
+    node: Option<&Value>,
+    asked: Option<i64>,
+    now: Timestamp,
+) -> GracePeriod {
     if !kind.graceful {
         return GracePeriod::Over;
     }
@@ -92,22 +135,28 @@ fn grace(kind: &Kind, object: &Value, asked: Option<i64>, now: Timestamp) -> Gra
             _ if is == 0 => GracePeriod::Over,
             // A later deletion can only shorten the period.
             Some(0) => GracePeriod::Over,
-            Some(asked) if asked < is => {
-                GracePeriod::Until(ends + SignedDuration::from_secs(asked - is), asked)
-            }
+            Some(asked) if asked < is => match later(ends, SignedDuration::from_secs(asked - is)) {
+                // The shorter period has passed already, but only zero would skip the node's confirmation.
+                shortened if shortened < now => GracePeriod::Until(now, 1),
+                shortened => GracePeriod::Until(shortened, asked),
+            },
             _ => GracePeriod::Pending,
         };
     }
-    let own = object["spec"]["terminationGracePeriodSeconds"].as_i64();
+
+    // A kubelet may have started a pod without having reported it.
+    let may_run =
+        !text(object, "/status/startTime").is_empty() || node.is_some_and(|node| has_kubelet(object, node));
     let over = text(object, "/spec/nodeName").is_empty()
-        || text(object, "/status/startTime").is_empty()
+        || !may_run
         || matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
+    let own = object["spec"]["terminationGracePeriodSeconds"].as_i64();
     match asked.or(own).unwrap_or_default() {
         _ if over => GracePeriod::Over,
         0 => GracePeriod::Over,
         seconds => {
             let seconds = if seconds < 0 { 1 } else { seconds };
-            GracePeriod::Until(now + SignedDuration::from_secs(seconds), seconds)
+            GracePeriod::Until(later(now, SignedDuration::from_secs(seconds)), seconds)
         }
     }
 }
@@ -165,7 +214,18 @@ impl Registry {
         }
         preconditions(request, &stored, options)?;
         let now = Timestamp::now();
-        let grace = grace(kind, &stored.object, options.grace_period_seconds, now);
+        let node = if kind.graceful {
+            self.node_of(&stored.object)?
+        } else {
+            None
+        };
+        let grace = grace(
+            kind,
+            &stored.object,
+            node.as_ref(),
+            options.grace_period_seconds,
+            now,
+        );
         let mut new = stored.object.clone();
         if !object::is_terminating(&new) {
             options.propagation.mark(&mut new);
@@ -184,19 +244,21 @@ impl Registry {
                 expect: Some(stored.entry.revision),
                 guards: Vec::new(),
             };
-            self.commit(request, Operation::Update, write, Vec::new()).await?
+            self.commit(request, Operation::Update, write, Vec::new(), &[])
+                .await?
         };
         Ok(WriteResult::new(Outcome::Terminating, object))
     }
 
-    /// Deletes objects whose nodes did not confirm their end in time.
+    /// Deletes the terminating pods whose deletion nothing will confirm.
     pub(crate) async fn delete_overdue(&self) {
         for kind in stored_kinds().filter(|kind| kind.graceful) {
             for entry in self.entries(kind, None) {
                 // Few objects are being deleted: the others are not parsed.
                 if mentions(&entry.value, b"\"deletionTimestamp\"")
                     && let Ok(object) = object::parse(&entry)
-                    && self.is_overdue(&object, Timestamp::now())
+                    && let Ok(node) = self.node_of(&object)
+                    && is_overdue(&object, node.as_ref(), Timestamp::now())
                 {
                     self.delete_unconfirmed(kind, &object).await;
                 }
@@ -204,14 +266,11 @@ impl Registry {
         }
     }
 
-    /// Whether the node of an object had its time, or no longer exists.
-    fn is_overdue(&self, object: &Value, now: Timestamp) -> bool {
-        let Some(ends) = deletion_time(object).filter(|_| grace_period(object) > 0) else {
-            return false;
-        };
-        let node = text(object, "/spec/nodeName");
-        let orphaned = by_resource("", "v1", "nodes").is_some_and(|kind| self.get(kind, "", node).is_none());
-        orphaned || now > ends + OVERDUE
+    /// The Node that a pod is bound to, if it exists.
+    fn node_of(&self, pod: &Value) -> Result<Option<Value>, ApiError> {
+        let nodes = by_resource("", "v1", "nodes");
+        let entry = nodes.and_then(|nodes| self.get(nodes, "", text(pod, "/spec/nodeName")));
+        entry.as_ref().map(object::parse).transpose()
     }
 
     async fn delete_unconfirmed(&self, kind: &'static Kind, object: &Value) {
@@ -231,7 +290,7 @@ impl Registry {
                     object.kind = kind.kind,
                     object.ns = namespace,
                     object.name = name,
-                    "deleted: its node did not confirm within the grace period"
+                    "deleted without confirmation: its Node is gone, or it has no kubelet"
                 );
             }
             Err(error) if matches!(error.reason, Reason::NotFound | Reason::Conflict) => {}
@@ -277,30 +336,73 @@ mod tests {
             ),
             (&pod(json!({"nodeName": "n1"})), None, GracePeriod::Over),
         ] {
-            assert_eq!(grace(pods, object, asked, now), expect, "{object} {asked:?}");
+            assert_eq!(
+                grace(pods, object, None, asked, now),
+                expect,
+                "{object} {asked:?}"
+            );
         }
         let mut by_hand = bound.clone();
         by_hand["status"] = json!({"phase": "Running"});
-        assert_eq!(grace(pods, &by_hand, None, now), GracePeriod::Over);
+        assert_eq!(grace(pods, &by_hand, None, None, now), GracePeriod::Over);
         let mut done = bound.clone();
         done["status"]["phase"] = "Succeeded".into();
-        assert_eq!(grace(pods, &done, None, now), GracePeriod::Over);
+        assert_eq!(grace(pods, &done, None, None, now), GracePeriod::Over);
         let dying = marked(bound.clone(), pods, &until(30), now);
         assert_eq!(
             dying["metadata"],
             json!({"name": "p", "deletionTimestamp": "2026-11-27T00:00:30Z", "deletionGracePeriodSeconds": 30})
         );
         let later = now + SignedDuration::from_secs(10);
-        assert_eq!(grace(pods, &dying, None, later), GracePeriod::Pending);
-        assert_eq!(grace(pods, &dying, Some(60), later), GracePeriod::Pending);
-        assert_eq!(grace(pods, &dying, Some(0), later), GracePeriod::Over);
+        assert_eq!(grace(pods, &dying, None, None, later), GracePeriod::Pending);
+        assert_eq!(grace(pods, &dying, None, Some(60), later), GracePeriod::Pending);
+        assert_eq!(grace(pods, &dying, None, Some(0), later), GracePeriod::Over);
         assert_eq!(
-            grace(pods, &dying, Some(20), later),
+            grace(pods, &dying, None, Some(20), later),
             until(20),
             "counted from the first deletion"
         );
+        assert_eq!(
+            grace(pods, &dying, None, Some(5), later),
+            GracePeriod::Until(later, 1)
+        );
+        assert_eq!(
+            grace(pods, &bound, None, Some(i64::MAX), now),
+            GracePeriod::Until(Timestamp::MAX, i64::MAX)
+        );
         let services = by_kind("v1", "Service").unwrap();
-        assert_eq!(grace(services, &bound, Some(30), now), GracePeriod::Over);
+        assert_eq!(grace(services, &bound, None, Some(30), now), GracePeriod::Over);
+    }
+
+    #[test]
+    fn only_pods_without_a_kubelet_become_overdue() {
+        let node = |version: &str, ready: &str| {
+            let conditions = json!([{"type": "Ready", "status": ready}]);
+            Some(json!({"status": {"nodeInfo": {"kubeletVersion": version}, "conditions": conditions}}))
+        };
+        let dying = |mut metadata: Value| {
+            metadata["deletionTimestamp"] = "2026-11-27T00:00:30Z".into();
+            metadata["deletionGracePeriodSeconds"] = 30.into();
+            json!({"metadata": metadata})
+        };
+        let plain = dying(json!({}));
+        let owned = dying(json!({"ownerReferences": [{"kind": "StatefulSet", "controller": true}]}));
+        let process = dying(json!({"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}}));
+        let [soon, late] = ["2026-11-27T00:00:40Z", "2027-01-01T00:00:00Z"].map(|time| time.parse().unwrap());
+
+        for (pod, node, expect) in [
+            (&owned, node("v1.34.3", "Unknown"), [false, false]),
+            (&plain, node("v1.34.3", "True"), [false, false]),
+            (&plain, node("v1.33.0+svcnet.lab", "Unknown"), [false, false]),
+            (&owned, None, [true, true]),
+            (&process, node("v1.34.3", "Unknown"), [false, true]),
+            (&plain, node("v1.33.0+svcnet", "Unknown"), [false, true]),
+            (&owned, node("v1.33.0+svcnet", "True"), [false, true]),
+            (&owned, node("v1.33.0+svcnet", "Unknown"), [false, false]),
+        ] {
+            let overdue = [soon, late].map(|now| is_overdue(pod, node.as_ref(), now));
+            assert_eq!(overdue, expect, "{pod} on {node:?}");
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! knows a kind by name: its special cases are fields of [`Kind`].
 
 mod address_pools;
+pub(crate) mod compaction;
 mod default_class;
 mod delete;
 pub(crate) mod garbage_collector;
@@ -16,6 +17,7 @@ mod write;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use serde_json::Value;
 use svcnet_api::Kind;
@@ -44,8 +46,9 @@ pub(crate) struct Registry {
     allocations: SharedAllocations,
     collections: HashMap<(&'static str, &'static str), Collection>,
     locks: Vec<Mutex<()>>,
-    /// Held while an object that a ResourceQuota limits is written.
-    quota_lock: Mutex<()>,
+    quotas: quota::Quotas,
+    /// Lists at earlier revisions have expired ([`compaction`]).
+    oldest_listable: AtomicU64,
     hasher: RandomState,
 }
 
@@ -81,7 +84,8 @@ impl Registry {
             config,
             store,
             locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),
-            quota_lock: Mutex::new(()),
+            quotas: quota::Quotas::default(),
+            oldest_listable: AtomicU64::new(0),
             hasher: RandomState::new(),
         }
     }

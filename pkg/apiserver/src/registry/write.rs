@@ -273,7 +273,7 @@ impl Registry {
         }
         let reservations = self.admit(&request.admission(operation, old), Some(&mut new))?;
         self.validate(request, old, &new)?;
-        let _quota = self.within_quota(request, old, &new).await?;
+        let charge = self.within_quota(request, old, &new).await?;
         let before = stored.as_ref().map(|s| s.entry.value.clone());
         if let Some(stored) = &stored
             && managed::is_same(&stored.object, &new)
@@ -290,7 +290,8 @@ impl Registry {
                 expect: stored.as_ref().map(|s| s.entry.revision),
                 guards,
             };
-            self.commit(request, operation, write, reservations).await?
+            self.commit(request, operation, write, reservations, &charge.writes)
+                .await?
         };
         Ok(WriteResult {
             outcome,
@@ -326,17 +327,18 @@ impl Registry {
         Err(ApiError::invalid(request.kind, &request.name, &errors))
     }
 
-    /// Commits a write along with its allocations. Its reservations are kept if it succeeds, and released if it fails.
+    /// Commits a write along with its allocations and quota charges. Its reservations are kept if it succeeds, and released if it fails.
     pub(super) async fn commit(
         &self,
         request: &WriteRequest,
         operation: Operation,
         write: Write,
         reservations: Vec<Box<dyn Reservation>>,
+        charges: &[Write],
     ) -> Result<Bytes, Stop> {
         let allocations = self.allocations.writes(request, &reservations);
         let mut writes = vec![durable(request, write)];
-        writes.extend(allocations.iter().cloned());
+        writes.extend(allocations.iter().chain(charges).cloned());
         match self.store.commit_all(writes).await {
             Ok(committed) => {
                 reservations.into_iter().for_each(Reservation::commit);
@@ -377,7 +379,7 @@ impl Registry {
                 expect: Some(stored.entry.revision),
                 guards: Vec::new(),
             };
-            self.commit(request, Operation::Delete, write, reservations)
+            self.commit(request, Operation::Delete, write, reservations, &[])
                 .await?
         };
         Ok(WriteResult::new(Outcome::Deleted, object))

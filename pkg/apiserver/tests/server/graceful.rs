@@ -104,17 +104,52 @@ async fn pods_that_were_never_started_are_deleted_at_once() {
     server.stop().await;
 }
 
+/// A kubelet may have started a pod without reporting it, and may be cut off instead of dead.
+#[tokio::test]
+async fn a_pod_stays_terminating_until_its_kubelet_confirms_or_its_node_is_deleted() {
+    let server = with_node().await;
+    let unreachable = json!({"metadata": {"name": "n2"}, "status": {
+        "nodeInfo": {"kubeletVersion": "v1.34.3"}, "conditions": [{"type": "Ready", "status": "Unknown"}],
+    }});
+    assert_eq!(server.post("/api/v1/nodes", &unreachable).await.0, 201);
+    started(&server, &pod("a-running", "n2", 1)).await;
+    assert_eq!(server.post(PODS, &pod("b-unreported", "n2", 1)).await.0, 201);
+    started(&server, &pod("c-without-kubelet", "n1", 1)).await;
+    for name in ["a-running", "b-unreported", "c-without-kubelet"] {
+        assert_eq!(delete(&server, name, json!({})).await.0, 200);
+    }
+
+    // The server checks pods in the order of their names, so it has passed over the others by then.
+    until_gone(&server, "c-without-kubelet").await;
+    for name in ["a-running", "b-unreported"] {
+        let (code, pod) = server.get(&format!("{PODS}/{name}")).await;
+        assert!(
+            code == 200 && pod["metadata"]["deletionTimestamp"].is_string(),
+            "{pod}"
+        );
+    }
+
+    assert_eq!(server.delete("/api/v1/nodes/n2").await.0, 200);
+    until_gone(&server, "a-running").await;
+    until_gone(&server, "b-unreported").await;
+    server.stop().await;
+}
+
+async fn until_gone(server: &Running, name: &str) {
+    let start = Instant::now();
+    while server.get(&format!("{PODS}/{name}")).await.0 != 404 {
+        assert!(start.elapsed() < SOON, "pod {name} is not deleted");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+}
+
 /// If the node no longer exists, the server does not wait.
 #[tokio::test]
 async fn a_pod_of_a_lost_node_is_deleted() {
     let server = with_node().await;
     started(&server, &pod("p", "never", 3600)).await;
     assert_eq!(delete(&server, "p", json!({})).await.0, 200);
-    let start = Instant::now();
-    while server.get(&format!("{PODS}/p")).await.0 != 404 {
-        assert!(start.elapsed() < SOON, "the pod stays");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    until_gone(&server, "p").await;
     server.stop().await;
 }
 

@@ -12,6 +12,8 @@ mod certificates;
 mod client;
 mod collect;
 mod encryption;
+#[path = "../../../store/tests/etcd/mod.rs"]
+mod etcd;
 mod events;
 mod expectations;
 mod fake_kubelet;
@@ -29,6 +31,7 @@ mod objects;
 mod patch_order;
 mod pools;
 mod proxy;
+mod quotas;
 mod reviews;
 mod service_accounts;
 mod tokens;

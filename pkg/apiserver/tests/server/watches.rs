@@ -25,6 +25,55 @@ fn named(what: &str, name: &str) -> (String, String) {
 }
 
 #[tokio::test]
+async fn continue_tokens_expire_while_watches_still_resume() {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    let server = Running::start().await;
+    let create = async |name: &str| server.post(SECRETS, &json!({"metadata": {"name": name}})).await.0;
+    let next_page = async |list: &serde_json::Value| {
+        let token = list["metadata"]["continue"].as_str().unwrap();
+        server.get(&format!("{SECRETS}?continue={token}")).await
+    };
+    assert_eq!([create("a").await, create("b").await], [201; 2]);
+    let (_, first) = server.get(&format!("{SECRETS}?limit=1")).await;
+    assert_eq!(create("c").await, 201);
+
+    let mut minutes = 0;
+    let expired = loop {
+        let (code, page) = next_page(&first).await;
+        if code != 200 {
+            break page;
+        }
+        assert!(minutes < 10, "the token does not expire");
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(61)).await;
+        tokio::time::resume();
+        minutes += 1;
+    };
+    assert!(minutes >= 5, "the token expired after {minutes} minutes");
+    assert_eq!(
+        (&expired["code"], &expired["reason"]),
+        (&json!(410), &json!("Expired"))
+    );
+
+    let (_, rest) = next_page(&expired).await;
+    let names = rest["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|item| &item["metadata"]["name"]);
+    assert_eq!(names.collect::<Vec<_>>(), ["b", "c"]);
+
+    let revision = first["metadata"]["resourceVersion"].as_str().unwrap();
+    let exact = format!("{SECRETS}?resourceVersion={revision}&resourceVersionMatch=Exact");
+    assert_eq!(server.get(&exact).await.0, 410);
+    let mut watch = server
+        .watch(&format!("{SECRETS}?watch=1&resourceVersion={revision}"))
+        .await;
+    assert_eq!(watch.next_named().await.1, "c");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_watch_begins_with_the_existing_objects() {
     let server = Running::start().await;
     server.post(MAPS, &map("a", &json!({}))).await;

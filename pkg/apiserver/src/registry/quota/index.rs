@@ -1,0 +1,215 @@
+//! The usage of each quota, maintained incrementally.
+//!
+//! A tally lists its namespace once. Each later query first applies the store's changes since the previous one, so the result is
+//! exact, and its cost depends on the number of changes instead of the number of objects.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use svcnet_api::Kind;
+use svcnet_api::quota::{counts, usage};
+use svcnet_api::types::{Total, Usage};
+use svcnet_store::{Range, Watcher};
+
+use crate::object::meta_text;
+use crate::registry::Registry;
+use crate::registry::delete::{deletion_time, grace_period, later};
+
+/// The uid of a quota, and the resource that is counted.
+type TallyKey = (String, String);
+
+#[derive(Debug, Default)]
+pub(super) struct UsageIndex {
+    tallies: Mutex<HashMap<TallyKey, Arc<Mutex<Tally>>>>,
+}
+
+/// What the objects of one kind use of one quota.
+#[derive(Debug, Default)]
+struct Tally {
+    /// The quota's scopes at the time of the list.
+    scopes: Value,
+    /// `None` until the objects are listed.
+    watcher: Option<Watcher>,
+    sum: Sum,
+}
+
+#[derive(Debug, Default)]
+struct Sum {
+    total: Usage,
+    /// The part of `total` that terminating pods release at a deadline, by deadline and name.
+    expiring: BTreeMap<(Timestamp, String), Usage>,
+}
+
+impl UsageIndex {
+    /// What the objects of a kind use of a quota, including every committed write.
+    pub(super) fn used(&self, registry: &Registry, quota: &Value, kind: &Kind, now: Timestamp) -> Usage {
+        let key = (meta_text(quota, "uid").to_string(), kind.resource());
+        let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
+        let tally = tallies.entry(key).or_default().clone();
+        drop(tallies);
+
+        let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let scopes = json!([quota["spec"]["scopes"], quota["spec"]["scopeSelector"]]);
+        if tally.scopes != scopes || tally.apply_changes(quota, kind).is_none() {
+            *tally = Tally::list(registry, quota, kind, scopes);
+        }
+
+        tally.sum.expire(now);
+        tally.sum.total.clone()
+    }
+
+    /// Drops the tallies of all quotas but those with these uids.
+    pub(super) fn retain(&self, uids: &HashSet<&str>) {
+        let mut tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
+        tallies.retain(|(uid, _), _| uids.contains(uid.as_str()));
+    }
+}
+
+impl Tally {
+    fn list(registry: &Registry, quota: &Value, kind: &Kind, scopes: Value) -> Self {
+        let collection = registry.collection(kind);
+        let range = Range {
+            namespace: Some(meta_text(quota, "namespace").to_string()),
+            ..Range::default()
+        };
+        // Only lists at a given revision can fail.
+        let Ok(snapshot) = registry.store.list(collection, &range, None) else {
+            return Self::default();
+        };
+
+        let mut sum = Sum::default();
+        for (_, entry) in &snapshot.entries {
+            if let Some(object) = counted(quota, kind, &entry.value) {
+                sum.add(kind, &object);
+            }
+        }
+        let watcher = registry.store.watch(collection, snapshot.revision).ok();
+        Self { scopes, watcher, sum }
+    }
+
+    /// Returns `None` if the objects must be listed again.
+    fn apply_changes(&mut self, quota: &Value, kind: &Kind) -> Option<()> {
+        let namespace = meta_text(quota, "namespace");
+        loop {
+            let pending = self.watcher.as_mut()?.pending().ok()?;
+            for event in pending
+                .events
+                .iter()
+                .filter(|event| event.namespace() == namespace)
+            {
+                let previous = event.previous.as_ref();
+                if let Some(old) = previous.and_then(|entry| counted(quota, kind, &entry.value)) {
+                    self.sum.remove(kind, &old);
+                }
+                if !event.deleted
+                    && let Some(new) = counted(quota, kind, &event.value)
+                {
+                    self.sum.add(kind, &new);
+                }
+            }
+            if !pending.more {
+                return Some(());
+            }
+        }
+    }
+}
+
+impl Sum {
+    fn add(&mut self, kind: &Kind, object: &Value) {
+        let mut usage = usage(kind, object);
+        for (name, amount) in &usage {
+            let total = self.total.entry(name.clone()).or_default();
+            *total = total.plus(*amount);
+        }
+
+        if let Some(key) = expiry(kind, object) {
+            usage.retain(|name, _| !is_object_count(name));
+            self.expiring.insert(key, usage);
+        }
+    }
+
+    fn remove(&mut self, kind: &Kind, object: &Value) {
+        let mut usage = usage(kind, object);
+        if expiry(kind, object).is_some_and(|key| self.expiring.remove(&key).is_none()) {
+            // The rest was released at the deadline.
+            usage.retain(|name, _| is_object_count(name));
+        }
+        subtract(&mut self.total, &usage);
+    }
+
+    fn expire(&mut self, now: Timestamp) {
+        while let Some(first) = self.expiring.first_entry().filter(|first| first.key().0 < now) {
+            subtract(&mut self.total, &first.remove());
+        }
+    }
+}
+
+/// Parses a stored object, if it is in the quota's scope.
+fn counted(quota: &Value, kind: &Kind, stored: &[u8]) -> Option<Value> {
+    let object = serde_json::from_slice(stored).ok()?;
+    counts(quota, kind, &object).then_some(object)
+}
+
+/// When a terminating pod stops using its resources, so that the pods of an unreachable node do not block their replacements
+/// (`QuotaV1Pod` in Kubernetes).
+fn expiry(kind: &Kind, object: &Value) -> Option<(Timestamp, String)> {
+    let deleted = deletion_time(object).filter(|_| kind.graceful)?;
+    let deadline = later(deleted, SignedDuration::from_secs(grace_period(object)));
+    Some((deadline, meta_text(object, "name").to_string()))
+}
+
+/// `count/RESOURCE` counts an object for as long as it is stored.
+fn is_object_count(name: &str) -> bool {
+    name.starts_with("count/")
+}
+
+fn subtract(total: &mut Usage, usage: &Usage) {
+    for (name, amount) in usage {
+        let rest = total.remove(name).unwrap_or_default().minus(*amount);
+        if rest.exceeds(Total::default()) {
+            total.insert(name.clone(), rest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_api::registry::by_kind;
+
+    use super::*;
+
+    fn shown(sum: &Sum) -> String {
+        let amounts =
+            ["count/pods", "pods", "cpu"].map(|name| sum.total.get(name).copied().unwrap_or_default());
+        amounts.map(|amount| amount.to_string()).join(" ")
+    }
+
+    #[test]
+    fn a_pod_that_is_stuck_terminating_releases_its_resources_once() {
+        let pods = by_kind("v1", "Pod").unwrap();
+        let spec = json!({"containers": [{"resources": {"requests": {"cpu": "300m"}}}]});
+        let running = json!({"metadata": {"name": "a"}, "spec": spec});
+        let stuck = json!({"spec": spec, "metadata": {
+            "name": "b", "deletionTimestamp": "2026-01-01T00:00:30Z", "deletionGracePeriodSeconds": 30,
+        }});
+        let mut sum = Sum::default();
+        sum.add(pods, &running);
+        sum.add(pods, &stuck);
+
+        sum.expire("2026-01-01T00:01:00Z".parse().unwrap());
+        assert_eq!(shown(&sum), "2 2 600m");
+        sum.remove(pods, &stuck);
+        assert_eq!(shown(&sum), "1 1 300m");
+
+        sum.add(pods, &stuck);
+        sum.expire("2026-01-01T00:01:01Z".parse().unwrap());
+        assert_eq!(shown(&sum), "2 1 300m");
+        sum.remove(pods, &stuck);
+        assert_eq!(shown(&sum), "1 1 300m");
+
+        sum.remove(pods, &running);
+        assert!(sum.total.is_empty() && sum.expiring.is_empty(), "{sum:?}");
+    }
+}

@@ -1,0 +1,200 @@
+//! ResourceQuota admission.
+//!
+//! Usage comes from an index that follows the store ([`index`]), not from the quota's status, which any administrator can overwrite.
+//! Writes that increase usage hold a lock of their namespace from the check until the commit.
+//!
+//! Servers that share an etcd do not share that lock. As kube-apiserver does, they write the new usage to the status of each charged
+//! quota, here in the object's own transaction. Of two concurrent charges one fails its compare-and-swap, and is checked again.
+
+mod index;
+mod status;
+
+use std::hash::BuildHasher as _;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use svcnet_api::quota::{concerns, counts, unstated, usage};
+use svcnet_api::registry::by_resource;
+use svcnet_api::types::{Total, Usage};
+use svcnet_api::{ApiError, Fields as _, Kind};
+use svcnet_store::{Change, Write};
+use tokio::sync::{Mutex, MutexGuard};
+
+use self::index::UsageIndex;
+pub(crate) use self::status::keep;
+use super::{Registry, WriteRequest};
+use crate::auth::Role;
+use crate::object::{self, meta_text};
+
+/// Number of locks over which namespaces are distributed.
+const NAMESPACE_LOCKS: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Quotas {
+    locks: Vec<Mutex<()>>,
+    index: UsageIndex,
+}
+
+/// A write that fits its quotas. It must be held until the write is committed.
+#[derive(Debug, Default)]
+pub(super) struct Charge<'a> {
+    _lock: Option<MutexGuard<'a, ()>>,
+    /// Updates of the charged quotas, for the same transaction. Empty unless the store is shared.
+    pub(super) writes: Vec<Write>,
+}
+
+/// What a write adds to the usage of one quota.
+struct Increase {
+    quota: Value,
+    revision: u64,
+    requested: Usage,
+}
+
+impl Default for Quotas {
+    fn default() -> Self {
+        Self {
+            locks: (0..NAMESPACE_LOCKS).map(|_| Mutex::new(())).collect(),
+            index: UsageIndex::default(),
+        }
+    }
+}
+
+impl Registry {
+    /// Refuses an object that exceeds a quota.
+    pub(super) async fn within_quota(
+        &self,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<Charge<'_>, ApiError> {
+        let kind = request.kind;
+        // A node's Pods are containers that run already.
+        let is_exempt =
+            !kind.namespaced || !request.subresource.is_empty() || matches!(request.user.role, Role::Node(_));
+        let Some(quotas) = by_resource("", "v1", "resourcequotas").filter(|_| !is_exempt) else {
+            return Ok(Charge::default());
+        };
+        if self.increases(quotas, request, old, new).is_empty() {
+            return Ok(Charge::default());
+        }
+
+        let slot = self.hasher.hash_one(&request.namespace) % NAMESPACE_LOCKS as u64;
+        let lock = self.quotas.locks[usize::try_from(slot).unwrap_or_default()]
+            .lock()
+            .await;
+
+        // Each quota is read again, and before its usage: the usage then includes every charge up to the quota's revision.
+        let mut writes = Vec::new();
+        for increase in self.increases(quotas, request, old, new) {
+            let quota = &increase.quota;
+            let used = self.quotas.index.used(self, quota, kind, Timestamp::now());
+            let why = unstated(quota, new)
+                .filter(|_| kind.binds && old.is_none())
+                .map(|why| format!("failed quota: {}: {why}", meta_text(quota, "name")));
+            if let Some(why) = why.or_else(|| exceeded(quota, &increase.requested, &used)) {
+                return Err(ApiError::forbidden(kind, &request.name, &why));
+            }
+
+            if self.store.is_shared() {
+                writes.push(Write {
+                    key: self.key(quotas, &request.namespace, meta_text(quota, "name")),
+                    expect: Some(increase.revision),
+                    change: Change::Put(object::template(&increase.charged(&used))),
+                    guards: Vec::new(),
+                });
+            }
+        }
+        Ok(Charge {
+            _lock: Some(lock),
+            writes,
+        })
+    }
+
+    /// The quotas that a write must be checked against.
+    fn increases(
+        &self,
+        quotas: &Kind,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Vec<Increase> {
+        let kind = request.kind;
+        let mut increases = Vec::new();
+        for entry in self.entries(quotas, Some(&request.namespace)) {
+            let Ok(quota) = object::parse(&entry) else {
+                continue;
+            };
+            if !concerns(&quota, kind) || !counts(&quota, kind, new) {
+                continue;
+            }
+
+            let requested = requested(&quota, kind, old, new);
+            let is_incomplete = kind.binds && old.is_none() && unstated(&quota, new).is_some();
+            if is_incomplete || !requested.is_empty() {
+                increases.push(Increase {
+                    quota,
+                    revision: entry.revision,
+                    requested,
+                });
+            }
+        }
+        increases
+    }
+}
+
+impl Increase {
+    /// The quota with this increase in its status.
+    fn charged(&self, used: &Usage) -> Value {
+        let mut quota = self.quota.clone();
+        let mut shown = quota["status"]["used"].as_object().cloned().unwrap_or_default();
+        for (name, amount) in &self.requested {
+            let total = used.get(name).copied().unwrap_or_default().plus(*amount);
+            shown.insert(name.clone(), total.to_string().into());
+        }
+
+        quota["status"] = json!({"hard": quota["spec"]["hard"], "used": shown});
+        quota
+    }
+}
+
+/// By how much a write increases the amounts that a quota limits. An update that moves an object into the quota's scope requests
+/// all that the object uses.
+fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Usage {
+    let counted = old.filter(|old| counts(quota, kind, old));
+    let before = counted.map(|old| usage(kind, old)).unwrap_or_default();
+
+    let mut requested = usage(kind, new);
+    requested.retain(|name, amount| {
+        *amount = amount.minus(before.get(name).copied().unwrap_or_default());
+        amount.exceeds(Total::default()) && quota["spec"]["hard"].has(name)
+    });
+    requested
+}
+
+/// What a quota does not permit, in Kubernetes' words.
+fn exceeded(quota: &Value, wanted: &Usage, used: &Usage) -> Option<String> {
+    let hard = quota["spec"].entries("hard");
+    let lacking = hard.filter_map(|(name, limit)| {
+        let (asked, limit) = (*wanted.get(name)?, Total::of(limit));
+        let used = used.get(name).copied().unwrap_or_default();
+        used.plus(asked)
+            .exceeds(limit)
+            .then_some((name, [asked, used, limit]))
+    });
+    let lacking: Vec<_> = lacking.collect();
+    let listed = |at: usize| {
+        let amounts = lacking
+            .iter()
+            .map(|(name, amounts)| format!("{name}={}", amounts[at]));
+        amounts.collect::<Vec<_>>().join(",")
+    };
+    (!lacking.is_empty()).then(|| {
+        let name = meta_text(quota, "name");
+        format!(
+            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
+            listed(0),
+            listed(1),
+            listed(2)
+        )
+    })
+}

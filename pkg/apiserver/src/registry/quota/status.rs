@@ -1,0 +1,110 @@
+//! Keeps the status of ResourceQuotas up to date, also after another client has overwritten it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+use svcnet_api::quota::concerns;
+use svcnet_api::registry::{by_resource, stored_kinds};
+use svcnet_api::types::{Total, Usage};
+use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::object::meta_text;
+use crate::registry::{Registry, WriteRequest};
+
+/// Interval of the passes over all quotas.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval while quotas change. It also bounds the writes if a client keeps overwriting a status.
+const PASS_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// Maintains the status of all quotas until shutdown.
+pub(crate) async fn keep(registry: Arc<Registry>, shutdown: CancellationToken) {
+    let Some(kind) = by_resource("", "v1", "resourcequotas") else {
+        return;
+    };
+
+    let mut is_failing = false;
+    while !shutdown.is_cancelled() {
+        let changes = registry
+            .store
+            .watch(registry.collection(kind), registry.store.revision());
+        let quotas: Vec<Value> = registry.objects(Some(kind), None).collect();
+        let uids = quotas.iter().map(|quota| meta_text(quota, "uid"));
+        registry.quotas.index.retain(&uids.collect());
+
+        let mut failure = None;
+        for quota in &quotas {
+            failure = update_status(&registry, kind, quota).await.err().or(failure);
+        }
+        match (&failure, is_failing) {
+            (Some(error), false) => {
+                tracing::warn!(reason = %error, "cannot write the status of a ResourceQuota")
+            }
+            (None, true) => tracing::info!("the status of all ResourceQuotas is up to date again"),
+            _ => {}
+        }
+        is_failing = failure.is_some();
+
+        let changed = async {
+            sleep(PASS_INTERVAL_MIN).await;
+            if let Ok(mut changes) = changes {
+                _ = changes.next().await;
+            }
+        };
+        tokio::select! {
+            () = changed => {}
+            () = sleep(PASS_INTERVAL), if !quotas.is_empty() => {}
+            () = shutdown.cancelled() => {}
+        }
+    }
+}
+
+async fn update_status(registry: &Registry, kind: &'static Kind, quota: &Value) -> Result<(), ApiError> {
+    if corrected_status(registry, quota).is_none() {
+        return Ok(());
+    }
+
+    let (namespace, name) = (meta_text(quota, "namespace"), meta_text(quota, "name"));
+    let request = WriteRequest {
+        subresource: "status".to_string(),
+        ..WriteRequest::internal("update", kind, namespace, name)
+    };
+    let change = |current: &Value| {
+        let mut new = current.clone();
+        if let Some(status) = corrected_status(registry, current) {
+            new["status"] = status;
+        }
+        Ok(new)
+    };
+    match registry.modify(request, change).await {
+        Err(error) if error.reason != Reason::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The status that a quota should have, or `None` if it has it.
+fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
+    let now = Timestamp::now();
+    let mut used = Usage::new();
+    for kind in stored_kinds().filter(|kind| concerns(quota, kind)) {
+        used.extend(registry.quotas.index.used(registry, quota, kind, now));
+    }
+
+    let (spec, status) = (&quota["spec"], &quota["status"]);
+    let mut is_correct = status.entries("used").count() == spec.entries("hard").count()
+        && status.entries("hard").count() == spec.entries("hard").count();
+    let (mut hard, mut shown) = (Map::new(), Map::new());
+    for (name, limit) in spec.entries("hard") {
+        let amount = used.get(name).copied().unwrap_or_default();
+        // The notation of a sum depends on the order of its terms, so servers that share a store compare values.
+        let stored = status["used"][name].as_str().map(Total::of);
+        is_correct &= status["hard"][name] == limit
+            && stored.is_some_and(|stored| !stored.exceeds(amount) && !amount.exceeds(stored));
+        hard.insert(name.clone(), limit.into());
+        shown.insert(name.clone(), amount.to_string().into());
+    }
+    (!is_correct).then(|| json!({"hard": hard, "used": shown}))
+}

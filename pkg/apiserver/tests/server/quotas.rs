@@ -1,0 +1,141 @@
+//! ResourceQuotas: admission under concurrency, and their status.
+
+use std::sync::Arc;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::collect::until;
+use crate::etcd::Etcd;
+use crate::harness::Running;
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
+
+fn pod(name: &str) -> Value {
+    let container = json!({"name": "c", "image": "i", "resources": {"requests": {"memory": "1Gi"}}});
+    json!({"metadata": {"name": name}, "spec": {"containers": [container]}})
+}
+
+async fn create_quota(server: &Running, spec: Value) {
+    let (code, quota) = server
+        .post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": spec}))
+        .await;
+    assert_eq!(code, 201, "{quota}");
+}
+
+async fn patch(server: &Running, path: &str, patch: Value) -> u16 {
+    let merge = "application/merge-patch+json";
+    server.http(Method::PATCH, path, merge, patch.to_string()).await.0
+}
+
+async fn until_status(server: &Running, hard: &Value, used: Value) {
+    let status = json!({"hard": hard, "used": used});
+    until(&status.to_string(), async || {
+        server.get(&format!("{QUOTAS}/q")).await.1["status"] == status
+    })
+    .await;
+}
+
+/// Sends more concurrent creates than a quota has room for, distributed over the servers.
+async fn exactly_the_quota_is_admitted(servers: &[Running]) {
+    let hard = json!({"pods": "100", "requests.memory": "10Gi"});
+    create_quota(&servers[0], json!({"hard": hard})).await;
+
+    let creates = (0..30).map(async |at| {
+        servers[at % servers.len()]
+            .post(PODS, &pod(&format!("p{at}")))
+            .await
+    });
+    let responses = futures::future::join_all(creates).await;
+    let refused: Vec<_> = responses.iter().filter(|(code, _)| *code != 201).collect();
+    assert_eq!(refused.len(), 20, "{refused:?}");
+    for (_, status) in refused {
+        let why = "requested: requests.memory=1Gi, used: requests.memory=10Gi, limited: requests.memory=10Gi";
+        assert!(status["message"].as_str().unwrap().ends_with(why), "{status}");
+    }
+    until_status(
+        &servers[0],
+        &hard,
+        json!({"pods": "10", "requests.memory": "10Gi"}),
+    )
+    .await;
+
+    assert_eq!(servers[0].delete(PODS).await.0, 200);
+    assert_eq!(servers.last().unwrap().post(PODS, &pod("again")).await.0, 201);
+    until_status(&servers[0], &hard, json!({"pods": "1", "requests.memory": "1Gi"})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_creates_do_not_exceed_a_quota() {
+    let server = Running::start().await;
+    exactly_the_quota_is_admitted(std::slice::from_ref(&server)).await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_on_one_etcd_do_not_exceed_a_quota() {
+    let etcd = Etcd::start().await;
+    let mut servers = Vec::new();
+    for _ in 0..2 {
+        let server = Running::start_as(Arc::new(tempfile::tempdir().unwrap()), |config| {
+            config.datastore = Some(etcd.config("/svcnet"));
+            config.token = Some("a-secret-of-our-own".to_string());
+        });
+        servers.push(server.await);
+    }
+
+    exactly_the_quota_is_admitted(&servers).await;
+    for server in servers {
+        server.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overwritten_status_is_corrected_and_never_trusted() {
+    let server = Running::start().await;
+    assert_eq!(server.post(PODS, &pod("a")).await.0, 201);
+    let hard = json!({"pods": "1"});
+    create_quota(&server, json!({"hard": hard})).await;
+    until_status(&server, &hard, json!({"pods": "1"})).await;
+
+    for status in [
+        json!({"hard": {"pods": "7"}}),
+        json!({"used": {"pods": "0"}}),
+        json!({"used": {"cpu": "1"}}),
+    ] {
+        assert_eq!(
+            patch(&server, &format!("{QUOTAS}/q/status"), json!({"status": status})).await,
+            200
+        );
+        assert_eq!(server.post(PODS, &pod("b")).await.0, 403);
+        until_status(&server, &hard, json!({"pods": "1"})).await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn usage_follows_updates_of_pods() {
+    let server = Running::start().await;
+    let hard = json!({"pods": "1"});
+    create_quota(&server, json!({"hard": hard, "scopes": ["Terminating"]})).await;
+    for name in ["a", "b"] {
+        assert_eq!(server.post(PODS, &pod(name)).await.0, 201);
+    }
+    until_status(&server, &hard, json!({"pods": "0"})).await;
+
+    let enter_scope = async |name: &str| {
+        patch(
+            &server,
+            &format!("{PODS}/{name}"),
+            json!({"spec": {"activeDeadlineSeconds": 600}}),
+        )
+        .await
+    };
+    assert_eq!([enter_scope("a").await, enter_scope("b").await], [200, 403]);
+
+    let succeeded = json!({"status": {"phase": "Succeeded"}});
+    assert_eq!(patch(&server, &format!("{PODS}/a/status"), succeeded).await, 200);
+    assert_eq!(enter_scope("b").await, 200);
+    server.stop().await;
+}
