@@ -15,6 +15,7 @@ use svcnet_api::metallb::{GROUP, VERSION};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_METALLB};
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::reason;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -129,7 +130,7 @@ pub(crate) async fn follow(
 
 async fn reconcile(api: &Api<DynamicObject>, node: &str, desired: &Statuses) -> Result<(), kube::Error> {
     let own = ListParams::default().labels(&format!("{LABEL_L2_STATUS_NODE}={node}"));
-    let objects = api.list(&own).await?;
+    let objects = api.list_leniently(&own).await?;
     let observed: Vec<Observed> = objects.items.iter().filter_map(observe).collect();
     for operation in plan(desired, &observed) {
         tracing::debug!(plan.ops = %operation, "updating the status of announced Services");

@@ -23,6 +23,7 @@ use svcnet_api::wellknown::{
     ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID, LABEL_CREATED_BY,
 };
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{create, reason};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -281,7 +282,7 @@ impl Reporter {
         let ours = ListParams::default()
             .labels(&format!("{LABEL_CREATED_BY}=cni"))
             .fields(&format!("spec.nodeName={}", self.node));
-        for pod in all.list(&ours).await? {
+        for pod in all.list_leniently(&ours).await? {
             let meta = pod.metadata;
             let key = (meta.namespace.unwrap_or_default(), meta.name.unwrap_or_default());
             if !running.contains(&key) {

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use svcnet_api::read::{node, pod, service};
 use svcnet_api::types::Pod;
 use svcnet_inspect::Agents;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{create, reason};
 use tokio::time::sleep;
 
@@ -50,7 +51,9 @@ impl Fixture {
     /// Also deletes the namespaces of tests that were killed long ago.
     pub(crate) async fn create(&self) -> anyhow::Result<()> {
         let namespaces = Api::<Namespace>::all(self.client.clone());
-        let earlier = namespaces.list(&ListParams::default().labels(LABEL_TEST)).await;
+        let earlier = namespaces
+            .list_leniently(&ListParams::default().labels(LABEL_TEST))
+            .await;
         for namespace in earlier.context("list namespaces")? {
             let age = namespace
                 .creation_timestamp()
@@ -131,7 +134,7 @@ impl Fixture {
     pub(crate) async fn pods(&self) -> anyhow::Result<Vec<Pod>> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), &self.namespace);
         Ok(pods
-            .list(&ListParams::default())
+            .list_leniently(&ListParams::default())
             .await
             .context("list the test's pods")?
             .items)

@@ -14,6 +14,7 @@ use svcnet_api::wellknown::{DEFAULT_CLUSTER_DOMAIN, NAMESPACE_SYSTEM};
 use svcnet_api::wireguard::Announcement;
 use svcnet_inspect::Agents;
 use svcnet_runtime::Status;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_why::Outcome;
 use svcnet_why::gather::{LocalNode, answer, domain};
 use tokio::time::sleep;
@@ -91,7 +92,7 @@ struct Test<'a> {
 impl Test<'_> {
     async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
         let all = Api::<Node>::all(self.agents.client().clone());
-        let list = all.list(&ListParams::default()).await;
+        let list = all.list_leniently(&ListParams::default()).await;
         Ok(list.context("list the nodes")?.items)
     }
 
@@ -236,7 +237,7 @@ impl Test<'_> {
         if dns_servers.is_empty() {
             let services = Api::<Service>::namespaced(self.agents.client().clone(), NAMESPACE_SYSTEM);
             let other = services
-                .get_opt("kube-dns")
+                .get_leniently("kube-dns")
                 .await
                 .context("get the Service kube-dns")?;
             dns_servers.extend(other.iter().flat_map(service::cluster_ips));

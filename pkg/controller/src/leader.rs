@@ -3,8 +3,8 @@
 
 use futures::future::BoxFuture;
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::Context;
 use svcnet_runtime::leader::{Candidate, Timing};
-use svcnet_runtime::{Context, Informers};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
@@ -68,7 +68,7 @@ impl LeaderTerm {
     fn new(config: &Config, companion: Option<Companion>, context: &Context) -> anyhow::Result<Self> {
         let stop = context.shutdown.child_token();
         let context = Context {
-            informers: Informers::new(context.client.clone(), None, stop.clone()),
+            informers: context.informers.without_journal(stop.clone()),
             shutdown: stop.clone(),
             ..context.clone()
         };

@@ -4,8 +4,10 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::core::Request;
 use serde_json::{Value, json};
 use svcnet_runtime::informer::Watched;
+use svcnet_runtime::lenient;
 
 /// A condition that has just changed. In a patch, a missing reason or message removes the current one.
 pub(crate) fn condition(type_: &str, status: &str, reason: Option<&str>, message: Option<&str>) -> Value {
@@ -20,8 +22,7 @@ pub(crate) async fn patch_status<K: Watched>(
     name: &str,
     patch: Value,
 ) -> Result<K, kube::Error> {
-    api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch))
-        .await
+    send_patch(api, name, Some("status"), Patch::Strategic(patch)).await
 }
 
 /// Replaces lists as a whole, where [`patch_status`] merges their elements.
@@ -30,13 +31,26 @@ pub(crate) async fn merge_status<K: Watched>(
     name: &str,
     patch: Value,
 ) -> Result<K, kube::Error> {
-    api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch))
-        .await
+    send_patch(api, name, Some("status"), Patch::Merge(patch)).await
 }
 
 pub(crate) async fn merge<K: Watched>(api: &Api<K>, name: &str, patch: Value) -> Result<K, kube::Error> {
-    api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
-        .await
+    send_patch(api, name, None, Patch::Merge(patch)).await
+}
+
+/// The response also has the fields that other clients wrote, so it is decoded as the watch does.
+async fn send_patch<K: Watched>(
+    api: &Api<K>,
+    name: &str,
+    subresource: Option<&str>,
+    patch: Patch<Value>,
+) -> Result<K, kube::Error> {
+    let (collection, params) = (Request::new(api.resource_url()), PatchParams::default());
+    let request = match subresource {
+        Some(subresource) => collection.patch_subresource(subresource, name, &params, &patch),
+        None => collection.patch(name, &params, &patch),
+    };
+    lenient::request(&api.clone().into_client(), request).await
 }
 
 /// Deletes this object, but not another one with the same name. Ignores that it may already be deleted.

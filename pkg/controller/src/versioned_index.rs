@@ -106,6 +106,11 @@ impl<V> VersionedIndex<V> {
         self.index.is_synced()
     }
 
+    /// See [`Index::is_unknown`].
+    pub(crate) fn is_unknown(&self, key: &ObjectKey) -> bool {
+        self.index.is_unknown(key)
+    }
+
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<(&Version, &V)> {
         let entry = self.index.get(key)?;
         Some((&entry.version, &entry.value))

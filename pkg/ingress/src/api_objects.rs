@@ -8,6 +8,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{DynamicObject, ListParams};
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::lenient::Lenient as _;
 
 use crate::report::Objects;
 use crate::{NAMESPACE, gateway_view as gateway, view};
@@ -16,16 +17,19 @@ impl Objects {
     /// Adds the Ingresses, and the settings that apply to them.
     pub async fn read_ingresses(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
         let all = ListParams::default();
-        for class in Api::<IngressClass>::all(client.clone()).list(&all).await? {
+        for class in Api::<IngressClass>::all(client.clone())
+            .list_leniently(&all)
+            .await?
+        {
             self.add_class(&class);
         }
         for config in Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE)
-            .list(&all)
+            .list_leniently(&all)
             .await?
         {
             self.add_config(&config);
         }
-        for ingress in Api::<Ingress>::all(client.clone()).list(&all).await? {
+        for ingress in Api::<Ingress>::all(client.clone()).list_leniently(&all).await? {
             self.add_ingress(&ingress);
         }
         Ok(())
@@ -34,11 +38,14 @@ impl Objects {
     /// Adds what requests may lead to: Services, routes of the Gateway API, and the Secrets and ConfigMaps that are referred to.
     pub async fn read_backends(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
         let all = ListParams::default();
-        for service in Api::<Service>::all(client.clone()).list(&all).await? {
+        for service in Api::<Service>::all(client.clone()).list_leniently(&all).await? {
             let key = ObjectKey::of(&service.metadata);
             self.view.services.set(key, Some(view::Service::of(&service)));
         }
-        for slice in Api::<EndpointSlice>::all(client.clone()).list(&all).await? {
+        for slice in Api::<EndpointSlice>::all(client.clone())
+            .list_leniently(&all)
+            .await?
+        {
             let key = ObjectKey::of(&slice.metadata);
             self.view.slices.set(key, view::Slice::of(&slice));
         }
@@ -64,13 +71,13 @@ impl Objects {
     /// Reads the kinds of the Gateway API that the API serves.
     async fn read_gateways(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
         let (all, view) = (ListParams::default(), &mut self.view.gateway);
-        for namespace in Api::<Namespace>::all(client.clone()).list(&all).await? {
+        for namespace in Api::<Namespace>::all(client.clone()).list_leniently(&all).await? {
             let key = ObjectKey::of(&namespace.metadata);
             view.namespaces.set(key, Some(gateway::labels(&namespace)));
         }
         for resource in gateway::View::resources() {
             let objects = Api::<DynamicObject>::all_with(client.clone(), &resource.into());
-            match objects.list(&all).await {
+            match objects.list_leniently(&all).await {
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 objects => objects?.iter().for_each(|object| view.add(resource, object)),
             }

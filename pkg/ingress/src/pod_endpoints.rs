@@ -8,6 +8,7 @@ use kube::api::ListParams;
 use svcnet_api::read::endpoint_slice;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::LABEL_SERVICE_NAME;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{Change, Context, Index, Scope};
 use tokio::sync::mpsc::Receiver;
 
@@ -49,7 +50,7 @@ impl PodEndpoints {
         for service in services.difference(&self.services) {
             let listed = Api::<EndpointSlice>::namespaced(client.clone(), &service.namespace);
             let labels = ListParams::default().labels(&format!("{LABEL_SERVICE_NAME}={}", service.name));
-            for slice in listed.list(&labels).await? {
+            for slice in listed.list_leniently(&labels).await? {
                 self.slices.set(ObjectKey::of(&slice.metadata), Some(slice));
             }
         }

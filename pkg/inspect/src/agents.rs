@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_api::read::pod;
 use svcnet_api::types::Pod;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::reason;
 use svcnet_websocket::port_forward::{self, Side};
 use tokio::net::TcpStream;
@@ -171,7 +172,7 @@ impl Agents {
             .is_none_or(|known| known.listed.elapsed() > PODS_TTL)
         {
             let api = Api::<Pod>::namespaced(self.client.clone(), NAMESPACE);
-            let listed = api.list(&ListParams::default().labels(SELECTOR)).await;
+            let listed = api.list_leniently(&ListParams::default().labels(SELECTOR)).await;
             let mut pods = listed.map(|list| list.items).unwrap_or_default();
             // During a rollout, the last one of a node counts.
             pods.sort_by_key(|pod| {

@@ -19,6 +19,7 @@ use svcnet_api::read::node;
 use svcnet_files::PRIVATE;
 use svcnet_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_netlink::netns::NetNs;
+use svcnet_runtime::lenient::Lenient as _;
 
 use crate::names::{LabName, Member, NameError, NodeId, Stack};
 use crate::plan::{LabPlan, NodePlan};
@@ -398,7 +399,9 @@ pub fn wait_for_api(dir: &LabDir, nodes: &[NodeId], deadline: Instant) -> anyhow
 
 fn unready_nodes(dir: &LabDir, nodes: &[NodeId]) -> anyhow::Result<Vec<NodeId>> {
     let known = request(dir, async |client| {
-        Api::<Node>::all(client).list(&ListParams::default()).await
+        Api::<Node>::all(client)
+            .list_leniently(&ListParams::default())
+            .await
     })?;
     let is_ready = |node: &Node| node::is_ready(node) && !node::pod_cidrs(node).is_empty();
     let ready = |id: &NodeId| {

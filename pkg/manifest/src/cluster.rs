@@ -15,6 +15,7 @@ use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{
     DEFAULT_SERVICE_CIDR_NAME, LABEL_SERVICE_NAME, NAMESPACE_METALLB, NAMESPACE_SYSTEM,
 };
+use svcnet_runtime::lenient::Lenient as _;
 
 use crate::crds;
 use crate::distribution::Distribution;
@@ -63,16 +64,19 @@ impl Cluster {
     pub async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
         let all = ListParams::default();
         let version = client.apiserver_version().await?.git_version;
-        let nodes = Api::<Node>::all(client.clone()).list(&all).await?.items;
+        let nodes = Api::<Node>::all(client.clone()).list_leniently(&all).await?.items;
         let cidr = Api::<ServiceCIDR>::all(client.clone());
         let services = unless_missing(cidr.get(DEFAULT_SERVICE_CIDR_NAME).await)?;
         let system: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
         let kubeadm = unless_missing(system.get("kubeadm-config").await)?;
         let system: Api<Service> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
-        let dns = system.list(&all.clone().labels("k8s-app=kube-dns")).await?.items;
+        let dns = system
+            .list_leniently(&all.clone().labels("k8s-app=kube-dns"))
+            .await?
+            .items;
         let default: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
         let of_servers = all.clone().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
-        let servers = default.list(&of_servers).await?.items;
+        let servers = default.list_leniently(&of_servers).await?.items;
         let mut crds = Vec::new();
         for name in crds::names().chain(gateway_api::names()) {
             let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");

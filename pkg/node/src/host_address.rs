@@ -17,6 +17,7 @@ use svcnet_netlink::underlay::{self, Choice};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::Component;
 use svcnet_runtime::backoff::{Backoff, keep_trying};
+use svcnet_runtime::lenient::Lenient as _;
 
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -51,7 +52,7 @@ pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice
 pub async fn server_on_another_link(client: &kube::Client, own: IpAddr) -> Option<IpAddr> {
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
     let servers = ListParams::default().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
-    let slices = tokio::time::timeout(API_TIMEOUT, slices.list(&servers)).await;
+    let slices = tokio::time::timeout(API_TIMEOUT, slices.list_leniently(&servers)).await;
     let slices = slices.ok()?.ok()?.items;
     let endpoints = slices.iter().flat_map(endpoint_slice::endpoints);
     let servers: Vec<IpAddr> = endpoints.flat_map(|endpoint| endpoint.addresses()).collect();

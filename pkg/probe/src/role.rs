@@ -12,6 +12,7 @@ use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::CONDITION_POD_NETWORK;
 use svcnet_firewall::{Flow, Leftover, leftovers};
 use svcnet_netlink::probe_source::ProbeSource;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::shared_address::SharedAddress;
 use svcnet_runtime::{Change, Component, Context, Health, NodeCondition, NodePart, Scope, one_node};
 use tokio::sync::{mpsc, watch};
@@ -235,7 +236,7 @@ impl State {
             return Some(None);
         }
         let services = Api::<Service>::namespaced(self.client.clone(), "default");
-        match timeout(API_TIMEOUT, services.get_opt("kubernetes")).await {
+        match timeout(API_TIMEOUT, services.get_leniently("kubernetes")).await {
             Ok(Ok(service)) => Some(service.as_ref().and_then(address)),
             Ok(Err(kube::Error::Api(_))) => Some(None),
             Ok(Err(_)) | Err(_) => None,

@@ -8,7 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use http::Uri;
+use http_body_util::BodyExt as _;
+use hyper::body::{Bytes, Incoming};
 use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveServerName};
 use hyper_util::client::legacy::connect::HttpConnector;
 use kube::client::{Body, ConfigExt};
@@ -20,10 +23,11 @@ use tower::ServiceBuilder;
 use crate::clock::ServerVerifier;
 use crate::identity::ClientIdentity;
 use crate::kubeconfig;
+use crate::nesting::NestingLimit;
 use crate::resolve::Resolver;
 use crate::servers::{self, AnyServer};
 use crate::token_file::TokenFile;
-use crate::transport::Transport;
+use crate::transport::{Transport, is_list_or_watch};
 
 /// TCP keepalive: a watch has to notice a cut cable or a power failure.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
@@ -133,8 +137,24 @@ fn from_config(
         // `as` and `as-groups` of the user.
         .layer(config.extra_headers_layer()?)
         .map_err(tower::BoxError::from)
-        .service_fn(move |request| transport.clone().send(request));
+        .service_fn(move |request| {
+            let limit = is_list_or_watch(&request).then(NestingLimit::default);
+            let response = transport.clone().send(request);
+            response.map_ok(|response| response.map(|body| limited(body, limit)))
+        });
     Ok(kube::Client::new(service, config.default_namespace))
+}
+
+fn limited(
+    body: Incoming,
+    mut limit: Option<NestingLimit>,
+) -> impl hyper::body::Body<Data = Bytes, Error = hyper::Error> {
+    body.map_frame(move |frame| {
+        frame.map_data(|chunk| {
+            let filtered = limit.as_mut().and_then(|limit| limit.filter(&chunk));
+            filtered.map_or(chunk, Bytes::from)
+        })
+    })
 }
 
 pub(crate) fn tcp() -> HttpConnector<Resolver> {

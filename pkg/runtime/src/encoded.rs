@@ -11,8 +11,10 @@ use kube::core::{ApiResource, DynamicResourceScope};
 use kube::runtime::watcher::{self, Event, watcher};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::lenient;
+use crate::undecodable::PLACEHOLDER_VERSION;
 use crate::whole_object::dynamic_resource;
 
 /// An object in JSON.
@@ -25,7 +27,22 @@ pub(crate) struct Encoded {
 
 impl Encoded {
     pub(crate) fn decode<K: DeserializeOwned>(&self) -> Result<K, serde_json::Error> {
-        serde_json::from_str(&self.json)
+        lenient::from_str(&self.json)
+    }
+
+    /// An object with nothing but the identity of this one, for when it cannot be decoded.
+    pub(crate) fn placeholder<K: DeserializeOwned>(&self) -> Option<K> {
+        serde_json::from_str(&self.identity()).ok()
+    }
+
+    fn identity(&self) -> String {
+        let object: Value = serde_json::from_str(&self.json).unwrap_or_default();
+        let metadata = &object["metadata"];
+        let identity = json!({"metadata": {
+            "namespace": metadata["namespace"].as_str(), "name": metadata["name"].as_str(),
+            "uid": metadata["uid"].as_str(), "resourceVersion": PLACEHOLDER_VERSION,
+        }});
+        identity.to_string()
     }
 }
 

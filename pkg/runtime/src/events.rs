@@ -1,7 +1,8 @@
 //! Kubernetes Events, which report to users what a role did or could not do. `kubectl describe` shows them.
 //!
 //! Roles do not wait for them. An Event is lost if the queue is full, if the server rejects it, or if the server is down for some
-//! seconds. A repeated Event increments the count of the first one.
+//! seconds. A repeated Event increments the count of the first one. Each object gets a burst of 25 Events of each type, and then one
+//! every five minutes.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,8 +18,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::create;
+use crate::event_limit::EventLimit;
 
 /// Events waiting to be written. When an ingress starts, there may be one for each Ingress.
 const QUEUE_LENGTH: usize = 4096;
@@ -108,8 +111,11 @@ impl Notices {
             node,
             counts: HashMap::new(),
         };
+        let mut limit = EventLimit::default();
         while let Some(notice) = self.queue.recv().await {
-            writer.write(&notice).await;
+            if limit.allows(&notice.about, notice.is_warning, Instant::now()) {
+                writer.write(&notice).await;
+            }
         }
     }
 
@@ -150,7 +156,7 @@ impl Writer {
         let name = event["metadata"]["name"].as_str().unwrap_or_default().to_string();
         let path = Event::url_path(&(), event["metadata"]["namespace"].as_str());
         if let Some(count) = self.counts.get(&name) {
-            let again = json!({"count": count + 1, "lastTimestamp": now});
+            let again = json!({"count": count.saturating_add(1), "lastTimestamp": now});
             match self.patch(&path, &name, again).await {
                 // The server deletes Events after a while.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
@@ -298,6 +304,8 @@ mod tests {
         assert_eq!(event["source"], json!({"component": "svcnet-test", "host": "n1"}));
         assert_eq!(event["type"], "Warning");
         assert_eq!(report(&stored, 1).await, 1, "the server deleted it");
+        stored.lock().unwrap().clear();
+        assert_eq!(report(&stored, 100).await, 25, "the rate is limited");
     }
 
     #[test]

@@ -10,10 +10,12 @@ use kube::Resource;
 use svcnet_api::types::ObjectKey;
 
 use crate::Change;
+use crate::undecodable::is_placeholder;
 
 impl<K: Resource> Change<K> {
     /// The change as one update an object, `None` for a deleted one. After a relist, `known` objects that are missing
-    /// from the list come first, so that their addresses and names are free for new objects.
+    /// from the list come first, so that their addresses and names are free for new objects. Undecodable objects
+    /// have no update.
     pub fn into_updates(
         self,
         known: impl IntoIterator<Item = ObjectKey>,
@@ -26,7 +28,10 @@ impl<K: Resource> Change<K> {
                 let listed: HashSet<ObjectKey> = objects.iter().map(key).collect();
                 let gone = known.into_iter().filter(|key| !listed.contains(key));
                 let mut updates: Vec<_> = gone.map(|key| (key, None)).collect();
-                updates.extend(objects.into_iter().map(|object| (key(&object), Some(object))));
+                let decoded = objects
+                    .into_iter()
+                    .filter(|object| !is_placeholder(object.meta()));
+                updates.extend(decoded.map(|object| (key(&object), Some(object))));
                 updates
             }
         }
@@ -37,6 +42,8 @@ impl<K: Resource> Change<K> {
 #[derive(Debug, Clone)]
 pub struct Index<V> {
     entries: BTreeMap<ObjectKey, V>,
+    /// Objects that were undecodable in the last list.
+    undecodable: HashSet<ObjectKey>,
     synced: bool,
 }
 
@@ -52,6 +59,7 @@ impl<V> Default for Index<V> {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
+            undecodable: HashSet::new(),
             synced: false,
         }
     }
@@ -78,12 +86,35 @@ impl<V: PartialEq> Index<V> {
         K: Resource,
     {
         self.synced |= matches!(change, Change::Reset(_));
-        let updates = change.into_updates(self.entries.keys().cloned());
+        let mut undecodable = HashSet::new();
+        if let Change::Reset(objects) = &change {
+            let placeholders = objects
+                .iter()
+                .map(|object| object.meta())
+                .filter(|meta| is_placeholder(meta));
+            undecodable.extend(placeholders.map(ObjectKey::of));
+        }
+
+        let unknown = self
+            .undecodable
+            .iter()
+            .filter(|key| !self.entries.contains_key(key));
+        let updates = change.into_updates(self.entries.keys().chain(unknown).cloned());
         let changed = updates.into_iter().filter_map(|(key, object)| {
             let entry = object.and_then(|object| reduce(&object, self.entries.get(&key)));
-            self.set(key, entry)
+            // What depends on an unknown object was left alone, so the end of that state is an update even without an entry.
+            let resolved = self.undecodable.remove(&key).then(|| key.clone());
+            let update = self.set(key, entry);
+            update.or_else(|| {
+                resolved
+                    .filter(|key| !self.entries.contains_key(key))
+                    .map(|key| Update { key, old: None })
+            })
         });
-        changed.collect()
+        let changed = changed.collect();
+
+        self.undecodable.extend(undecodable);
+        changed
     }
 
     /// Replaces an entry. `None` if nothing changed.
@@ -103,6 +134,11 @@ impl<V> Index<V> {
     /// Whether a complete list has arrived: before that, a missing object may just be late.
     pub fn is_synced(&self) -> bool {
         self.synced
+    }
+
+    /// Whether the object exists, but has never been decoded. What depends on it must not be deleted.
+    pub fn is_unknown(&self, key: &ObjectKey) -> bool {
+        self.undecodable.contains(key) && !self.entries.contains_key(key)
     }
 
     pub fn get(&self, key: &ObjectKey) -> Option<&V> {

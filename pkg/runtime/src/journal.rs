@@ -19,6 +19,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use svcnet_files::PRIVATE;
 
+use crate::lenient;
+
 /// Outdated lines that are allowed in addition to twice the number of objects.
 const OUTDATED_LINES_MAX: usize = 2000;
 
@@ -48,7 +50,7 @@ impl Journal {
         Ok(Some(
             lines
                 .values()
-                .filter_map(|json| serde_json::from_str(json).ok())
+                .filter_map(|json| lenient::from_str(json).ok())
                 .collect(),
         ))
     }

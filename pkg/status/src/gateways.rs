@@ -7,13 +7,14 @@ use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::gateway::GROUP;
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::lenient::Lenient as _;
 
 /// None where the API does not serve Gateways, or not to this user.
 pub(crate) async fn certificate_problems(client: &kube::Client) -> Vec<String> {
     let gateways =
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, "v1", "Gateway"), "gateways");
     let listed = Api::<DynamicObject>::all_with(client.clone(), &gateways);
-    let listed = listed.list(&ListParams::default()).await;
+    let listed = listed.list_leniently(&ListParams::default()).await;
     let gateways = listed.map(|list| list.items).unwrap_or_default();
     gateways.iter().flat_map(problems_of).collect()
 }

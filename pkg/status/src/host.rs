@@ -9,6 +9,7 @@ use svcnet_join::LeftoverToken;
 use svcnet_overlay::{Checksums, OverlayStatus};
 use svcnet_probe::Facts as Probes;
 use svcnet_runtime::refusals::{self, Refused};
+use svcnet_runtime::undecodable::{self, Undecodable};
 use svcnet_runtime::{Status, ops, reported};
 
 use crate::count;
@@ -22,6 +23,7 @@ pub struct HostStatus {
     pub(crate) overlay: Option<OverlayStatus>,
     /// Kinds that the agent may not watch, and why.
     pub(crate) refused_watches: Option<Refused>,
+    pub(crate) undecodable: Undecodable,
     pub(crate) probes: Option<Probes>,
     /// Why no more pods can start here.
     pub(crate) no_pod_address: Option<String>,
@@ -67,6 +69,7 @@ impl HostStatus {
             problem,
             overlay: reported(&roles, "overlay"),
             refused_watches: reported(&roles, refusals::COMPONENT),
+            undecodable: reported(&roles, undecodable::COMPONENT).unwrap_or_default(),
             probes: reported(&roles, "probe"),
             no_pod_address: reported::<svcnet_cni::Facts>(&roles, "cni").and_then(|facts| facts.exhausted),
             leftover_token: token.and_then(|token| token.note(Timestamp::now())),
@@ -93,6 +96,7 @@ impl HostStatus {
                 .refused_watches
                 .as_ref()
                 .is_none_or(|refused| refused.0.is_empty())
+            && self.undecodable.0.is_empty()
             && self.probes.as_ref().is_none_or(packets_pass)
             && self.no_pod_address.is_none()
     }
@@ -141,6 +145,9 @@ impl fmt::Display for HostStatus {
         let refused = self.refused_watches.iter();
         for refusal in refused.flat_map(|refused| refused.0.values()) {
             writeln!(f, "API: {refusal}")?;
+        }
+        for message in self.undecodable.messages() {
+            writeln!(f, "API: {message}")?;
         }
         if let Some(probes) = &self.probes {
             write_probes(f, probes)?;

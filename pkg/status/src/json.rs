@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::refusals::Refused;
+use svcnet_runtime::undecodable::Undecodable;
 
 use crate::cluster::ClusterStatus;
 use crate::cluster_findings::ClusterFindings;
@@ -42,6 +43,9 @@ struct Host<'a> {
     /// Kinds that the agent may not watch, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     refused_watches: Option<&'a Refused>,
+    /// Objects that the agent cannot decode, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    undecodable_objects: Option<&'a Undecodable>,
     /// A full disk, and pods without their network.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     losses: &'a [String],
@@ -111,6 +115,7 @@ fn of_host<'a>(host: &'a HostStatus, cluster: &'a ClusterStatus) -> Host<'a> {
             missing_operations: proxy.missing_operations.as_ref().ok().copied(),
         }),
         refused_watches: host.refused_watches.as_ref(),
+        undecodable_objects: Some(&host.undecodable).filter(|objects| !objects.0.is_empty()),
         losses: &cluster.missing_resources,
     }
 }

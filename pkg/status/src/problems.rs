@@ -58,6 +58,7 @@ pub(crate) fn of_agent(node: &str, report: &NodeReport) -> Vec<Problem> {
     }
     let refused = host.refused_watches.iter().flat_map(|refused| refused.0.values());
     faults.extend(refused.map(ToString::to_string));
+    faults.extend(host.undecodable.messages());
     if let Some(probes) = &host.probes {
         faults.extend(probes.faults.iter().map(ToString::to_string));
         let leftovers = probes.leftovers.iter().filter(|leftover| leftover.breaks);

@@ -12,6 +12,7 @@ use futures::{AsyncBufReadExt as _, StreamExt as _};
 use serde_json::Value;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::{Fields as _, meta};
+use svcnet_runtime::lenient::{self, limit_nesting};
 use svcnet_runtime::reason;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -172,13 +173,14 @@ impl Watch {
             let request = self.request(&query, ("resourceVersion", &revision))?;
             let mut lines = std::pin::pin!(self.client.request_stream(request).await?.lines());
             while let Some(line) = lines.next().await {
-                let mut event: Value = serde_json::from_str(&line?)?;
+                let mut event: Value = serde_json::from_str(&limit_nesting(&line?))?;
                 let object = event["object"].take();
                 revision = object["metadata"].text("resourceVersion").to_string();
                 match event.text("type") {
                     "ADDED" | "MODIFIED" => {
-                        let (key, object) = self.decode(object)?;
-                        self.update(|listing| _ = listing.objects.insert(key, object));
+                        if let (key, Some(object)) = self.decode(object) {
+                            self.update(|listing| _ = listing.objects.insert(key, object));
+                        }
                     }
                     "DELETED" => self.update(|listing| _ = listing.objects.remove(&key(&object))),
                     "ERROR" if object.number("code") == 410 => return Ok(()),
@@ -195,10 +197,14 @@ impl Watch {
         let (mut objects, mut position) = (BTreeMap::new(), String::new());
         loop {
             let request = self.request(&format!("limit={PAGE_LENGTH}"), ("continue", &position))?;
-            let mut page: Value = serde_json::from_str(&self.client.request_text(request).await?)?;
+            let text = self.client.request_text(request).await?;
+            let mut page: Value = serde_json::from_str(&limit_nesting(&text))?;
             for item in page["items"].as_array_mut().into_iter().flatten() {
-                let (key, object) = self.decode(item.take())?;
-                objects.insert(key, object);
+                let (key, object) = self.decode(item.take());
+                let last_good = || self.shared.lock().listings[self.place].objects.get(&key).cloned();
+                if let Some(object) = object.or_else(last_good) {
+                    objects.insert(key, object);
+                }
             }
             position = page["metadata"].text("continue").to_string();
             if position.is_empty() {
@@ -215,12 +221,16 @@ impl Watch {
         http::Request::get(format!("{}?{query}&{name}={value}", self.kind.path)).body(Vec::new())
     }
 
-    fn decode(&self, mut object: Value) -> serde_json::Result<(ObjectKey, Object)> {
+    /// An undecodable object keeps its last good state. The agents report it.
+    fn decode(&self, mut object: Value) -> (ObjectKey, Option<Object>) {
         // Half of an object's memory.
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.remove("managedFields");
         }
-        Ok((key(&object), (self.kind.decode)(&object.to_string())?))
+        (
+            key(&object),
+            lenient::decode(&object.to_string(), self.kind.decode).ok(),
+        )
     }
 
     fn update(&self, change: impl FnOnce(&mut Listing)) {

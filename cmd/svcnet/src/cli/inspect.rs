@@ -13,6 +13,7 @@ use svcnet_api::types::Pod;
 use svcnet_inspect::{AskError, NoParameters, ask_local};
 use svcnet_proxy::inspect;
 use svcnet_proxy::inspect::answers::{self, RulesetQuestion, ServicesQuestion};
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
 
 use super::exit_code;
@@ -108,7 +109,7 @@ impl ProxyOf {
             return Ok(None);
         };
         let nodes = Api::<Node>::all(agents.client().clone());
-        let Ok(nodes) = ask(&kubeconfig, nodes.list(&ListParams::default())).await else {
+        let Ok(nodes) = ask(&kubeconfig, nodes.list_leniently(&ListParams::default())).await else {
             return Ok(None);
         };
         let Some(node) = node_of_this_host(&nodes.items) else {
@@ -210,7 +211,9 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
 async fn pods(of: &ProxyOf) -> anyhow::Result<Vec<Pod>> {
     let (client, kubeconfig) = of.client().await?;
     let api = Api::<Pod>::all(client);
-    Ok(ask(&kubeconfig, api.list(&ListParams::default())).await?.items)
+    Ok(ask(&kubeconfig, api.list_leniently(&ListParams::default()))
+        .await?
+        .items)
 }
 
 /// Why a Service has no frontends to show.
@@ -219,7 +222,7 @@ async fn why_not_shown(of: &ProxyOf, key: &str) -> anyhow::Result<String> {
     let (namespace, name) = key.split_once('/').unwrap_or_default();
     // The agent of another Kubernetes may list Services, but not get them.
     let named = ListParams::default().fields(&format!("metadata.namespace={namespace},metadata.name={name}"));
-    let found = ask(&kubeconfig, Api::<Service>::all(client).list(&named)).await?;
+    let found = ask(&kubeconfig, Api::<Service>::all(client).list_leniently(&named)).await?;
     Ok(match found.items.first().map(svcnet_proxy::view::Service::new) {
         None => format!("Service {key} not found; for another namespace write NAMESPACE/NAME"),
         Some(Err(skipped)) => format!("the proxy ignores the Service {key}: {skipped}"),

@@ -140,6 +140,13 @@ impl AddressController {
             .take(change, |service| Some(service::cluster_ips(service).collect()));
         let is_changed = !updates.is_empty();
         for Update { key, old } in updates {
+            if old.is_none() && self.services.get(&key).is_none() {
+                // An undecodable Service was deleted, so only its IPAddresses identify its addresses.
+                let recorded = self.addresses.iter().map(|(_, recorded)| recorded);
+                for recorded in recorded.filter(|recorded| recorded.service.as_ref() == Some(&key)) {
+                    mark(Key::Address(recorded.address));
+                }
+            }
             for address in old.into_iter().flatten() {
                 remove_member(&mut self.holders, &address, &key);
                 mark(Key::Address(address));
@@ -203,6 +210,10 @@ impl Controller for AddressController {
             Key::Address(address) => {
                 let holder = self.holders.get(address).and_then(BTreeSet::first);
                 let recorded = self.addresses.get(&ObjectKey::new("", address.to_string()));
+                let service = recorded.and_then(|(_, recorded)| recorded.service.as_ref());
+                if service.is_some_and(|service| self.services.is_unknown(service)) {
+                    return None;
+                }
                 desired::address(*address, holder, recorded)
             }
             Key::Cidr(key) => {

@@ -355,6 +355,10 @@ impl Controller for EndpointsController {
     }
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
+        if self.services.is_unknown(key) || self.endpoints.is_unknown(key) {
+            return None;
+        }
+
         let desired = self.desired(key);
         self.report_hints(key, &desired);
         let ops = plan::plan(key, &desired, &self.observed(key));

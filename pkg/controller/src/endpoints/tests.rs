@@ -9,6 +9,32 @@ use super::*;
 use crate::endpoints::plan::Operation;
 use crate::versioned_index::Version;
 
+#[test]
+fn the_slices_of_an_undecodable_service_are_kept() {
+    let placeholder =
+        json!({"metadata": {"name": "web", "namespace": "ns", "uid": "u", "resourceVersion": "undecodable"}});
+    let placeholder: Arc<core::Service> = Arc::new(serde_json::from_value(placeholder).unwrap());
+    let labels =
+        json!({LABEL_SERVICE_NAME: "web", "endpointslice.kubernetes.io/managed-by": model::MANAGER_SELECTED});
+    let slice =
+        json!({"metadata": {"name": "web-1", "namespace": "ns", "labels": labels}, "addressType": "IPv4"});
+    let (mut world, key) = (World::new(), ObjectKey::new("ns", "web"));
+    world.hear(Event::Slice(Change::Apply(Arc::new(
+        serde_json::from_value(slice).unwrap(),
+    ))));
+
+    world.hear(Event::Service(Change::Reset(vec![placeholder.clone()])));
+    assert_eq!(world.controller.plan(&key), None);
+
+    world.marked.clear();
+    world.hear(Event::Service(Change::Delete(placeholder)));
+    assert_eq!(world.marked, std::slice::from_ref(&key));
+    assert_eq!(
+        world.controller.plan(&key).unwrap().to_string(),
+        "delete slice web-1"
+    );
+}
+
 /// The controller against a server that answers at once.
 struct World {
     controller: EndpointsController,

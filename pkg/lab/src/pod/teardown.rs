@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use svcnet_api::types::Pod;
 use svcnet_kubelet::cni;
 use svcnet_netlink::netns::{self, NetNs};
+use svcnet_runtime::lenient::Lenient as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cleanup_record::CleanupRecord;
@@ -90,7 +91,7 @@ async fn drain(client: &kube::Client, record: &CleanupRecord) {
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), &record.namespace);
     let deadline = Instant::now() + WITHDRAWAL_TIMEOUT;
     while Instant::now() < deadline {
-        let listed = timeout(SERVER_TIMEOUT, slices.list(&ListParams::default())).await;
+        let listed = timeout(SERVER_TIMEOUT, slices.list_leniently(&ListParams::default())).await;
         let Ok(Ok(listed)) = listed else { return };
         let mut endpoints = listed
             .items

@@ -3,8 +3,10 @@
 //! One task owns the controller's state, so there are no locks. Plans are applied concurrently, for several keys at a
 //! time.
 
+mod deadlines;
 mod queue;
 
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::future::Future;
 use std::hash::Hash;
@@ -18,15 +20,18 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use self::queue::Queue;
+pub use self::deadlines::Deadlines;
+use self::queue::{Attempt, Queue};
 use crate::events::Recorder;
 use crate::informer::Watched;
-use crate::{Change, Informers, Scope};
+use crate::{Change, Informers, Scope, reason};
 
 /// Keys whose plans are applied at the same time.
 const PARALLEL: usize = 16;
-/// Changes observed before the loop returns to its queue.
+/// Changes observed, or keys planned, before the loop turns to its other work.
 const BURST: usize = 256;
+/// Consecutive failures of a key before a warning. The first ones are usually conflicts with other writers.
+const FAILURES_BEFORE_WARNING: u32 = 4;
 
 /// Queues a key for planning.
 pub type Mark<'a, K> = &'a mut dyn FnMut(K);
@@ -54,6 +59,7 @@ pub trait Controller: Send + 'static {
     ) -> impl Future<Output = Result<(), kube::Error>> + Send;
     /// Marks the keys whose plans depend on the controller's state that the last plan changed.
     fn mark_dependents(&mut self, _mark: Mark<'_, Self::Key>) {}
+    /// Keys that the periodic call marks keep their back-off if they are failing.
     fn tick(&mut self, _now: Instant, _mark: Mark<'_, Self::Key>) {}
     /// When [`tick`](Self::tick) is due before its interval ends.
     fn next_tick(&self) -> Option<Instant> {
@@ -101,18 +107,19 @@ pub async fn run<C: Controller>(
     let mut ticks = tokio::time::interval(C::PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut is_reported = false;
+    let mut warned = HashSet::new();
     loop {
         if controller.is_synced() {
             if !is_reported {
                 is_reported = synced.send(C::NAME).await.is_ok();
             }
-            while active.len() < PARALLEL
-                && let Some(key) = queue.take(Instant::now())
-            {
+            for _ in 0..BURST {
+                let next = (active.len() < PARALLEL).then(|| queue.take(Instant::now()));
+                let Some(key) = next.flatten() else { break };
                 let plan = controller.plan(&key);
                 controller.mark_dependents(&mut |key| queue.add(key));
                 let Some(plan) = plan else {
-                    queue.done(key, false, Instant::now());
+                    finish::<C>(key, &Ok(()), &mut queue, &mut warned);
                     continue;
                 };
                 tracing::debug!(controller = C::NAME, object = %key, plan = %plan, "applying");
@@ -126,10 +133,13 @@ pub async fn run<C: Controller>(
             metrics::gauge!("svcnet_controller_queue_depth", "controller" => C::NAME)
                 .set(depth(queue.depth()));
         }
+
+        let has_work = controller.is_synced() && queue.depth() > 0 && active.len() < PARALLEL;
         let retry: OptionFuture<_> = queue.next_due().map(tokio::time::sleep_until).into();
         let early: OptionFuture<_> = controller.next_tick().map(tokio::time::sleep_until).into();
         tokio::select! {
             () = shutdown.cancelled() => return,
+            () = tokio::task::yield_now(), if has_work => {}
             Some(event) = events.next() => {
                 let mut mark = |key| queue.add(key);
                 controller.observe(event, &mut mark);
@@ -138,26 +148,73 @@ pub async fn run<C: Controller>(
                     controller.observe(event, &mut mark);
                 }
             }
-            Some((key, stored, result)) = active.next() => {
-                for event in stored {
-                    controller.observe(event, &mut |key| queue.add(key));
-                }
-                let label = if result.is_ok() { "applied" } else { "failed" };
-                metrics::counter!("svcnet_controller_reconciles_total", "controller" => C::NAME, "result" => label)
-                    .increment(1);
-                if let Err(error) = &result {
-                    if !matches!(error, kube::Error::Api(status) if status.code < 500) {
-                        controller.server_failed(Instant::now());
-                    }
-                    // A conflict with another writer, or a server that is down, which the watch logs.
-                    tracing::debug!(controller = C::NAME, object = %key, reason = %error, "cannot apply, retrying");
-                }
-                queue.done(key, result.is_err(), Instant::now());
+            Some(applied) = active.next() => {
+                observe_result(&mut controller, applied, &mut queue, &mut warned);
             }
-            Some(()) = retry => {}
+            // A deadline that stayed in place while no worker is free would fire again immediately.
+            Some(()) = retry => queue.release_due(Instant::now()),
             Some(()) = early => controller.tick(Instant::now(), &mut |key| queue.add(key)),
-            now = ticks.tick() => controller.tick(now, &mut |key| queue.add(key)),
+            now = ticks.tick() => controller.tick(now, &mut |key| queue.add_unless_failing(key)),
         }
+    }
+}
+
+fn observe_result<C: Controller>(
+    controller: &mut C,
+    (key, stored, result): Applied<C>,
+    queue: &mut Queue<C::Key>,
+    warned: &mut HashSet<C::Key>,
+) {
+    for event in stored {
+        controller.observe(event, &mut |marked| {
+            // What a failed plan reports about itself must not bypass its back-off.
+            if result.is_ok() || marked != key {
+                queue.add(marked);
+            }
+        });
+    }
+
+    let label = if result.is_ok() { "applied" } else { "failed" };
+    metrics::counter!("svcnet_controller_reconciles_total", "controller" => C::NAME, "result" => label)
+        .increment(1);
+    if let Err(error) = &result
+        && !matches!(error, kube::Error::Api(status) if status.code < 500)
+    {
+        controller.server_failed(Instant::now());
+    }
+    finish::<C>(key, &result, queue, warned);
+}
+
+/// Schedules the retry of a failed key. Logs a lasting failure once, and its end.
+fn finish<C: Controller>(
+    key: C::Key,
+    result: &Result<(), kube::Error>,
+    queue: &mut Queue<C::Key>,
+    warned: &mut HashSet<C::Key>,
+) {
+    let Err(error) = result else {
+        if warned.remove(&key) {
+            tracing::info!(controller = C::NAME, object = %key, "the object no longer fails to reconcile");
+        }
+        queue.done(key, Attempt::Succeeded, Instant::now());
+        return;
+    };
+
+    let attempt = match error {
+        kube::Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 409 | 413 | 422) => {
+            Attempt::Refused
+        }
+        _ => Attempt::Failed,
+    };
+    let failures = queue.done(key.clone(), attempt, Instant::now());
+
+    // The watches log an unreachable server, once for all objects.
+    let has_response = matches!(error, kube::Error::Api(_) | kube::Error::SerdeError(_));
+    if has_response && failures >= FAILURES_BEFORE_WARNING && warned.insert(key.clone()) {
+        let reason = reason(error);
+        tracing::warn!(controller = C::NAME, object = %key, reason, "cannot reconcile the object, retrying with back-off");
+    } else {
+        tracing::debug!(controller = C::NAME, object = %key, reason = %error, "cannot apply, retrying");
     }
 }
 
@@ -182,3 +239,6 @@ fn apply<C: Controller>(
 fn depth(length: usize) -> f64 {
     length as f64
 }
+
+#[cfg(test)]
+mod tests;

@@ -60,8 +60,7 @@ impl Transport {
     }
 
     pub(crate) async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Incoming>, Error> {
-        // kube names the verb of each request.
-        if !matches!(request.extensions().get::<&str>(), Some(&("list" | "watch"))) {
+        if !is_list_or_watch(&request) {
             return self.http1.request(request).await;
         }
         let (parts, body) = request.into_parts();
@@ -97,6 +96,11 @@ impl Transport {
         });
         (shared.clone(), Some(shared.connected.clone().drop_guard()))
     }
+}
+
+pub(crate) fn is_list_or_watch(request: &Request<Body>) -> bool {
+    // kube names the verb of each request.
+    matches!(request.extensions().get::<&str>(), Some(&("list" | "watch")))
 }
 
 #[cfg(test)]

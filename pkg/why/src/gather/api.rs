@@ -12,6 +12,7 @@ use kube::Api;
 use kube::api::ListParams;
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use svcnet_runtime::lenient::Lenient as _;
 
 use super::balancing::{self, Balancing};
 use super::workloads;
@@ -70,13 +71,13 @@ pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Object
         Api::<Lease>::namespaced(client.clone(), NAMESPACE_NODE_LEASE),
     );
     let (services, slices, pods, nodes, told, policies, leases, balancing) = tokio::join!(
-        services.list(&all),
-        slices.list(&all),
-        pods.list(&all),
-        nodes.list(&all),
-        told.list(&events),
-        policies.list(&all),
-        leases.list(&all),
+        services.list_leniently(&all),
+        slices.list_leniently(&all),
+        pods.list_leniently(&all),
+        nodes.list_leniently(&all),
+        told.list_leniently(&events),
+        policies.list_leniently(&all),
+        leases.list_leniently(&all),
         balancing::read(client),
     );
     let lists = Lists {

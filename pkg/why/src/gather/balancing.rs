@@ -13,6 +13,7 @@ use svcnet_api::read::service;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_controller::{AddressObjects, MissingAddress, missing_addresses};
+use svcnet_runtime::lenient::Lenient as _;
 
 #[derive(Debug, Clone, Default)]
 pub struct Balancing {
@@ -40,11 +41,11 @@ pub async fn read(client: &kube::Client) -> Balancing {
         Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &statuses),
     );
     let (pools, advertisements, config_map, namespaces, statuses) = tokio::join!(
-        pools.list(&all),
-        advertisements.list(&all),
+        pools.list_leniently(&all),
+        advertisements.list_leniently(&all),
         maps.get_opt(CONFIG_MAP_NAME),
-        namespaces.list(&all),
-        statuses.list(&all)
+        namespaces.list_leniently(&all),
+        statuses.list_leniently(&all)
     );
     let statuses = statuses.map(|list| list.items).unwrap_or_default();
     Balancing {

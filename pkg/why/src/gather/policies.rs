@@ -15,6 +15,7 @@ use svcnet_netlink::{Rtnl, conntrack};
 use svcnet_policy::audit::Flow;
 use svcnet_policy::model::{ObjectKey, Policy, Protocol};
 use svcnet_policy::view::View;
+use svcnet_runtime::lenient::Lenient as _;
 
 #[derive(Debug)]
 pub struct PolicyObjects {
@@ -32,8 +33,11 @@ pub async fn policy_objects(client: &kube::Client) -> Result<PolicyObjects, kube
         Api::<Pod>::all(client.clone()),
         Api::<NetworkPolicy>::all(client.clone()),
     );
-    let (namespaces, pods, policies) =
-        tokio::try_join!(namespaces.list(&all), pods.list(&all), policies.list(&all))?;
+    let (namespaces, pods, policies) = tokio::try_join!(
+        namespaces.list_leniently(&all),
+        pods.list_leniently(&all),
+        policies.list_leniently(&all)
+    )?;
     let invalid = policies.items.iter().filter_map(|policy| {
         let key = ObjectKey::of(&policy.metadata);
         let error = Policy::parse(&key.namespace, policy).err()?;

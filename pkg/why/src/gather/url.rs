@@ -12,6 +12,7 @@ use svcnet_ingress::explain::Explanation;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::{CONTROLLER, NAMESPACE};
 use svcnet_policy::verdict::{ConnectionEnd, Verdict};
+use svcnet_runtime::lenient::Lenient as _;
 
 use crate::SourceArg;
 
@@ -63,9 +64,9 @@ impl Policies {
 /// `None` without an ingress, or without permission: only operators may be allowed to read policies.
 async fn read_policies(client: kube::Client) -> anyhow::Result<Option<Policies>> {
     let all = ListParams::default();
-    let pods = Api::<Pod>::all(client.clone()).list(&all).await?.items;
-    let namespaces = Api::<Namespace>::all(client.clone()).list(&all).await;
-    let policies = Api::<NetworkPolicy>::all(client).list(&all).await;
+    let pods = Api::<Pod>::all(client.clone()).list_leniently(&all).await?.items;
+    let namespaces = Api::<Namespace>::all(client.clone()).list_leniently(&all).await;
+    let policies = Api::<NetworkPolicy>::all(client).list_leniently(&all).await;
     let (Ok(namespaces), Ok(policies)) = (namespaces, policies) else {
         return Ok(None);
     };

@@ -8,6 +8,7 @@ use kube::api::ListParams;
 use kube::core::ApiResource;
 use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{ResourceName, WholeObject};
 
 use crate::cluster::{Cluster, namespace};
@@ -51,7 +52,7 @@ pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
     let (workloads, claims, events) = tokio::join!(
         futures::future::join_all(workloads),
         list(client, CLAIMS, only),
-        events.list(&all)
+        events.list_leniently(&all)
     );
     cluster.workloads = WORKLOADS
         .iter()
@@ -84,6 +85,6 @@ async fn list(client: &kube::Client, resource: ResourceName, only: Option<&str>)
         Some(namespace) => Api::<WholeObject>::namespaced_with(client.clone(), namespace, &resource),
         None => Api::<WholeObject>::all_with(client.clone(), &resource),
     };
-    let listed = objects.list(&ListParams::default()).await;
+    let listed = objects.list_leniently(&ListParams::default()).await;
     listed.ok().map(|list| list.items)
 }

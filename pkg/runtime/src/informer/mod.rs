@@ -1,8 +1,7 @@
 //! Watches each kind once for all roles of a process, and stores the last known objects on disk.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
-use std::convert::Infallible;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use crate::Health;
 use crate::encoded::{self, Encoded};
 use crate::journal::Journal;
-use crate::reason;
 use crate::refusals::ForbiddenWatches;
+use crate::undecodable::{self, Skipped};
 use crate::watch_failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_back};
 
 /// A watch blocks when a subscriber lags behind by this many changes.
@@ -30,7 +29,7 @@ const PAGE_LENGTH: u32 = 1000;
 
 #[derive(Debug, Clone)]
 pub enum Change<K> {
-    /// All existing objects.
+    /// All existing objects. Without a journal, undecodable ones are [placeholders](undecodable::is_placeholder).
     Reset(Vec<Arc<K>>),
     /// A new or changed object.
     Apply(Arc<K>),
@@ -106,6 +105,7 @@ pub struct Informers {
     subscriptions: Arc<Mutex<HashMap<(TypeId, Scope), Subscription>>>,
     failures: Arc<Shared>,
     refusals: Arc<ForbiddenWatches>,
+    undecodable: Arc<undecodable::Registry>,
 }
 
 impl Informers {
@@ -118,14 +118,29 @@ impl Informers {
             subscriptions: Arc::default(),
             failures: Arc::default(),
             refusals: Arc::default(),
+            undecodable: Arc::default(),
         }
     }
 
-    /// Reports the kinds that this user may not watch in `health`.
+    /// Reports the kinds that this user may not watch, and undecodable objects, in `health`.
     #[must_use]
     pub fn reporting_to(self, health: &Health) -> Self {
         let refusals = Arc::new(ForbiddenWatches::new(health.clone()));
-        Self { refusals, ..self }
+        let undecodable = Arc::new(undecodable::Registry::new(health.clone()));
+        Self {
+            refusals,
+            undecodable,
+            ..self
+        }
+    }
+
+    /// Separate watches without a journal, which report undecodable objects together with these.
+    #[must_use]
+    pub fn without_journal(&self, shutdown: CancellationToken) -> Self {
+        Self {
+            undecodable: self.undecodable.clone(),
+            ..Self::new(self.client.clone(), None, shutdown)
+        }
     }
 
     /// Subscribes to all changes of a kind, from the next [`start`](Self::start). Objects are not kept here, so a
@@ -189,6 +204,7 @@ impl Informers {
         };
         let task = Task {
             plural: subject.plural.clone(),
+            skipped: Skipped::new(subject.plural.clone(), self.undecodable.clone()),
             senders,
             journal: self
                 .journal_dir
@@ -239,6 +255,7 @@ struct Task<K> {
     plural: String,
     senders: Vec<mpsc::Sender<Change<K>>>,
     journal: Option<Journal>,
+    skipped: Skipped,
     watching: WatchFailures,
     known: Delivered,
     failures: Arc<Shared>,
@@ -258,44 +275,97 @@ enum Delivered {
     NoKind,
 }
 
+/// An object that cannot be decoded.
+struct Rejected<K> {
+    placeholder: Arc<K>,
+    error: String,
+}
+
 impl<K: Watched> Task<K> {
     async fn run(mut self, config: watcher::Config) {
         self.replay().await;
-        loop {
-            let Err(error) = self.follow(&config).await;
-            self.failed(Failure::Away(reason(&error))).await;
-        }
-    }
 
-    /// Watches until the server sends an object that cannot be decoded.
-    async fn follow(&mut self, config: &watcher::Config) -> Result<Infallible, serde_json::Error> {
-        let mut events = encoded::watch(self.api.clone(), config.clone());
-        let mut listed: Vec<Arc<K>> = Vec::new();
-        loop {
-            match events.next().await {
-                // The stream never ends.
-                None => std::future::pending().await,
-                Some(Err(error)) => {
+        let mut events = encoded::watch(self.api.clone(), config);
+        let mut listed = Vec::new();
+        while let Some(event) = events.next().await {
+            match event {
+                Err(error) => {
                     self.failed(Failure::of(&error)).await;
                     continue;
                 }
                 // The list has not started or is incomplete, so this does not count as success yet.
-                Some(Ok(Event::Init)) => {
+                Ok(Event::Init) => {
                     listed.clear();
                     continue;
                 }
-                Some(Ok(Event::InitApply(object))) => {
-                    listed.push(trimmed(object.decode()?));
+                Ok(Event::InitApply(object)) => {
+                    listed.extend(self.decode(&object));
                     continue;
                 }
-                Some(Ok(Event::InitDone)) => self.reset(std::mem::take(&mut listed)).await,
-                Some(Ok(Event::Apply(object))) => self.apply(trimmed(object.decode()?)).await,
-                Some(Ok(Event::Delete(object))) => self.delete(trimmed(object.decode()?)).await,
+                Ok(Event::InitDone) => self.listed(std::mem::take(&mut listed)).await,
+                Ok(Event::Apply(object)) => match self.decode(&object) {
+                    Some(Ok(object)) => self.apply(object).await,
+                    Some(Err(Rejected { placeholder, error })) => {
+                        self.skipped.insert(key(&*placeholder), error)
+                    }
+                    None => {}
+                },
+                Ok(Event::Delete(object)) => {
+                    if let Some(last) = self.decode(&object) {
+                        self.delete(last.unwrap_or_else(|rejected| rejected.placeholder))
+                            .await;
+                    }
+                }
             }
             for report in self.watching.worked() {
                 self.report(&report);
             }
         }
+    }
+
+    /// `None` if not even a placeholder decodes, which means that `K` has required fields.
+    fn decode(&self, object: &Encoded) -> Option<Result<Arc<K>, Rejected<K>>> {
+        let error = match object.decode() {
+            Ok(object) => return Some(Ok(trimmed(object))),
+            Err(error) => error.to_string(),
+        };
+        let Some(placeholder) = object.placeholder().map(Arc::new) else {
+            tracing::warn!(
+                kind = self.plural,
+                reason = error,
+                "cannot decode an object, skipping it"
+            );
+            return None;
+        };
+        Some(Err(Rejected { placeholder, error }))
+    }
+
+    /// Delivers a complete list.
+    async fn listed(&mut self, items: Vec<Result<Arc<K>, Rejected<K>>>) {
+        let (mut objects, mut errors) = (Vec::with_capacity(items.len()), BTreeMap::new());
+        for item in items {
+            match item {
+                Ok(object) => objects.push(object),
+                Err(Rejected { placeholder, error }) => {
+                    errors.insert(key(&*placeholder), error);
+                    objects.extend(self.journal.is_none().then_some(placeholder));
+                }
+            }
+        }
+
+        if !errors.is_empty()
+            && let Some(journal) = &mut self.journal
+        {
+            let known = journal.replay::<K>().ok().flatten().into_iter().flatten();
+            objects.extend(
+                known
+                    .filter(|object| errors.contains_key(&key(object)))
+                    .map(trimmed),
+            );
+        }
+
+        self.skipped.replace(errors);
+        self.reset(objects).await;
     }
 
     async fn failed(&mut self, failure: Failure) {
@@ -365,13 +435,17 @@ impl<K: Watched> Task<K> {
     }
 
     async fn apply(&mut self, object: Arc<K>) {
+        let key = key(&*object);
+        self.skipped.remove(&key);
         self.send(Change::Apply(object.clone())).await;
-        self.journalled(|journal| journal.apply(&key(&*object), &*object));
+        self.journalled(|journal| journal.apply(&key, &*object));
     }
 
     async fn delete(&mut self, object: Arc<K>) {
-        self.send(Change::Delete(object.clone())).await;
-        self.journalled(|journal| journal.delete(&key(&*object)));
+        let key = key(&*object);
+        self.skipped.remove(&key);
+        self.send(Change::Delete(object)).await;
+        self.journalled(|journal| journal.delete(&key));
     }
 
     async fn send(&self, change: Change<K>) {
@@ -409,3 +483,6 @@ fn log(report: &Report) {
         tracing::warn!("{report}");
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! Limits the rate of Events about each object, with the parameters of client-go's `EventSourceObjectSpamFilter`.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use tokio::time::Instant;
+
+const BURST: u32 = 25;
+/// The time in which a bucket regains one Event.
+const REFILL: Duration = Duration::from_secs(300);
+const BUCKETS_MAX: usize = 4096;
+
+/// A token bucket for each object and type of Event, so that routine Events cannot suppress warnings.
+#[derive(Debug, Default)]
+pub(crate) struct EventLimit {
+    /// When each bucket is full again.
+    full_at: HashMap<u64, Instant>,
+}
+
+impl EventLimit {
+    /// Takes a token, if there is one.
+    pub(crate) fn allows(&mut self, about: &ObjectReference, is_warning: bool, now: Instant) -> bool {
+        let mut hasher = DefaultHasher::new();
+        (&about.kind, &about.namespace, &about.name, &about.uid, is_warning).hash(&mut hasher);
+        if self.full_at.len() >= BUCKETS_MAX {
+            self.evict();
+        }
+
+        let full_at = self.full_at.entry(hasher.finish()).or_insert(now);
+        let next = (*full_at).max(now) + REFILL;
+        let is_allowed = next <= now + REFILL * BURST;
+        if is_allowed {
+            *full_at = next;
+        }
+        is_allowed
+    }
+
+    /// Drops the fuller half of the buckets. Objects that are being limited stay limited.
+    fn evict(&mut self) {
+        let mut buckets: Vec<(u64, Instant)> = self.full_at.drain().collect();
+        buckets.sort_unstable_by_key(|(_, full_at)| *full_at);
+        self.full_at.extend(buckets.into_iter().skip(BUCKETS_MAX / 2));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(name: usize) -> ObjectReference {
+        ObjectReference {
+            name: Some(name.to_string()),
+            ..ObjectReference::default()
+        }
+    }
+
+    #[test]
+    fn an_object_gets_a_burst_and_then_one_event_in_five_minutes() {
+        let (mut limit, start) = (EventLimit::default(), Instant::now());
+        let mut allowed = |is_warning, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            (0..100)
+                .filter(|_| limit.allows(&object(0), is_warning, now))
+                .count()
+        };
+        assert_eq!(
+            [0, 299, 300, 900].map(|seconds| allowed(true, seconds)),
+            [25, 0, 1, 2]
+        );
+        assert_eq!(allowed(false, 900), 25);
+        assert_eq!(allowed(true, 100_000), 25);
+    }
+
+    #[test]
+    fn other_objects_neither_grow_the_map_nor_lift_a_limit() {
+        let (mut limit, now) = (EventLimit::default(), Instant::now());
+        while limit.allows(&object(0), true, now) {}
+        assert!((1..3 * BUCKETS_MAX).all(|name| limit.allows(&object(name), true, now)));
+        assert!(limit.full_at.len() <= BUCKETS_MAX);
+        assert!(!limit.allows(&object(0), true, now));
+    }
+}
