@@ -8,7 +8,7 @@ use kube::core::{Request, Status};
 use serde_json::{Value, json};
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::Writer;
-use svcnet_runtime::{ResourceName, WholeObject};
+use svcnet_runtime::{ResourceName, WholeObject, lenient};
 
 use crate::kind::{Key, Kind, api_version};
 use crate::operation::{Operation, Plan};
@@ -33,12 +33,18 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         let alike = rest
             .iter()
             .skip(1)
+            .take(PARALLEL_MAX)
             .take_while(|next| is_alike(first, next))
             .count()
             + 1;
         let (batch, later) = rest.split_at(alike.min(parallel));
         rest = later;
-        parallel = (parallel * 2).min(PARALLEL_MAX);
+        // Each run of similar requests starts slowly.
+        parallel = if batch.len() < alike {
+            (parallel * 2).min(PARALLEL_MAX)
+        } else {
+            1
+        };
         let client = &writer.client;
         let answers = join_all(batch.iter().map(|operation| carry_out(client, operation))).await;
         let mut failure = None;
@@ -175,11 +181,12 @@ async fn send(
 }
 
 fn decode(resource: ResourceName, object: Value) -> Result<Event, kube::Error> {
+    let object = object.to_string();
     let event = if let Some(kind) = Kind::named(resource.kind) {
-        let object: WholeObject = serde_json::from_value(object).map_err(kube::Error::SerdeError)?;
+        let object: WholeObject = lenient::from_str(&object).map_err(kube::Error::SerdeError)?;
         Event::Stored(kind, Box::new(object), false)
     } else {
-        let pod: Pod = serde_json::from_value(object).map_err(kube::Error::SerdeError)?;
+        let pod: Pod = lenient::from_str(&object).map_err(kube::Error::SerdeError)?;
         Event::StoredPod(Box::new(pod), false)
     };
     Ok(event)

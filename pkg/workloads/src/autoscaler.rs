@@ -1,7 +1,7 @@
 //! HorizontalPodAutoscalers: keep the size of a workload between its limits, as kube-controller-manager does where no metrics are
 //! available (pkg/controller/podautoscaler).
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 use svcnet_api::types::ObjectKey;
@@ -13,6 +13,8 @@ use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
+/// The minimum time between rescales (`--horizontal-pod-autoscaler-sync-period`). Another controller may undo each one.
+const RESCALE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 const NO_METRICS: &str =
     "svcnet reads no metrics: the number of pods stays between minReplicas and maxReplicas";
 
@@ -34,7 +36,11 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
         desired_replicas: wanted,
         ..autoscaler.status.clone()
     };
-    if let Some(reason) = reason {
+    let last = status.last_scale_time.as_ref().filter(|last| last.0 <= now);
+    let earliest = last.and_then(|last| last.0.checked_add(RESCALE_INTERVAL).ok());
+    if let Some(earliest) = earliest.filter(|at| reason.is_some() && *at > now) {
+        outcome.again_at(earliest);
+    } else if let Some(reason) = reason {
         let patch = json!({"spec": {"replicas": wanted}});
         outcome.add(Operation::patch(kind.resource(), meta, patch));
         let message = format!("New size: {wanted}; reason: Current number of replicas {reason}");
@@ -77,7 +83,7 @@ fn target<'a>(view: &'a View, autoscaler: &Autoscaler) -> Option<(Kind, &'a Meta
             .map(|one| (&one.meta, one.spec.replicas))?,
         _ => return None,
     };
-    Some((kind, meta, size))
+    meta.undecodable.is_none().then_some((kind, meta, size))
 }
 
 #[cfg(test)]
@@ -110,6 +116,7 @@ mod tests {
             2
         );
         for (given, expected) in [(9, 3), (3, 3), (0, 0)] {
+            cluster.wait(15);
             cluster.edit(Kind::Deployment.resource(), "web", |web| {
                 web["spec"]["replicas"] = json!(given)
             });

@@ -1,6 +1,6 @@
 //! PodDisruptionBudgets: how many pods `kubectl drain` may evict, by the rules of kube-controller-manager (pkg/controller/disruption).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -8,7 +8,7 @@ use svcnet_api::types::ObjectKey;
 
 use crate::kind::Kind;
 use crate::object::budget::{Budget, BudgetCondition, Status};
-use crate::object::count::{IntOrPercent, Rounding};
+use crate::object::count::{IntOrPercent, Rounding, sum};
 use crate::object::pod::PodView;
 use crate::object::status::difference;
 use crate::operation::{Operation, Outcome};
@@ -33,7 +33,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         Err(unknown) => (0, 0, Some(format!("found no controllers for pod \"{unknown}\""))),
     };
     let surplus = if expected_pods > 0 {
-        (current_healthy - desired_healthy).max(0)
+        current_healthy.saturating_sub(desired_healthy).max(0)
     } else {
         0
     };
@@ -69,11 +69,10 @@ fn disrupted(
     outcome: &mut Outcome,
 ) -> BTreeMap<String, Time> {
     let mut disrupted = budget.status.disrupted_pods.clone();
+    let remaining = pods.iter().filter(|pod| !pod.meta.is_terminating);
+    let remaining: HashSet<&String> = remaining.map(|pod| &pod.meta.name).collect();
     disrupted.retain(|name, at| {
-        let is_here = pods
-            .iter()
-            .any(|pod| pod.meta.name == *name && !pod.meta.is_terminating);
-        is_here && at.0.saturating_add(EVICTION_MAX).is_ok_and(|end| end > now)
+        remaining.contains(name) && at.0.saturating_add(EVICTION_MAX).is_ok_and(|end| end > now)
     });
     if let Some(end) = disrupted
         .values()
@@ -132,10 +131,11 @@ fn scale(view: &View, pods: &[&PodView]) -> Result<i32, String> {
                 .map(|set| (&set.meta, set.spec.replicas)),
             _ => None,
         };
+        let found = found.filter(|(controller, _)| controller.undecodable.is_none());
         let (controller, size) = found.ok_or_else(|| pod.meta.name.clone())?;
         sizes.insert(&controller.uid, size);
     }
-    Ok(sizes.values().sum())
+    Ok(sum(sizes.into_values()))
 }
 
 fn condition(budget: &Budget, is_allowed: bool, failure: Option<String>, now: Timestamp) -> BudgetCondition {

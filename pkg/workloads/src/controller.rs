@@ -1,16 +1,16 @@
 //! One controller for all kinds: they share the view of the pods.
 
-use std::collections::BTreeSet;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
+use svcnet_runtime::controller::{Controller, Deadlines, Events, Mark, Writer, changes};
 use svcnet_runtime::{Informers, Scope};
 use tokio::time::Instant;
 
 use crate::kind::{Key, Kind};
 use crate::object::Entry;
-use crate::operation::{Outcome, Plan};
+use crate::operation::{Operation, Outcome, Plan};
 use crate::view::{Event, View};
 use crate::{
     apply, autoscaler, budget, cron_job, daemon_set, deployment, job, marks, replica_set, stateful_set,
@@ -20,17 +20,30 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct WorkloadController {
     pub(crate) view: View,
-    /// Objects to plan again at a time.
-    due: BTreeSet<(Timestamp, Key)>,
+    /// When to plan objects again without a change.
+    due: Deadlines<Key, Timestamp>,
+    /// The reported errors of undecodable objects.
+    reported: HashMap<Key, String>,
 }
 
 impl WorkloadController {
     /// What an object needs now. `None` if there is nothing to do.
     pub(crate) fn plan_at(&mut self, key: &Key, now: Timestamp) -> Option<Plan> {
-        let (uid, outcome) = outcome(&self.view, key, now)?;
-        if let Some(at) = outcome.again_at {
-            self.due.insert((at, key.clone()));
-        }
+        self.due.set(key, None);
+        let meta = self.view.meta(key);
+        let (uid, outcome) = match meta.and_then(|meta| Some((meta.uid.clone(), meta.undecodable.clone()?))) {
+            Some((uid, error)) => (uid, self.report_undecodable(key, error)),
+            None => {
+                if meta.is_none() {
+                    self.view.refusals.remove(key);
+                }
+                self.reported.remove(key);
+                outcome(&self.view, key, now)?
+            }
+        };
+
+        // A time that has passed would produce the same plan again, in a busy loop.
+        self.due.set(key, outcome.again_at.filter(|at| *at > now));
         (!outcome.operations.is_empty()).then(|| Plan {
             key: key.clone(),
             uid,
@@ -38,9 +51,22 @@ impl WorkloadController {
         })
     }
 
+    fn report_undecodable(&mut self, key: &Key, error: String) -> Outcome {
+        let mut outcome = Outcome::default();
+        if self.reported.get(key) != Some(&error) {
+            tracing::warn!(object = %key, reason = error, "cannot decode a workload, leaving it unchanged");
+            let message = format!(
+                "Cannot decode {error}. The object and its dependents stay unchanged until it is corrected"
+            );
+            outcome.add(Operation::warning("FailedDecode", message));
+            self.reported.insert(key.clone(), error);
+        }
+        outcome
+    }
+
     pub(crate) fn observe_at(&mut self, event: Event, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.take(event, now) {
-            self.view.count_daemon_failures(&changed, now);
+            self.view.count_pod_failures(&changed, now);
             marks::affected(&self.view, changed, mark);
         }
     }
@@ -49,16 +75,14 @@ impl WorkloadController {
         for changed in self.view.expire(now) {
             marks::affected(&self.view, changed, mark);
         }
-        while self.due.first().is_some_and(|(at, _)| *at <= now)
-            && let Some((_, key)) = self.due.pop_first()
-        {
+        while let Some(key) = self.due.pop_due(now) {
             mark(key);
         }
     }
 
     /// When the next object is due.
     pub(crate) fn next_due(&self) -> Option<Timestamp> {
-        self.due.first().map(|(at, _)| *at)
+        self.due.earliest()
     }
 }
 

@@ -12,11 +12,50 @@ use crate::object::template::Template;
 use crate::operation::{Operation, Outcome};
 use crate::view::objects::Objects;
 
-/// What a controller stores of a template: a patch that brings it back.
-pub(crate) fn data(template: &Template) -> Value {
-    let mut template = template.value();
+/// What a controller stores of a template: a patch that brings it back. Go clients such as `kubectl rollout` find the
+/// current revision by comparing this with their own encoding of the template, byte by byte.
+fn data(template: &Template) -> Value {
+    patch(as_go_encodes(template))
+}
+
+/// The input of the hash in the name of a StatefulSet's revision. It must never change: pods whose revision gets another
+/// name are replaced.
+pub(crate) fn hashed_data(template: &Template) -> String {
+    patch(template.value()).to_string()
+}
+
+fn patch(mut template: Value) -> Value {
     template["$patch"] = json!("replace");
     json!({"spec": {"template": template}})
+}
+
+/// Adds the empty fields that Go never omits: structs, and pointers that have an empty default.
+fn as_go_encodes(template: &Template) -> Value {
+    fn add_empty_fields(name: &str, value: &mut Value) {
+        let fields = match value {
+            Value::Array(items) => return items.iter_mut().for_each(|item| add_empty_fields(name, item)),
+            Value::Object(fields) => fields,
+            _ => return,
+        };
+        for (name, value) in fields.iter_mut() {
+            add_empty_fields(name, value);
+        }
+
+        let (field, empty) = match name {
+            "containers" | "initContainers" => ("resources", json!({})),
+            "grpc" => ("service", json!("")),
+            "hostPath" => ("type", json!("")),
+            "httpHeaders" | "sysctls" => ("value", json!("")),
+            "resourceFieldRef" => ("divisor", json!("0")),
+            "volumeClaimTemplate" => ("metadata", json!({})),
+            _ => return,
+        };
+        fields.entry(field).or_insert(empty);
+    }
+
+    let mut template = template.value();
+    add_empty_fields("", &mut template);
+    template
 }
 
 /// The revisions of a controller.
@@ -42,6 +81,7 @@ impl<'a> History<'a> {
     ) -> Self {
         let (mut revisions, operations) = controller.claim(Kind::ControllerRevision.resource(), objects);
         outcome.operations.extend(operations);
+        revisions.retain(|revision| revision.meta.undecodable.is_none());
         revisions.sort_by_key(|revision| (revision.number, revision.meta.created, &revision.meta.name));
         Self { revisions }
     }
@@ -63,29 +103,20 @@ impl<'a> History<'a> {
         outcome: &mut Outcome,
     ) -> CurrentRevision<'a> {
         let last = self.revisions.last().map_or(0, |revision| revision.number);
-        let equal = self
-            .revisions
-            .iter()
-            .rfind(|revision| revision.template == *template);
-        let Some(revision) = equal else {
+        let next = last.saturating_add(1);
+        let Some(revision) = self.with_template(template).next_back() else {
             let meta = controller.meta;
             if objects.get(&ObjectKey::new(&meta.namespace, &name)).is_some() {
                 return CurrentRevision::Collision;
             }
             let mut annotations = meta.annotations.clone();
             annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
-            let object = json!({
-                "metadata": {
-                    "name": name, "namespace": meta.namespace, "labels": labels, "annotations": annotations,
-                    "ownerReferences": [controller.reference()],
-                },
-                "data": data(template), "revision": last + 1,
-            });
-            outcome.add(Operation::create(Kind::ControllerRevision, object));
+            let metadata = json!({"name": name, "labels": labels, "annotations": annotations});
+            outcome.add(create(controller, metadata, template, next));
             return CurrentRevision::Pending;
         };
         if revision.number < last {
-            let patch = json!({"revision": last + 1});
+            let patch = json!({"revision": next});
             outcome.add(Operation::patch(
                 Kind::ControllerRevision.resource(),
                 &revision.meta,
@@ -93,16 +124,32 @@ impl<'a> History<'a> {
             ));
             return CurrentRevision::Pending;
         }
+
+        // `data` is immutable. If the plan stops after the deletion, the next one creates the same name, so no pod restarts.
+        let meta = &revision.meta;
+        if revision.is_abbreviated
+            && meta.name == name
+            && meta.finalizers.is_empty()
+            && !controller.meta.is_terminating
+        {
+            let metadata = json!({"name": name, "labels": meta.labels, "annotations": meta.annotations});
+            outcome.add(Operation::delete(Kind::ControllerRevision, meta));
+            outcome.add(create(controller, metadata, template, revision.number));
+        }
         CurrentRevision::Stored(revision)
+    }
+
+    fn with_template(&self, template: &Template) -> impl DoubleEndedIterator<Item = &'a Revision> {
+        let forms = [template.clone(), Template::from(as_go_encodes(template))];
+        self.revisions
+            .iter()
+            .copied()
+            .filter(move |revision| forms.contains(&revision.template))
     }
 
     /// The hashes of all revisions with this template: users and other controllers may have written some.
     pub(crate) fn hashes_of(&self, template: &Template, label: &str) -> BTreeSet<&'a str> {
-        let equal = self
-            .revisions
-            .iter()
-            .filter(|revision| revision.template == *template);
-        equal
+        self.with_template(template)
             .filter_map(|revision| revision.meta.labels.get(label))
             .map(String::as_str)
             .collect()
@@ -125,4 +172,11 @@ impl<'a> History<'a> {
             outcome.add(Operation::delete(Kind::ControllerRevision, &revision.meta));
         }
     }
+}
+
+fn create(controller: &Controller<'_>, mut metadata: Value, template: &Template, number: i64) -> Operation {
+    metadata["namespace"] = json!(controller.meta.namespace);
+    metadata["ownerReferences"] = json!([controller.reference()]);
+    let object = json!({"metadata": metadata, "data": data(template), "revision": number});
+    Operation::create(Kind::ControllerRevision, object)
 }

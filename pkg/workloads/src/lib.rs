@@ -13,6 +13,8 @@ mod controller;
 mod cron_job;
 mod daemon_set;
 mod deployment;
+#[cfg(test)]
+mod extreme_tests;
 mod hash;
 mod history;
 mod job;

@@ -2,9 +2,9 @@
 
 use svcnet_api::types::ObjectKey;
 
+use crate::job;
 use crate::kind::{Key, Kind};
 use crate::object::Entry;
-use crate::object::job::FINALIZER;
 use crate::object::meta::{Labels, Meta, Owner};
 use crate::object::pod::PodView;
 use crate::object::selector::Selector;
@@ -47,6 +47,10 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
     }
     if let Some(orphan) = new.filter(|meta| meta.owner.is_none()) {
         adopters(view, key.kind, orphan, mark);
+    }
+    // The Job was deleted, or may have been replaced by a new one with its name.
+    if key.kind == Kind::Job && new.is_none_or(|job| view.pods.owned_by(&job.uid).next().is_none()) {
+        mark_abandoned_pods(namespace, mark);
     }
     if matches!(
         key.kind,
@@ -115,17 +119,21 @@ fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
             object: ObjectKey::new(namespace, claim),
         });
     }
-    if meta.finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
-        mark(Key {
-            kind: Kind::Job,
-            object: ObjectKey::new(namespace, ""),
-        });
+    if job::is_abandoned(view, pod) {
+        mark_abandoned_pods(namespace, mark);
     }
     for budget in view.budgets.in_namespace(namespace) {
         if budget.spec.selector.matches(&meta.labels) {
             mark(key_of(Kind::PodDisruptionBudget, &budget.meta));
         }
     }
+}
+
+fn mark_abandoned_pods(namespace: &str, mark: &mut dyn FnMut(Key)) {
+    mark(Key {
+        kind: Kind::Job,
+        object: ObjectKey::new(namespace, ""),
+    });
 }
 
 fn mark_owner(namespace: &str, owner: &Owner, mark: &mut dyn FnMut(Key)) {

@@ -21,6 +21,10 @@ const ANNOTATION_SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timest
 pub(crate) fn plan(view: &View, cron: &CronJob, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let jobs: Vec<&Job> = view.jobs.owned_by(&cron.meta.uid).collect();
+    if jobs.iter().any(|job| job.meta.undecodable.is_some()) {
+        return outcome;
+    }
+
     let mut status = observed(cron, &jobs, &mut outcome);
     if !cron.meta.is_terminating {
         clean_up(cron, &jobs, &mut outcome);

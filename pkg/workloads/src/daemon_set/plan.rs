@@ -49,7 +49,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
         CurrentRevision::Stored(revision) => revision,
         CurrentRevision::Pending => return outcome,
         CurrentRevision::Collision => {
-            let collisions = set.status.collision_count.unwrap_or_default() + 1;
+            let collisions = set.status.collision_count.unwrap_or_default().saturating_add(1);
             let status = json!({"collisionCount": collisions});
             outcome.add(Operation::status(Kind::DaemonSet, &set.meta, status));
             return outcome;
@@ -135,6 +135,7 @@ impl<'a> Rollout<'a> {
     /// Creates missing pods, and deletes those that failed or should not run.
     fn complete(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
         let mut missing = Vec::new();
+        let may_surge = self.limits(by_node).0 > 0;
         for (node, on_node) in by_node {
             let alive = || on_node.pods.iter().filter(|pod| !pod.meta.is_terminating);
             match on_node.placement {
@@ -152,7 +153,7 @@ impl<'a> Rollout<'a> {
                     let old = running.iter().find(|pod| !self.is_updated(pod));
                     let new = running.iter().find(|pod| self.is_updated(pod));
                     // During a surge, a node has an old pod and a new one.
-                    let kept = if self.limits(by_node).0 > 0 {
+                    let kept = if may_surge {
                         [old, new]
                     } else {
                         [running.first(), None]
@@ -166,14 +167,14 @@ impl<'a> Rollout<'a> {
                 }
             }
         }
-        for node in missing {
+        for node in missing.into_iter().take(self.set.spec.template.burst(0)) {
             outcome.add(self.new_pod(node));
         }
     }
 
     /// Deletes a pod that failed, later with each failure, as a kubelet may refuse every new one.
     fn replace_finished(&self, node: &str, pod: &PodView, outcome: &mut Outcome) {
-        let at = self.view.daemon_failures.retry_at(&self.set.meta.uid, node);
+        let at = self.view.pod_failures.retry_at(&self.set.meta, node);
         if let Some(at) = at.filter(|at| *at > self.now) {
             outcome.again_at(at);
             return;
@@ -290,7 +291,8 @@ impl<'a> Rollout<'a> {
             }
         }
         let count = usize::try_from(surge - starting).unwrap_or_default();
-        for node in broken.into_iter().chain(candidates.into_iter().take(count)) {
+        let nodes = broken.into_iter().chain(candidates.into_iter().take(count));
+        for node in nodes.take(self.set.spec.template.burst(0)) {
             outcome.add(self.new_pod(node));
         }
     }

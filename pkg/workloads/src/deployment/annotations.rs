@@ -63,7 +63,7 @@ fn history_with(history: Option<&str>, revision: i64) -> String {
 /// The numbers by which a later change of `replicas` is told from a rollout.
 pub(super) fn sizes(deployment: &Deployment) -> Map<String, Value> {
     let replicas = deployment.spec.replicas;
-    let most = replicas + desired::limits(&deployment.spec).0;
+    let most = desired::total_max(&deployment.spec);
     Map::from_iter([
         (DESIRED_REPLICAS.to_string(), json!(replicas.to_string())),
         (MAX_REPLICAS.to_string(), json!(most.to_string())),

@@ -1,6 +1,8 @@
 //! How many pods each ReplicaSet should have. Numbers only, by the rules of kube-controller-manager (pkg/controller/deployment).
+//!
+//! Each number may be close to 2^31, so sums and differences have 64 bits.
 
-use crate::object::count::Rounding;
+use crate::object::count::{Rounding, saturated};
 use crate::object::deployment::Spec;
 
 /// The size of a ReplicaSet.
@@ -14,8 +16,8 @@ pub(super) struct Size {
 
 impl Size {
     /// The status may be older than the size: pods that are to be deleted do not count.
-    fn available(&self) -> i32 {
-        self.available.min(self.replicas)
+    fn available(&self) -> i64 {
+        self.available.min(self.replicas).into()
     }
 }
 
@@ -35,8 +37,17 @@ pub(super) fn limits(spec: &Spec) -> (i32, i32) {
     (surge, unavailable.min(spec.replicas))
 }
 
-fn total(sizes: &[Size]) -> i32 {
-    sizes.iter().map(|size| size.replicas).sum()
+/// The most pods during a rollout.
+pub(super) fn total_max(spec: &Spec) -> i32 {
+    spec.replicas.saturating_add(limits(spec).0)
+}
+
+fn total(sizes: &[Size]) -> i64 {
+    replicas(sizes).iter().sum()
+}
+
+fn replicas(sizes: &[Size]) -> Vec<i64> {
+    sizes.iter().map(|size| size.replicas.into()).collect()
 }
 
 /// The size of the newest ReplicaSet: as large as the surge permits beside the old ones.
@@ -44,53 +55,54 @@ pub(super) fn grown(spec: &Spec, new: Size, old: &[Size]) -> i32 {
     if spec.recreates() || new.replicas >= spec.replicas {
         return spec.replicas;
     }
-    let room = spec.replicas + limits(spec).0 - total(old) - new.replicas;
-    new.replicas + room.clamp(0, spec.replicas - new.replicas)
+    let permitted = i64::from(spec.replicas) + i64::from(limits(spec).0) - total(old);
+    saturated(permitted).clamp(new.replicas, spec.replicas)
 }
 
 /// The sizes of the old ReplicaSets, oldest first, so that enough pods stay available. Pods that do not work go first.
 pub(super) fn shrunk(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
-    let available_min = spec.replicas - limits(spec).1;
-    let mut sizes: Vec<i32> = old.iter().map(|size| size.replicas).collect();
-    let missing = new.replicas - new.available();
-    let mut surplus = total(old) + new.replicas - available_min - missing;
-    if surplus <= 0 {
-        return sizes;
+    let available_min = i64::from(spec.replicas) - i64::from(limits(spec).1);
+    let mut sizes = replicas(old);
+    let mut surplus = total(old) + new.available() - available_min;
+    if surplus > 0 {
+        for (size, known) in sizes.iter_mut().zip(old) {
+            let broken = (*size - known.available()).min(*size).clamp(0, surplus);
+            *size -= broken;
+            surplus -= broken;
+        }
+
+        let available = old.iter().map(Size::available).sum::<i64>() + new.available();
+        let mut surplus = available - available_min;
+        for size in &mut sizes {
+            let removed = (*size).min(surplus).max(0);
+            *size -= removed;
+            surplus -= removed;
+        }
     }
-    for (size, known) in sizes.iter_mut().zip(old) {
-        let broken = (*size - known.available()).clamp(0, surplus);
-        *size -= broken;
-        surplus -= broken;
-    }
-    let available: i32 = old.iter().map(Size::available).sum::<i32>() + new.available();
-    let mut surplus = available - available_min;
-    for size in &mut sizes {
-        let removed = (*size).min(surplus).max(0);
-        *size -= removed;
-        surplus -= removed;
-    }
-    sizes
+    sizes.into_iter().map(saturated).collect()
 }
 
 /// The sizes of all ReplicaSets after the user scaled the Deployment in the middle of a rollout: each keeps its share. `sizes` are
 /// those of ReplicaSets with pods, newest last; `pods` is how many the Deployment had.
 pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     let total_max = if spec.replicas > 0 {
-        spec.replicas + limits(spec).0
+        i64::from(total_max(spec))
     } else {
         0
     };
     let change = total_max - total(sizes);
+
     // The largest first. Of two equal ones, the newest grows and the oldest shrinks.
+    let mut scaled = replicas(sizes);
     let mut order: Vec<usize> = (0..sizes.len()).collect();
     order.sort_by_key(|index| {
         let age = if change > 0 { sizes.len() - index } else { *index };
-        (-sizes[*index].replicas, age)
+        (-scaled[*index], age)
     });
-    let mut scaled: Vec<i32> = sizes.iter().map(|size| size.replicas).collect();
+
     let mut left = change;
     for index in &order {
-        let share = share(spec, &sizes[*index], total_max, pods);
+        let share = share(&sizes[*index], total_max, pods);
         let share = if change > 0 {
             share.clamp(0, left)
         } else {
@@ -102,16 +114,12 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     if let Some(first) = order.first() {
         scaled[*first] = (scaled[*first] + left).max(0);
     }
-    scaled
+    scaled.into_iter().map(saturated).collect()
 }
 
 /// By how much a ReplicaSet changes with the Deployment.
-fn share(spec: &Spec, size: &Size, total_max: i32, pods: i32) -> i32 {
-    if spec.replicas == 0 {
-        return -size.replicas;
-    }
+fn share(size: &Size, total_max: i64, pods: i32) -> i64 {
     let before = i64::from(size.total_max.filter(|max| *max > 0).unwrap_or(pods)).max(1);
-    let scaled = i64::from(size.replicas) * i64::from(total_max);
-    let rounded = (2 * scaled + before) / (2 * before);
-    i32::try_from(rounded).unwrap_or(i32::MAX) - size.replicas
+    let replicas = i64::from(size.replicas);
+    (replicas * total_max + before / 2) / before - replicas
 }

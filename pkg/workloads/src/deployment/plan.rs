@@ -42,6 +42,11 @@ impl<'a> Sets<'a> {
         self.old.iter().copied().chain(self.new)
     }
 
+    fn next_revision(&self) -> i64 {
+        let last = self.old.iter().map(|set| revision(set)).max();
+        last.unwrap_or_default().saturating_add(1)
+    }
+
     /// Those that should have pods, newest last.
     fn active(&self) -> Vec<&'a ReplicaSet> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
@@ -67,6 +72,11 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     let (sets, operations) = deployment
         .controller()
         .claim(Kind::ReplicaSet.resource(), &view.replica_sets);
+    // Without the size and template of each ReplicaSet, no step is safe.
+    if sets.iter().any(|set| set.meta.undecodable.is_some()) {
+        return outcome;
+    }
+
     outcome.operations = operations;
     let sets = Sets::of(deployment, sets);
     let mut progress = Progress::new(deployment, now);
@@ -113,7 +123,7 @@ fn revise(
     outcome: &mut Outcome,
 ) -> bool {
     let Some(new) = sets.new else { return true };
-    let next = sets.old.iter().map(|set| revision(set)).max().unwrap_or_default() + 1;
+    let next = sets.next_revision();
     let changed = annotations::copied(deployment, Some(&new.meta), next);
     if !changed.is_empty() || new.spec.min_ready_seconds != deployment.spec.min_ready_seconds {
         let patch = json!({
@@ -160,7 +170,7 @@ fn create(
     let mut selector = spec.given_selector.clone();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
     let replicas = desired::grown(spec, Size::default(), &sizes(&sets.old));
-    let revision = sets.old.iter().map(|set| revision(set)).max().unwrap_or_default() + 1;
+    let revision = sets.next_revision();
     let mut annotations = annotations::copied(deployment, None, revision);
     annotations.extend(annotations::sizes(deployment));
     let object = json!({

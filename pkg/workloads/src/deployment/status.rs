@@ -6,6 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::desired;
 use super::plan::Sets;
 use crate::kind::Kind;
+use crate::object::count;
 use crate::object::deployment::{Deployment, Status};
 use crate::object::replica_set::ReplicaSet;
 use crate::object::status::{self, Condition, difference};
@@ -91,7 +92,7 @@ impl<'a> Progress<'a> {
 
     /// The next name has another hash.
     pub(super) fn collided(&mut self) {
-        self.collision_count = Some(self.collision_count.unwrap_or_default() + 1);
+        self.collision_count = Some(self.collision_count.unwrap_or_default().saturating_add(1));
     }
 
     /// Adds the status to the plan. `is_rollout` is false while a Deployment is only scaled, which has no deadline.
@@ -113,7 +114,7 @@ impl<'a> Progress<'a> {
     }
 
     fn counted(&mut self, sets: &Sets<'_>) -> Status {
-        let sum = |count: fn(&ReplicaSet) -> i32| sets.all().map(count).sum::<i32>();
+        let sum = |field: fn(&ReplicaSet) -> i32| count::sum(sets.all().map(field));
         let available = sum(|set| set.status.available_replicas);
         let spec = &self.deployment.spec;
         let has_minimum = available >= spec.replicas - desired::limits(spec).1;
@@ -136,7 +137,7 @@ impl<'a> Progress<'a> {
             updated_replicas: sets.new.map_or(0, |new| new.status.replicas),
             ready_replicas: sum(|set| set.status.ready_replicas),
             available_replicas: available,
-            unavailable_replicas: (sum(|set| set.spec.replicas) - available).max(0),
+            unavailable_replicas: sum(|set| set.spec.replicas).saturating_sub(available).max(0),
             conditions: std::mem::take(&mut self.conditions),
             collision_count: self.collision_count,
         }
@@ -223,8 +224,9 @@ pub(super) fn is_complete(deployment: &Deployment, status: &Status) -> bool {
 }
 
 fn has_progressed(old: &Status, new: &Status) -> bool {
+    let outdated = |status: &Status| status.replicas.saturating_sub(status.updated_replicas);
     new.updated_replicas > old.updated_replicas
-        || new.replicas - new.updated_replicas < old.replicas - old.updated_replicas
+        || outdated(new) < outdated(old)
         || new.ready_replicas > old.ready_replicas
         || new.available_replicas > old.available_replicas
 }

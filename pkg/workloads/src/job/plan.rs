@@ -4,33 +4,41 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use svcnet_api::types::ObjectKey;
 
 use super::pod_counts::PodCounts;
 use super::pods::{self, has_failed, has_finalizer, index_of, remove_finalizer};
 use crate::kind::{Kind, POD};
+use crate::object::count;
 use crate::object::job::{COMPLETE, FAILED, FAILURE_TARGET, Job, SUCCESS_CRITERIA_MET, SUSPENDED, Status};
+use crate::object::meta::Owner;
 use crate::object::pod::{Phase, PodView};
 use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// Pods that one plan creates or deletes (`MaxPodCreateDeletePerSync`).
+/// Pods that one plan deletes (`MaxPodCreateDeletePerSync`).
 const BURST: i32 = 500;
 /// Delay before a failed pod is replaced. It doubles with each further failure.
 const BACKOFF_FIRST_SECONDS: i64 = 10;
 const BACKOFF_MAX_SECONDS: i64 = 600;
 const OWN_CONTROLLER: &str = "kubernetes.io/job-controller";
 
+/// Whether a pod has the finalizer of a Job that no longer exists.
+pub(crate) fn is_abandoned(view: &View, pod: &PodView) -> bool {
+    let is_existing_job = |owner: &Owner| {
+        let job = view.jobs.get(&ObjectKey::new(&pod.meta.namespace, &owner.name));
+        job.is_some_and(|job| job.meta.uid == owner.uid)
+    };
+    has_finalizer(pod) && !pod.meta.owner.as_ref().is_some_and(is_existing_job)
+}
+
 /// Removes the finalizers of pods whose Job no longer exists.
 pub(crate) fn release_orphans(view: &View, namespace: &str) -> Outcome {
-    let is_orphan = |pod: &&PodView| {
-        let has_job = pod.meta.owner.as_ref().is_some_and(|owner| {
-            let mut jobs = view.jobs.in_namespace(namespace);
-            jobs.any(|job| job.meta.uid == owner.uid)
-        });
-        has_finalizer(pod) && !has_job
-    };
-    let orphans = view.pods.in_namespace(namespace).filter(is_orphan);
+    let orphans = view
+        .pods
+        .in_namespace(namespace)
+        .filter(|pod| is_abandoned(view, pod));
     Outcome {
         operations: orphans.map(remove_finalizer).collect(),
         again_at: None,
@@ -159,7 +167,7 @@ fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) 
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return failure("MaxFailedIndexesExceeded", message);
         }
-        if failed > 0 && failed + counts.succeeded_indexes.len() >= completions {
+        if failed > 0 && failed.saturating_add(counts.succeeded_indexes.len()) >= completions {
             return failure("FailedIndexes", "Job has failed indexes");
         }
     }
@@ -188,7 +196,7 @@ fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
     let alive = pods
         .iter()
         .filter(|pod| matches!(pod.phase, Phase::Running | Phase::Pending));
-    let restarts: i32 = alive.map(|pod| pod.restarts_total).sum();
+    let restarts = count::sum(alive.map(|pod| pod.restarts_total));
     restarts >= job.spec.backoff_limit.max(1)
 }
 
@@ -225,8 +233,11 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     let wanted = match spec.completions {
         _ if spec.suspend => 0,
         None if counts.succeeded > 0 => count,
-        None => spec.parallelism,
-        Some(completions) => (completions - counts.succeeded).clamp(0, spec.parallelism),
+        None => spec.parallelism.max(0),
+        Some(completions) => completions
+            .saturating_sub(counts.succeeded)
+            .min(spec.parallelism)
+            .max(0),
     };
     let mut used = BTreeSet::new();
     let (doubled, rest): (Vec<_>, Vec<_>) = active
@@ -260,7 +271,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     } else {
         0
     };
-    let missing = (wanted - count - ending).min(BURST);
+    let missing = wanted - count - ending;
     if missing <= 0 {
         return;
     }
@@ -268,19 +279,19 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
         outcome.again_at(at);
         return;
     }
+
+    let missing = usize::try_from(missing)
+        .unwrap_or_default()
+        .min(spec.template.burst(0));
     if !spec.is_indexed() {
         outcome
             .operations
             .extend((0..missing).map(|_| pods::create(job, None)));
         return;
     }
-    let is_free = |index: &i32| {
-        !used.contains(index)
-            && !counts.succeeded_indexes.contains(*index)
-            && !counts.failed_indexes.contains(*index)
-    };
-    let free = (0..spec.completions.unwrap_or_default()).filter(is_free);
-    for index in free.take(usize::try_from(missing).unwrap_or_default()) {
+    let finished = counts.succeeded_indexes.union(&counts.failed_indexes);
+    let unfinished = finished.complement(spec.completions.unwrap_or_default());
+    for index in unfinished.filter(|index| !used.contains(index)).take(missing) {
         let failures = counts.index_failures.get(&index).copied().unwrap_or_default();
         outcome.add(pods::create(job, Some((index, failures))));
     }

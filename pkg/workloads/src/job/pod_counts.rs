@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::pods::{failures, has_failed, has_finalizer, index_of};
+use crate::object::count::sum;
 use crate::object::job::{Failure, Indexes, Job, Status, Uncounted};
 use crate::object::pod::{Phase, PodView};
 
@@ -57,11 +58,15 @@ impl<'a> PodCounts<'a> {
         for pod in pods {
             counts.add(job, pod, is_over);
         }
-        counts.failed = status.failed + counts.added.1 + count(&counts.uncounted.failed);
+        counts.failed = sum([status.failed, counts.added.1, count(&counts.uncounted.failed)]);
         counts.succeeded = if spec.is_indexed() {
             counts.succeeded_indexes.len()
         } else {
-            status.succeeded + counts.added.0 + count(&counts.uncounted.succeeded)
+            sum([
+                status.succeeded,
+                counts.added.0,
+                count(&counts.uncounted.succeeded),
+            ])
         };
         counts
     }
@@ -121,7 +126,7 @@ impl<'a> PodCounts<'a> {
 
     /// Writes the counts to a status.
     pub(super) fn write(&self, job: &Job, status: &mut Status) {
-        status.failed += self.added.1;
+        status.failed = status.failed.saturating_add(self.added.1);
         if job.spec.is_indexed() {
             status.succeeded = self.succeeded_indexes.len();
             status.completed_indexes = self.succeeded_indexes.to_string();
@@ -129,7 +134,7 @@ impl<'a> PodCounts<'a> {
                 status.failed_indexes = Some(self.failed_indexes.to_string());
             }
         } else {
-            status.succeeded += self.added.0;
+            status.succeeded = status.succeeded.saturating_add(self.added.0);
         }
         status.uncounted_terminated_pods = Some(self.uncounted.clone());
     }

@@ -6,7 +6,7 @@ use svcnet_runtime::WholeObject;
 
 use super::meta::Meta;
 use super::status::Condition;
-use super::{Entry, FromObject, field};
+use super::{Entry, FromObject, spec_and_status};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Autoscaler {
@@ -48,11 +48,8 @@ impl Entry for Autoscaler {
 }
 
 impl FromObject for Autoscaler {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        Self {
-            meta,
-            spec: field(object, "spec"),
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (spec, status) = spec_and_status(&mut meta, object);
+        Self { meta, spec, status }
     }
 }

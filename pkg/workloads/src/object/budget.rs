@@ -10,7 +10,7 @@ use super::count::IntOrPercent;
 use super::meta::Meta;
 use super::selector::Selector;
 use super::status::is_zero;
-use super::{Entry, FromObject, field};
+use super::{Entry, FromObject, spec_and_status};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Budget {
@@ -42,17 +42,20 @@ pub(crate) struct Status {
     pub(crate) conditions: Vec<BudgetCondition>,
 }
 
-/// `metav1.Condition`, in which all fields are required.
+/// `metav1.Condition`, whose empty fields are written too.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BudgetCondition {
-    #[serde(rename = "type")]
+    #[serde(rename = "type", default)]
     pub(crate) type_: String,
+    #[serde(default)]
     pub(crate) status: String,
     #[serde(default)]
     pub(crate) observed_generation: i64,
     pub(crate) last_transition_time: Time,
+    #[serde(default)]
     pub(crate) reason: String,
+    #[serde(default)]
     pub(crate) message: String,
 }
 
@@ -63,11 +66,8 @@ impl Entry for Budget {
 }
 
 impl FromObject for Budget {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        Self {
-            meta,
-            spec: field(object, "spec"),
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (spec, status) = spec_and_status(&mut meta, object);
+        Self { meta, spec, status }
     }
 }

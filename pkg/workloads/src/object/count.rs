@@ -22,15 +22,24 @@ impl IntOrPercent {
             Self::Int(number) => i64::from(*number),
             Self::Percent(text) => {
                 let percent: i64 = text.trim_end_matches('%').parse().unwrap_or_default();
-                let product = percent * i64::from(total);
+                let product = percent.saturating_mul(i64::from(total));
                 match round {
-                    Rounding::Up => (product + 99).div_euclid(100),
+                    Rounding::Up => product.saturating_add(99).div_euclid(100),
                     Rounding::Down => product.div_euclid(100),
                 }
             }
         };
         i32::try_from(number.max(0)).unwrap_or(i32::MAX)
     }
+}
+
+/// A sum that saturates. Users and nodes can write any number into a spec or a status.
+pub(crate) fn sum(counts: impl IntoIterator<Item = i32>) -> i32 {
+    saturated(counts.into_iter().map(i64::from).sum())
+}
+
+pub(crate) fn saturated(count: i64) -> i32 {
+    i32::try_from(count).unwrap_or(if count < 0 { i32::MIN } else { i32::MAX })
 }
 
 #[cfg(test)]
@@ -46,5 +55,7 @@ mod tests {
         );
         assert_eq!((quarter.of(0, Rounding::Up), quarter.of(4, Rounding::Up)), (0, 1));
         assert_eq!(IntOrPercent::Int(5).of(2, Rounding::Up), 5);
+        let huge = IntOrPercent::Percent(format!("{}%", i64::MAX));
+        assert_eq!(huge.of(10, Rounding::Up), i32::MAX);
     }
 }

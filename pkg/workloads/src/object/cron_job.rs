@@ -7,7 +7,7 @@ use svcnet_runtime::WholeObject;
 
 use crate::object::Entry;
 use crate::object::meta::Meta;
-use crate::object::{FromObject, field};
+use crate::object::{FromObject, spec_and_status};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct CronJob {
@@ -75,11 +75,8 @@ impl Entry for CronJob {
 }
 
 impl FromObject for CronJob {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        Self {
-            meta,
-            spec: field(object, "spec"),
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (spec, status) = spec_and_status(&mut meta, object);
+        Self { meta, spec, status }
     }
 }

@@ -11,7 +11,7 @@ use crate::object::meta::Meta;
 use crate::object::selector::Selector;
 use crate::object::status::{Condition, is_zero};
 use crate::object::template::Template;
-use crate::object::{FromObject, field};
+use crate::object::{FromObject, spec_and_status};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct DaemonSet {
@@ -83,12 +83,9 @@ impl Entry for DaemonSet {
 }
 
 impl FromObject for DaemonSet {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        Self {
-            meta,
-            spec: field(object, "spec"),
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (spec, status) = spec_and_status(&mut meta, object);
+        Self { meta, spec, status }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::object::meta::Meta;
 use crate::object::selector::Selector;
 use crate::object::status::{Condition, is_zero};
 use crate::object::template::Template;
-use crate::object::{FromObject, field};
+use crate::object::{FromObject, decode, spec_and_status};
 
 /// The label that tells the pods of one template from those of another.
 pub(crate) const LABEL_HASH: &str = "pod-template-hash";
@@ -128,14 +128,10 @@ impl Entry for Deployment {
 }
 
 impl FromObject for Deployment {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        let mut spec: Spec = field(object, "spec");
-        spec.selector = Selector::deserialize(&spec.given_selector).unwrap_or_default();
-        Self {
-            meta,
-            spec,
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
+        spec.selector = decode(&mut meta, "spec.selector", Some(&spec.given_selector));
+        Self { meta, spec, status }
     }
 }
 

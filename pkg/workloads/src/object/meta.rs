@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
+use svcnet_runtime::undecodable::is_placeholder;
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
@@ -24,6 +25,8 @@ pub(crate) struct Meta {
     /// The owner that controls the object.
     pub(crate) owner: Option<Owner>,
     pub(crate) finalizers: Vec<String>,
+    /// Why the object cannot be decoded. Its other fields then hold defaults, on which no controller may act.
+    pub(crate) undecodable: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,6 +58,7 @@ impl Meta {
                 .map(Owner::of)
                 .next(),
             finalizers: meta.finalizers.clone().unwrap_or_default(),
+            undecodable: is_placeholder(meta).then(|| "invalid metadata".to_string()),
         }
     }
 

@@ -20,7 +20,7 @@ pub(crate) mod volume;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use svcnet_runtime::WholeObject;
+use svcnet_runtime::{WholeObject, lenient};
 
 use self::meta::{Meta, controller_reference};
 use self::selector::Selector;
@@ -41,6 +41,28 @@ pub(crate) fn field<T: DeserializeOwned + Default>(object: &WholeObject, name: &
     value
         .and_then(|value| T::deserialize(value).ok())
         .unwrap_or_default()
+}
+
+/// Decodes a field of an object. A failure is recorded in `meta`, and yields the default.
+pub(crate) fn decode<T: DeserializeOwned + Default>(meta: &mut Meta, name: &str, value: Option<&Value>) -> T {
+    let Some(value) = value.filter(|value| !value.is_null()) else {
+        return T::default();
+    };
+    let decoded = T::deserialize(value).or_else(|_| T::deserialize(&lenient::normalized(value.clone())));
+    decoded.unwrap_or_else(|error| {
+        meta.undecodable.get_or_insert_with(|| format!("{name}: {error}"));
+        T::default()
+    })
+}
+
+/// Decodes `spec` and `status`, as [`decode`] does.
+pub(crate) fn spec_and_status<Spec, Status>(meta: &mut Meta, object: &WholeObject) -> (Spec, Status)
+where
+    Spec: DeserializeOwned + Default,
+    Status: DeserializeOwned + Default,
+{
+    let spec = decode(meta, "spec", object.fields.get("spec"));
+    (spec, decode(meta, "status", object.fields.get("status")))
 }
 
 /// An object that owns others, and its selector.

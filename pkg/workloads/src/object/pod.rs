@@ -7,8 +7,8 @@ use svcnet_api::read;
 use svcnet_api::types::Pod;
 use svcnet_api::types::pod::{ContainerStatus, PodSpec};
 
-use super::Entry;
 use super::meta::Meta;
+use super::{Entry, count};
 
 /// `controller.kubernetes.io/pod-deletion-cost`.
 pub(crate) const ANNOTATION_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -72,7 +72,7 @@ impl PodView {
             .flatten()
             .collect();
         let restarts = containers.iter().map(|container| container.restart_count).max();
-        let restarts_total = containers.iter().map(|container| container.restart_count).sum();
+        let restarts_total = count::sum(containers.iter().map(|container| container.restart_count));
         let ended = containers
             .iter()
             .filter_map(|container| container.state.as_ref()?.terminated.as_ref());

@@ -10,7 +10,7 @@ use crate::object::meta::{Labels, Meta};
 use crate::object::selector::Selector;
 use crate::object::status::{Condition, is_zero};
 use crate::object::template::Template;
-use crate::object::{FromObject, field};
+use crate::object::{FromObject, decode, spec_and_status};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ReplicaSet {
@@ -64,28 +64,24 @@ impl Entry for ReplicaSet {
 }
 
 impl FromObject for ReplicaSet {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Selecting<S: Default> {
-            selector: S,
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
+        let selector = object.fields.get("spec").and_then(|spec| spec.get("selector"));
 
-        let mut spec: Spec = field(object, "spec");
         // A ReplicationController has the labels themselves.
-        let labels: Selecting<Labels> = field(object, "spec");
-        let kind = if labels.selector.is_empty() {
-            spec.selector = field::<Selecting<Selector>>(object, "spec").selector;
-            Kind::ReplicaSet
-        } else {
-            spec.selector = Selector::of_labels(&labels.selector);
+        let labels = selector.and_then(|selector| Labels::deserialize(selector).ok());
+        let kind = if let Some(labels) = labels.filter(|labels| !labels.is_empty()) {
+            spec.selector = Selector::of_labels(&labels);
             Kind::ReplicationController
+        } else {
+            spec.selector = decode(&mut meta, "spec.selector", selector);
+            Kind::ReplicaSet
         };
         Self {
             kind,
             meta,
             spec,
-            status: field(object, "status"),
+            status,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Selectors of pods.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use svcnet_api::selector::LabelSelector;
 
@@ -25,8 +26,7 @@ impl Selector {
 impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let selector = Option::<meta::LabelSelector>::deserialize(deserializer)?;
-        Ok(Self(
-            selector.and_then(|selector| LabelSelector::try_from(&selector).ok()),
-        ))
+        let selector = selector.as_ref().map(LabelSelector::try_from).transpose();
+        selector.map(Self).map_err(D::Error::custom)
     }
 }

@@ -12,7 +12,7 @@ use crate::object::meta::{Labels, Meta};
 use crate::object::selector::Selector;
 use crate::object::status::{Condition, is_zero};
 use crate::object::template::Template;
-use crate::object::{FromObject, field};
+use crate::object::{FromObject, decode, spec_and_status};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct StatefulSet {
@@ -123,7 +123,14 @@ impl Spec {
     /// The numbers of the pods.
     pub(crate) fn ordinals(&self) -> std::ops::Range<i32> {
         let start = self.ordinals.start;
-        start..start.saturating_add(self.replicas)
+        start..start.saturating_add(self.replicas.max(0))
+    }
+
+    /// The first ordinal that a rolling update replaces.
+    pub(crate) fn partition(&self) -> i32 {
+        self.ordinals
+            .start
+            .saturating_add(self.update_strategy.rolling_update.partition)
     }
 }
 
@@ -134,26 +141,14 @@ impl Entry for StatefulSet {
 }
 
 impl FromObject for StatefulSet {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Selecting {
-            selector: MatchLabels,
-        }
-
-        #[derive(Default, Deserialize)]
-        #[serde(rename_all = "camelCase", default)]
-        struct MatchLabels {
-            match_labels: Labels,
-        }
-
-        let mut spec: Spec = field(object, "spec");
-        spec.match_labels = field::<Selecting>(object, "spec").selector.match_labels;
-        Self {
-            meta,
-            spec,
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
+        let labels = object
+            .fields
+            .get("spec")
+            .and_then(|spec| spec.pointer("/selector/matchLabels"));
+        spec.match_labels = decode(&mut meta, "spec.selector.matchLabels", labels);
+        Self { meta, spec, status }
     }
 }
 

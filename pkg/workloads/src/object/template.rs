@@ -9,6 +9,11 @@ use svcnet_api::read::pod_template::remove_unset;
 
 use super::meta::Labels;
 
+/// Pods that one plan creates (`burstReplicas` and `MaxPodCreateDeletePerSync` in Kubernetes).
+const BURST_MAX: usize = 500;
+/// The JSON of the pods that one plan creates, in bytes. A plan holds a copy of the template for each.
+const BURST_BYTES_MAX: usize = 512 << 10;
+
 /// A `PodTemplateSpec` in JSON with sorted keys and without unset fields, so that equal templates have equal texts.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Template(Arc<str>);
@@ -20,6 +25,11 @@ impl Template {
 
     pub(crate) fn text(&self) -> &str {
         &self.0
+    }
+
+    /// How many pods one plan may create, if each comes with `extra_bytes` of other objects. The next plan continues.
+    pub(crate) fn burst(&self, extra_bytes: usize) -> usize {
+        (BURST_BYTES_MAX / (self.0.len() + extra_bytes)).clamp(1, BURST_MAX)
     }
 
     pub(crate) fn labels(&self) -> Labels {

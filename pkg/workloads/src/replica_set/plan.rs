@@ -12,7 +12,7 @@ use crate::operation::{Operation, Outcome};
 use crate::view::View;
 use svcnet_api::types::ObjectKey;
 
-/// Pods that one plan creates or deletes (`burstReplicas`).
+/// Pods that one plan deletes (`burstReplicas`).
 const BURST: usize = 500;
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
@@ -51,8 +51,14 @@ fn desired_pods(set: &ReplicaSet) -> usize {
 fn scale(view: &View, set: &ReplicaSet, active: &[&PodView], now: Timestamp, outcome: &mut Outcome) {
     let desired = desired_pods(set);
     if active.len() < desired {
+        let burst = match view.pod_failures.retry_at(&set.meta, "") {
+            Some(at) if at > now => return outcome.again_at(at),
+            // One at a time, so that the next failure stops the rest.
+            Some(_) => 1,
+            None => set.spec.template.burst(0),
+        };
         let pod = new_pod(set);
-        let missing = (desired - active.len()).min(BURST);
+        let missing = (desired - active.len()).min(burst);
         outcome
             .operations
             .extend((0..missing).map(|_| Operation::create_pod(pod.clone())));

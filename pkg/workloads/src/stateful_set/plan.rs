@@ -32,8 +32,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         .collect();
     let history = History::of(&controller, &view.revisions, &mut outcome);
     let collisions = set.status.collision_count.unwrap_or_default();
-    let data = history::data(&set.spec.template).to_string();
-    let hash = revision_hash(&data, collisions);
+    let hash = revision_hash(&history::hashed_data(&set.spec.template), collisions);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
     let identity = (format!("{}-{hash}", set.meta.name), serde_json::json!(labels));
@@ -47,7 +46,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         CurrentRevision::Stored(revision) => revision,
         CurrentRevision::Pending => return outcome,
         CurrentRevision::Collision => {
-            let status = serde_json::json!({"collisionCount": collisions + 1});
+            let status = serde_json::json!({"collisionCount": collisions.saturating_add(1)});
             outcome.add(Operation::status(Kind::StatefulSet, &set.meta, status));
             return outcome;
         }
@@ -114,15 +113,17 @@ impl Rollout<'_> {
     fn complete(&self, outcome: &mut Outcome) -> bool {
         let is_parallel = self.set.spec.is_parallel();
         let mut is_complete = true;
-        for ordinal in self.set.spec.ordinals() {
+        for ordinal in self.ordinals_to_check() {
             let is_good = match self.pods.get(&ordinal) {
                 None => {
                     pods::create(self.view, self.set, ordinal, self.revision(ordinal), outcome);
                     false
                 }
                 Some(pod) if pod.is_finished() => {
-                    if !pod.meta.is_terminating {
-                        pods::delete(self.view, self.set, &pod.meta, false, outcome);
+                    match self.view.pod_failures.retry_at(&self.set.meta, &pod.meta.name) {
+                        _ if pod.meta.is_terminating => {}
+                        Some(at) if at > self.now => outcome.again_at(at),
+                        _ => pods::delete(self.view, self.set, &pod.meta, false, outcome),
                     }
                     false
                 }
@@ -143,10 +144,25 @@ impl Rollout<'_> {
         is_complete || is_parallel
     }
 
+    /// The ordinals of the existing pods, and of as many missing ones as one plan may create. `replicas` can be 2^31.
+    fn ordinals_to_check(&self) -> BTreeSet<i32> {
+        let spec = &self.set.spec;
+        let claims = spec.volume_claim_templates.iter();
+        let claim_bytes = claims.map(|claim| claim.to_string().len()).sum();
+        let burst = self
+            .current
+            .template
+            .burst(claim_bytes)
+            .min(self.update.template.burst(claim_bytes));
+
+        let missing = spec.ordinals().filter(|ordinal| !self.pods.contains_key(ordinal));
+        let existing = self.pods.range(spec.ordinals()).map(|(ordinal, _)| *ordinal);
+        missing.take(burst).chain(existing).collect()
+    }
+
     /// The template of a new pod: below the partition, the old one.
     fn revision(&self, ordinal: i32) -> &Revision {
-        let partition = self.set.spec.update_strategy.rolling_update.partition;
-        let is_old = !self.set.spec.updates_on_delete() && ordinal < self.set.spec.ordinals.start + partition;
+        let is_old = !self.set.spec.updates_on_delete() && ordinal < self.set.spec.partition();
         if is_old { self.current } else { self.update }
     }
 
@@ -184,13 +200,10 @@ impl Rollout<'_> {
     /// Deletes pods of an old template, the last one first, as many as may be unavailable.
     fn update(&self, outcome: &mut Outcome) {
         let update = &self.set.spec.update_strategy.rolling_update;
-        let first = self.set.spec.ordinals.start + update.partition;
+        let first = self.set.spec.partition();
         let last_first = || {
-            self.set
-                .spec
-                .ordinals()
-                .rev()
-                .filter_map(|ordinal| Some((ordinal, *self.pods.get(&ordinal)?)))
+            let pods = self.pods.range(self.set.spec.ordinals()).rev();
+            pods.map(|(ordinal, pod)| (*ordinal, *pod))
         };
         let most = update.max_unavailable.as_ref();
         let most = most.map_or(1, |most| most.of(self.set.spec.replicas, Rounding::Down).max(1));

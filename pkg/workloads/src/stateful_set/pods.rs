@@ -1,5 +1,7 @@
 //! The pods of a StatefulSet and their claims.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 
@@ -84,7 +86,8 @@ fn volumes(set: &StatefulSet, ordinal: i32, given: Value) -> Value {
         .iter()
         .map(|(_, name, claim)| json!({"name": name, "persistentVolumeClaim": {"claimName": claim}}));
     let given = given.as_array().cloned().unwrap_or_default();
-    let is_other = |volume: &Value| claims.iter().all(|(_, name, _)| volume["name"] != *name);
+    let names: HashSet<&str> = claims.iter().map(|(_, name, _)| *name).collect();
+    let is_other = |volume: &Value| volume["name"].as_str().is_none_or(|name| !names.contains(name));
     own.chain(given.into_iter().filter(is_other)).collect()
 }
 

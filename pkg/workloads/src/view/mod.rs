@@ -1,17 +1,18 @@
 //! What the controllers know: compact copies of workloads, their pods and the nodes.
 
-mod daemon_failures;
 pub(crate) mod objects;
+mod pod_failures;
 
 use std::collections::{BTreeSet, HashMap};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_runtime::undecodable::is_placeholder;
 use svcnet_runtime::{Change, Index, ResourceName, WholeObject};
 
-use self::daemon_failures::Failures;
 use self::objects::Objects;
+use self::pod_failures::PodFailures;
 use crate::kind::{Key, Kind};
 use crate::object::autoscaler::Autoscaler;
 use crate::object::budget::Budget;
@@ -21,7 +22,7 @@ use crate::object::deployment::Deployment;
 use crate::object::job::Job;
 use crate::object::meta::{Meta, Owner};
 use crate::object::node::NodeView;
-use crate::object::pod::{Phase, PodView};
+use crate::object::pod::PodView;
 use crate::object::replica_set::ReplicaSet;
 use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
@@ -86,7 +87,7 @@ pub(crate) struct View {
     pub(crate) revisions: Objects<Revision>,
     pub(crate) stateful_sets: Objects<StatefulSet>,
     pub(crate) volumes: Objects<Volume>,
-    pub(crate) daemon_failures: Failures,
+    pub(crate) pod_failures: PodFailures,
     /// Why pods of these objects could not be created.
     pub(crate) refusals: HashMap<Key, String>,
 }
@@ -159,11 +160,11 @@ impl View {
                 }
             },
             Event::Refused(key, refusal) => {
-                let before = match &refusal {
-                    Some(refusal) => self.refusals.insert(key.clone(), refusal.clone()),
-                    None => self.refusals.remove(&key),
+                // Only the presence counts: each message has another generated name.
+                let differs = match refusal {
+                    Some(refusal) => self.refusals.insert(key.clone(), refusal).is_none(),
+                    None => self.refusals.remove(&key).is_some(),
                 };
-                let differs = before != refusal;
                 differs
                     .then_some(ObjectChange::Object(key, None))
                     .into_iter()
@@ -172,24 +173,48 @@ impl View {
         }
     }
 
-    /// Remembers on which nodes the pods of DaemonSets fail.
-    pub(crate) fn count_daemon_failures(&mut self, changed: &ObjectChange, now: Timestamp) {
-        let ObjectChange::Pod(key, old) = changed else {
+    pub(crate) fn meta(&self, key: &Key) -> Option<&Meta> {
+        with_objects!([&] self, key.kind, |objects| objects.get(&key.object).map(Entry::meta))
+    }
+
+    /// Tracks which controllers have pods that keep failing.
+    pub(crate) fn count_pod_failures(&mut self, changed: &ObjectChange, now: Timestamp) {
+        // Pods that had already failed when they were first listed say nothing about the present.
+        let ObjectChange::Pod(key, Some(old)) = changed else {
             return;
         };
         let Some(pod) = self.pods.get(key) else { return };
-        let Some(owner) = pod.meta.owner.as_ref().filter(|owner| owner.kind == "DaemonSet") else {
+        let has_recovered = pod.is_ready() && !old.is_ready();
+        let has_failed = pod.is_finished() && old.is_active() && !pod.meta.is_terminating;
+        let Some(owner) = pod.meta.owner.as_ref().filter(|_| has_recovered || has_failed) else {
             return;
         };
-        if pod.is_ready() {
-            self.daemon_failures.forget(&owner.uid, &pod.node);
-        } else if pod.phase == Phase::Failed && old.as_ref().is_none_or(|old| old.phase != Phase::Failed) {
-            self.daemon_failures.failed(&owner.uid, &pod.node, now);
+
+        let name = ObjectKey::new(&key.namespace, &owner.name);
+        let (controller, slot) = match Kind::named(&owner.kind) {
+            Some(Kind::DaemonSet) => (self.daemon_sets.get(&name).map(Entry::meta), pod.node.as_str()),
+            Some(Kind::StatefulSet) => (self.stateful_sets.get(&name).map(Entry::meta), key.name.as_str()),
+            Some(Kind::ReplicaSet) => (self.replica_sets.get(&name).map(Entry::meta), ""),
+            Some(Kind::ReplicationController) => {
+                (self.replication_controllers.get(&name).map(Entry::meta), "")
+            }
+            _ => return,
+        };
+        let Some(controller) = controller.filter(|controller| controller.uid == owner.uid) else {
+            return;
+        };
+
+        if has_recovered {
+            self.pod_failures.forget(controller, slot);
+        } else {
+            self.pod_failures.failed(controller, slot, now);
         }
     }
 
     /// Removes created objects that the watch never reported.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<ObjectChange> {
+        self.pod_failures.expire(now);
+
         let mut all = Vec::new();
         for kind in Kind::ALL {
             with_objects!([&mut] self, kind, |objects| {
@@ -261,6 +286,9 @@ fn take<K: kube::Resource, V: Entry>(
                 .collect();
             for object in all {
                 let key = ObjectKey::of(object.meta());
+                if is_placeholder(object.meta()) && objects.get(&key).is_some() {
+                    continue;
+                }
                 if let Some(old) = objects.apply(&key, reduce(&object)) {
                     changes.push((key, old));
                 }

@@ -3,7 +3,7 @@
 //! Answers to writes are observed before the watch reports them, so a slow watch never makes a controller create an object twice.
 //! A list that was read before such a write lacks the new object: that object stays until the watch had time to report it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 use svcnet_api::types::ObjectKey;
@@ -92,15 +92,16 @@ impl<V: Entry> Objects<V> {
     pub(crate) fn missing(&mut self, listed: &BTreeSet<ObjectKey>, now: Timestamp) -> Vec<ObjectKey> {
         self.is_synced = true;
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
+        let created: HashSet<&ObjectKey> = self.created.iter().map(|(_, key)| key).collect();
         let missing = self.entries.keys().filter(|key| !listed.contains(key)).cloned();
-        let is_new = |key: &ObjectKey| self.created.iter().any(|(_, created)| created == key);
-        let (new, missing): (Vec<_>, Vec<_>) = missing.partition(is_new);
+        let (new, missing): (Vec<_>, Vec<_>) = missing.partition(|key| created.contains(key));
         self.unconfirmed.extend(new.into_iter().map(|key| (now, key)));
         missing
     }
 
     /// The created objects that the watch did not report in time.
     pub(crate) fn expired(&mut self, now: Timestamp) -> Vec<ObjectKey> {
+        self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
         let expired = self
             .unconfirmed
             .extract_if(.., |(since, _)| now.duration_since(*since) >= GRACE);
@@ -208,6 +209,7 @@ mod tests {
         assert_eq!(objects.missing(&BTreeSet::new(), now), [key("old")]);
         assert!(objects.expired(now).is_empty());
         assert_eq!(objects.expired(now + GRACE), [key("new")]);
+        assert!(objects.created.is_empty());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::object::meta::Meta;
 use crate::object::selector::Selector;
 use crate::object::status::{self, Condition, is_zero};
 use crate::object::template::Template;
-use crate::object::{FromObject, field};
+use crate::object::{FromObject, spec_and_status};
 
 /// Keeps a pod until its Job has counted it.
 pub(crate) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -135,12 +135,9 @@ impl Entry for Job {
 }
 
 impl FromObject for Job {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        Self {
-            meta,
-            spec: field(object, "spec"),
-            status: field(object, "status"),
-        }
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let (spec, status) = spec_and_status(&mut meta, object);
+        Self { meta, spec, status }
     }
 }
 
