@@ -14,8 +14,6 @@ use svcnet_api::wellknown::{
 };
 use svcnet_api::{ApiError, Kind, Reason};
 
-use crate::auth::{ClusterRole, GROUP_RBAC, Grant};
-use crate::handlers::accounts;
 use crate::object;
 use crate::pki;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
@@ -142,22 +140,7 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
         desired.push(service(NAMESPACE_SYSTEM, "kube-dns", *dns, dns_service()));
     }
     desired.push(proxy_config());
-    desired.extend(ClusterRole::ALL.map(|(name, role)| cluster_role(name, role)));
     desired
-}
-
-/// Describes what a binding to the role grants. The server does not read it.
-fn cluster_role(name: &'static str, role: ClusterRole) -> Desired<'static> {
-    let rules = match role {
-        ClusterRole::ClusterAdmin => vec![
-            json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}),
-            json!({"verbs": ["*"], "nonResourceURLs": ["*"]}),
-        ],
-        role => accounts::rules(&[Grant::everywhere(role)], ""),
-    };
-    let labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
-    let object = json!({"metadata": {"labels": labels}, "rules": rules});
-    Desired::new((GROUP_RBAC, "clusterroles"), "", name, object)
 }
 
 /// If the flag changes, the current ServiceCIDR stays for the Services with addresses of it. Once a user deletes it, it goes

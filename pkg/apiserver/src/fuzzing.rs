@@ -286,15 +286,30 @@ impl Bench {
                 headers.append(name, value);
             }
         }
+        let authorizer = &self.server.registry.authorizer;
         let holder = |token: &str| self.server.tokens.holder(token);
-        if let Ok(caller) = auth::authenticate(&self.server.tokens, User::anonymous(), &headers, holder) {
+        if let Ok(caller) = auth::authenticate(
+            &self.server.tokens,
+            authorizer,
+            User::anonymous(),
+            &headers,
+            holder,
+        ) {
             assert_eq!(caller.user.role, Role::Anonymous, "{head}");
         }
         let viewer = User::new("alice", ["svcnet:viewers".to_string()]);
-        if let Ok(caller) = auth::authenticate(&self.server.tokens, viewer.clone(), &headers, holder) {
+        if let Ok(caller) =
+            auth::authenticate(&self.server.tokens, authorizer, viewer.clone(), &headers, holder)
+        {
             assert_eq!(caller.user, viewer, "{head}");
         }
-        _ = auth::authenticate(&self.server.tokens, User::apiserver(), &headers, holder);
+        _ = auth::authenticate(
+            &self.server.tokens,
+            authorizer,
+            User::apiserver(),
+            &headers,
+            holder,
+        );
         for value in headers.values() {
             _ = serde_json::from_slice::<auth::NewToken>(value.as_bytes());
         }

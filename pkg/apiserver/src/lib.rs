@@ -6,7 +6,7 @@
 //!    +- registry    writes: defaulting, field ownership, admission, validation, commit; garbage collection
 //!    +- http        connections, encoding, limits, deadlines, audit log; knows no endpoint
 //!    |
-//!    +- auth        users, tokens, what each role may do
+//!    +- auth        users, tokens, RBAC, the permissions of nodes
 //!    +- object      pure: decoding, patches, managed fields, warnings
 //!    +- pki         the CA, certificates, the join token
 //! ```
@@ -19,6 +19,7 @@ mod account_secrets;
 mod auth;
 mod bootstrap;
 mod config;
+mod default_roles;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handlers;
@@ -203,6 +204,7 @@ impl ApiServer {
         repaired.context(NOT_WRITTEN)?;
         // Failures are logged, and repaired while the server runs.
         bootstrap::repair(&started.server, port).await;
+        _ = default_roles::reconcile(&started.server.registry).await;
         namespace_objects::Publisher::default()
             .publish(&started.server)
             .await;
@@ -223,6 +225,10 @@ impl ApiServer {
         let tokens = tokio::spawn(account_secrets::keep(server.clone()));
         let quotas = tokio::spawn(quota::keep(server.registry.clone(), server.shutdown.clone()));
         let compactor = tokio::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
+        let roles = tokio::spawn(default_roles::keep(
+            server.registry.clone(),
+            server.shutdown.clone(),
+        ));
         let stop = server.shutdown.clone();
         let stopper = tokio::spawn(async move {
             shutdown.cancelled().await;
@@ -234,7 +240,7 @@ impl ApiServer {
         let frontend = handlers::frontend(&server);
         connections::serve(frontend, self.listeners, self.plain, self.tls).await;
         for task in [
-            bootstrap, renewer, collector, publisher, tokens, quotas, compactor, stopper,
+            bootstrap, renewer, collector, publisher, tokens, quotas, compactor, roles, stopper,
         ] {
             _ = task.await;
         }

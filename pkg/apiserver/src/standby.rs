@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use svcnet_inspect::Access;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 /// How long an agent may take to confirm that it is there, and to open its next connection.
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
-const GREETING: u8 = b'?';
 const BUFFER: usize = 32 << 10;
 
 /// The standby connections of agents, by node.
@@ -73,10 +73,10 @@ impl Standbys {
     }
 
     /// A connection on which the agent has just answered: that of a host without power looks open for a while.
-    pub(crate) async fn connect(&self, node: &str) -> Option<DuplexStream> {
+    pub(crate) async fn connect(&self, node: &str, access: Access) -> Option<DuplexStream> {
         let mut stream = self.take(node).await?;
         let greeted = async {
-            stream.write_u8(GREETING).await?;
+            stream.write_u8(access.greeting()).await?;
             stream.read_u8().await
         };
         timeout(AGENT_TIMEOUT, greeted).await.ok()?.ok()?;

@@ -92,13 +92,13 @@ pub fn serve(routes: &Routes, config: Config) {
         pod_run_flags,
     } = config;
     let pods = Arc::new(Semaphore::new(PODS_MAX));
-    routes.add(START, move |pod: TestPod| match &pod_run_flags {
+    routes.add_for_administrators(START, move |pod: TestPod| match &pod_run_flags {
         Some(flags) => start(&pod, flags, &pods).map(|()| true),
         None => Ok(false),
     });
     let dir = data_dir.clone();
-    routes.add(LISTEN, move |pod: TestPod| listen(&pod, &dir));
-    routes.add(CONNECT, move |attempts: Attempts| connect(&attempts, &data_dir));
+    routes.add_for_administrators(LISTEN, move |pod: TestPod| listen(&pod, &dir));
+    routes.add_for_administrators(CONNECT, move |attempts: Attempts| connect(&attempts, &data_dir));
 }
 
 impl TestPod {

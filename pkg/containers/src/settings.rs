@@ -14,6 +14,8 @@ use crate::files::Files;
 /// systemd-resolved serves this host on a loopback address, which pods cannot reach, and lists its own name servers here.
 const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// How long the kubelet accepts a revoked token or certificate. Its own defaults are 2 and 5 minutes.
+const REVIEW_CACHE_TTL: &str = "5s";
 
 /// What the agent and the container runtime of this host determine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,11 +40,11 @@ impl Settings {
             "kind": "KubeletConfiguration",
             "authentication": {
                 "anonymous": {"enabled": false},
-                "webhook": {"enabled": true},
+                "webhook": {"enabled": true, "cacheTTL": REVIEW_CACHE_TTL},
                 // Admits the servers, which show a certificate of the cluster's CA.
                 "x509": {"clientCAFile": files.authority()},
             },
-            "authorization": {"mode": "Webhook"},
+            "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": REVIEW_CACHE_TTL}},
             "cgroupDriver": self.cgroup_driver.name(),
             "clusterDNS": self.cluster_dns,
             "clusterDomain": self.cluster_domain,

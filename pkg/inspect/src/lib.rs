@@ -21,7 +21,7 @@ mod standby;
 
 pub use agents::{Agents, AskError, ask_local};
 pub use routes::{NoParameters, Routes};
-pub use standby::stand_by;
+pub use standby::{Access, stand_by};
 
 /// The namespace of svcnet's Pods.
 pub const NAMESPACE: &str = "svcnet-system";
@@ -31,5 +31,5 @@ pub const POD_PORT: u16 = 10261;
 pub const AGENT_PREFIX: &str = "agent:";
 /// Where an agent opens its standby connection.
 pub const STANDBY_PATH: &str = "/svcnet/v1/standby";
-/// The protocol of a standby connection: the server sends one byte, the agent returns it, and then serves HTTP/1.1.
+/// The protocol of a standby connection: the server sends one byte, which is the client's [`Access`]. The agent returns it, and then serves HTTP/1.1.
 pub const STANDBY_PROTOCOL: &str = "svcnet-standby/1";

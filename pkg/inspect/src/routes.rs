@@ -15,7 +15,7 @@ use svcnet_runtime::serve::Peer;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-use crate::peer;
+use crate::{Access, peer};
 
 const PATTERN: &str = "/inspect/{*name}";
 /// Each handler takes a thread and may copy the state of all Services. Further requests wait.
@@ -33,7 +33,7 @@ pub struct NoParameters {}
 /// Handlers by path. Roles add theirs as they start. Cheap to clone.
 #[derive(Clone)]
 pub struct Routes {
-    handlers: Arc<RwLock<BTreeMap<&'static str, Handler>>>,
+    handlers: Arc<RwLock<BTreeMap<&'static str, (Access, Handler)>>>,
     running: Arc<Semaphore>,
 }
 
@@ -54,6 +54,25 @@ impl Routes {
         path: &'static str,
         handler: impl Fn(P) -> anyhow::Result<A> + Send + Sync + 'static,
     ) {
+        self.insert(path, Access::Inspect, handler);
+    }
+
+    /// Like [`Self::add`], for a handler that starts processes or generates traffic. Through svcnet's own API server, only
+    /// administrators reach it.
+    pub fn add_for_administrators<P: DeserializeOwned, A: Serialize>(
+        &self,
+        path: &'static str,
+        handler: impl Fn(P) -> anyhow::Result<A> + Send + Sync + 'static,
+    ) {
+        self.insert(path, Access::Full, handler);
+    }
+
+    fn insert<P: DeserializeOwned, A: Serialize>(
+        &self,
+        path: &'static str,
+        needs: Access,
+        handler: impl Fn(P) -> anyhow::Result<A> + Send + Sync + 'static,
+    ) {
         let handler = move |body: &[u8]| {
             let parameters = serde_json::from_slice(body);
             let invalid = |error| (StatusCode::BAD_REQUEST, format!("invalid parameters: {error}"));
@@ -62,7 +81,7 @@ impl Routes {
             answer.map_err(|error| (StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
         };
         let mut handlers = self.handlers.write().unwrap_or_else(PoisonError::into_inner);
-        handlers.insert(path, Arc::new(handler));
+        handlers.insert(path, (needs, Arc::new(handler)));
     }
 
     /// For the operations port, which every user of the host reaches. The answers show connections and enter pods, so they are for
@@ -73,7 +92,7 @@ impl Routes {
             let user = spawn_blocking(move || peer.and_then(|peer| peer::user(peer.from, peer.to))).await;
             match user {
                 Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw() => {
-                    routes.answer(request).await
+                    routes.answer(request, Access::Full).await
                 }
                 _ => (StatusCode::FORBIDDEN, "only root on this host may ask\n").into_response(),
             }
@@ -84,20 +103,27 @@ impl Routes {
     }
 
     /// For clients that the API server has authorized.
-    pub(crate) fn for_authorized(&self) -> Router {
-        let answer = async |State(routes): State<Self>, request: Request| routes.answer(request).await;
+    pub(crate) fn for_authorized(&self, access: Access) -> Router {
+        let answer =
+            async move |State(routes): State<Self>, request: Request| routes.answer(request, access).await;
         Router::new().route(PATTERN, any(answer)).with_state(self.clone())
     }
 
-    async fn answer(&self, request: Request) -> Response {
-        match self.try_answer(request).await {
+    async fn answer(&self, request: Request, access: Access) -> Response {
+        match self.try_answer(request, access).await {
             Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
             Err((status, why)) => (status, format!("{why}\n")).into_response(),
         }
     }
 
-    async fn try_answer(&self, request: Request) -> Result<Vec<u8>, Refusal> {
-        let handler = self.handler(request.uri().path())?;
+    async fn try_answer(&self, request: Request, access: Access) -> Result<Vec<u8>, Refusal> {
+        let (needs, handler) = self.handler(request.uri().path())?;
+        if needs == Access::Full && access != Access::Full {
+            // Not 403, which clients report as a local user who is not root.
+            let why = "only administrators of the cluster may make this request";
+            return Err((StatusCode::UNAUTHORIZED, why.to_string()));
+        }
+
         let body = match *request.method() {
             Method::GET => "{}".into(),
             Method::POST => {
@@ -117,7 +143,7 @@ impl Routes {
         answer.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
     }
 
-    fn handler(&self, path: &str) -> Result<Handler, Refusal> {
+    fn handler(&self, path: &str) -> Result<(Access, Handler), Refusal> {
         let handlers = self.handlers.read().unwrap_or_else(PoisonError::into_inner);
         handlers.get(path).cloned().ok_or_else(|| {
             let paths: Vec<&str> = handlers.keys().copied().collect();
@@ -138,6 +164,23 @@ mod tests {
     #[derive(Deserialize)]
     struct Halve {
         number: u32,
+    }
+
+    #[tokio::test]
+    async fn only_administrators_reach_handlers_that_act() {
+        let routes = Routes::default();
+        routes.add("/inspect/read", |NoParameters {}| Ok(1));
+        routes.add_for_administrators("/inspect/act", |NoParameters {}| Ok(2));
+        let status = async |path: &str, access| {
+            let request = Request::post(path).body("{}".into()).unwrap();
+            routes.answer(request, access).await.status()
+        };
+        assert_eq!(status("/inspect/read", Access::Inspect).await, StatusCode::OK);
+        assert_eq!(
+            status("/inspect/act", Access::Inspect).await,
+            StatusCode::UNAUTHORIZED
+        );
+        assert_eq!(status("/inspect/act", Access::Full).await, StatusCode::OK);
     }
 
     #[tokio::test]

@@ -27,21 +27,51 @@ const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(30);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// What the client of a standby connection may request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Everything: the client is an administrator.
+    Full,
+    /// Everything except the handlers of [`Routes::add_for_administrators`].
+    Inspect,
+}
+
+impl Access {
+    /// The first byte that the server sends. Servers of earlier releases always send that of `Full`.
+    pub fn greeting(self) -> u8 {
+        match self {
+            Self::Full => b'?',
+            Self::Inspect => b'i',
+        }
+    }
+
+    fn of(greeting: u8) -> Self {
+        if greeting == Self::Full.greeting() {
+            Self::Full
+        } else {
+            Self::Inspect
+        }
+    }
+}
+
 /// Answers `/status` and the routes through the API server, until shutdown.
 pub async fn stand_by(context: Context, routes: Routes) -> Result<(), Infallible> {
-    let health = context.health.clone();
-    let router = routes.for_authorized();
-    let router = router.route("/status", get(async move || health.status()));
+    let router = |access| {
+        let health = context.health.clone();
+        routes
+            .for_authorized(access)
+            .route("/status", get(async move || health.status()))
+    };
     let standing_by = keep(&context.client, router);
     context.shutdown.run_until_cancelled(standing_by).await;
     Ok(())
 }
 
-async fn keep(client: &kube::Client, router: Router) {
+async fn keep(client: &kube::Client, router: impl Fn(Access) -> Router) {
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     loop {
         match next_client(client, &mut backoff).await {
-            Ok(Some(stream)) => drop(tokio::spawn(serve(stream, router.clone()))),
+            Ok(Some((stream, access))) => drop(tokio::spawn(serve(stream, router(access)))),
             Ok(None) => sleep(UNSUPPORTED_INTERVAL).await,
             Err(error) => {
                 // The watches report a server that is away.
@@ -56,7 +86,7 @@ async fn keep(client: &kube::Client, router: Router) {
 async fn next_client(
     client: &kube::Client,
     backoff: &mut Backoff,
-) -> anyhow::Result<Option<TokioIo<Upgraded>>> {
+) -> anyhow::Result<Option<(TokioIo<Upgraded>, Access)>> {
     let request = Request::get(STANDBY_PATH)
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, STANDBY_PROTOCOL)
@@ -73,7 +103,7 @@ async fn next_client(
     let greeting = stream.read_u8().await?;
     stream.write_u8(greeting).await?;
     stream.flush().await?;
-    Ok(Some(stream))
+    Ok(Some((stream, Access::of(greeting))))
 }
 
 async fn serve(stream: TokioIo<Upgraded>, router: Router) {

@@ -4,14 +4,16 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use svcnet_api::{ApiError, Reason};
 
-use super::identity::{GROUP_AUTHENTICATED, Role, User, account_groups};
+use super::authorizer::Authorizer;
+use super::identity::User;
+use super::impersonation::impersonated;
 use super::tokens::{TokenCheck, Tokens};
 
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) user: User,
-    /// The administrator who acts as `user` (`kubectl --as`).
+    /// The user who acts as `user` (`kubectl --as`).
     pub(crate) impersonator: Option<User>,
 }
 
@@ -27,6 +29,7 @@ pub(crate) struct AuthFailure {
 /// needed.
 pub(crate) fn authenticate(
     tokens: &Tokens,
+    authorizer: &Authorizer,
     peer: User,
     headers: &HeaderMap,
     holder: impl FnOnce(&str) -> TokenCheck,
@@ -48,7 +51,24 @@ pub(crate) fn authenticate(
         // As in kube-apiserver, a certificate takes precedence over a token.
         _ => peer,
     };
-    impersonate(user, headers)
+
+    match impersonated(authorizer, &user, headers) {
+        Ok(None) => Ok(Caller {
+            user,
+            impersonator: None,
+        }),
+        Ok(Some(other)) => Ok(Caller {
+            user: other,
+            impersonator: Some(user),
+        }),
+        Err(error) if error.reason == Reason::Unauthorized => {
+            Err(unauthorized("impersonation without authentication".to_string()))
+        }
+        Err(error) => {
+            let reason = error.message.clone();
+            Err(Box::new(AuthFailure { error, user, reason }))
+        }
+    }
 }
 
 /// Schemes are case-insensitive (RFC 9110, section 11.1).
@@ -65,95 +85,9 @@ fn unauthorized(reason: String) -> Box<AuthFailure> {
     })
 }
 
-/// Impersonation: `Impersonate-User`, and any number of `Impersonate-Group`. Only administrators may.
-fn impersonate(user: User, headers: &HeaderMap) -> Result<Caller, Box<AuthFailure>> {
-    let text = |name: &str| {
-        headers
-            .get(name)
-            .and_then(|v| v.to_str().ok())
-            .filter(|v| !v.is_empty())
-    };
-    let groups: Vec<String> = headers
-        .get_all("impersonate-group")
-        .iter()
-        .filter_map(|v| v.to_str().ok().map(str::to_string))
-        .collect();
-    let Some(name) = text("impersonate-user") else {
-        if groups.is_empty() && text("impersonate-uid").is_none() {
-            return Ok(Caller {
-                user,
-                impersonator: None,
-            });
-        }
-        // kube-apiserver's message and status.
-        let reason = "requested [] without impersonating a user".to_string();
-        let error = ApiError::internal(&reason);
-        return Err(Box::new(AuthFailure { error, user, reason }));
-    };
-    if user.is_anonymous() {
-        return Err(unauthorized("impersonation without authentication".to_string()));
-    }
-    if user.role != Role::Admin {
-        let reason = format!(
-            "users \"{name}\" is forbidden: User \"{}\" cannot impersonate resource \"users\" in API group \"\" at the \
-             cluster scope",
-            user.name
-        );
-        let mut error = ApiError::new(Reason::Forbidden, reason.as_str());
-        error.details = Some(serde_json::json!({"name": name, "kind": "users"}));
-        return Err(Box::new(AuthFailure { error, user, reason }));
-    }
-    let groups = if groups.is_empty() {
-        account_groups(name)
-    } else {
-        groups
-    };
-    let mut acted = User::new(name, groups);
-    // Impersonation ends with the administrator's token.
-    acted.token.clone_from(&user.token);
-    debug_assert!(acted.is_anonymous() || acted.groups.iter().any(|g| g == GROUP_AUTHENTICATED));
-    Ok(Caller {
-        user: acted,
-        impersonator: Some(user),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
-
-    fn as_user(user: User, headers: &[(&'static str, &str)]) -> Result<Caller, Box<AuthFailure>> {
-        let mut map = HeaderMap::new();
-        for (name, value) in headers {
-            map.append(*name, HeaderValue::from_str(value).unwrap());
-        }
-        impersonate(user, &map)
-    }
-
-    #[test]
-    fn administrators_impersonate_users_and_get_only_their_rights() {
-        let headers = [
-            ("impersonate-user", "system:node:n1"),
-            ("impersonate-group", "system:nodes"),
-        ];
-        let caller = as_user(User::apiserver(), &headers).unwrap();
-        assert_eq!(caller.user.role, Role::Node("n1".to_string()));
-        assert_eq!(caller.impersonator.unwrap().name, "system:apiserver");
-        let nobody = as_user(User::apiserver(), &headers[..1]).unwrap();
-        assert_eq!(nobody.user.role, Role::Nobody, "groups must be named");
-        let viewer = User::new("alice", ["svcnet:viewers".to_string()]);
-        let refused = as_user(viewer, &[("impersonate-user", "bob")]).unwrap_err();
-        assert_eq!(
-            refused.error.message,
-            "users \"bob\" is forbidden: User \"alice\" cannot impersonate resource \"users\" in API group \"\" at the \
-             cluster scope"
-        );
-        let refused = as_user(User::anonymous(), &headers).unwrap_err();
-        assert_eq!(refused.error.reason, Reason::Unauthorized);
-        assert!(as_user(User::apiserver(), &[("impersonate-group", "system:masters")]).is_err());
-    }
 
     #[test]
     fn schemes_are_case_insensitive() {

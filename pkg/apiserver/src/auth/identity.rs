@@ -1,9 +1,12 @@
 //! Users, groups and roles.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
+use serde_json::Value;
 
-use super::grants::{Grant, account_user};
+use super::revoked::{CertificateSubject, Issue};
 use crate::pki;
 
 pub(crate) const GROUP_ADMINS: &str = "system:masters";
@@ -23,6 +26,7 @@ pub(crate) const ANONYMOUS: &str = "system:anonymous";
 pub(crate) const SERVER_TOKEN_HOLDER: &str = "svcnet";
 /// Prefix of nodes' user names.
 pub(crate) const NODE_PREFIX: &str = "system:node:";
+const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct User {
@@ -31,10 +35,29 @@ pub(crate) struct User {
     pub(crate) role: Role,
     /// The token that the caller authenticated with, if any.
     pub(crate) token: Option<TokenHeld>,
-    /// When the caller's certificate was issued, if there is one, in seconds since 1970.
-    pub(crate) certified: Option<i64>,
+    /// The certificate that the caller authenticated with, if any.
+    pub(crate) certificate: Option<Certificate>,
     /// What is known of a program with the token of a ServiceAccount.
     pub(crate) account: Option<Account>,
+}
+
+/// What revocation needs to know about a client certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Certificate {
+    /// The name of a node or of a user.
+    holder: String,
+    is_of_node: bool,
+    pub(crate) issue: Issue,
+}
+
+impl Certificate {
+    pub(super) fn subject(&self) -> CertificateSubject<'_> {
+        if self.is_of_node {
+            CertificateSubject::Node(&self.holder)
+        } else {
+            CertificateSubject::User(&self.holder)
+        }
+    }
 }
 
 /// The holder of a ServiceAccount's token, as services learn it from a TokenReview.
@@ -51,25 +74,21 @@ pub(crate) struct Account {
 pub(crate) struct TokenHeld {
     pub(crate) id: String,
     pub(crate) expires: Option<Timestamp>,
-    /// Whether the server keeps a record of the token, and can revoke it. It keeps none of ServiceAccounts' tokens.
-    pub(crate) is_recorded: bool,
+    /// The claims of a ServiceAccount's token. `None` for a token that the server keeps a record of.
+    pub(crate) claims: Option<Arc<Value>>,
 }
 
-/// What a user may do, derived from the user's groups.
+/// The part that a user plays in the cluster, derived from its groups. Permissions come from the `Authorizer`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Full access.
     Admin,
-    /// Full access to objects.
     Controller,
     /// The node with this name.
     Node(String),
     Viewer,
-    /// What bindings grant, at least one right.
-    Granted(Vec<Grant>),
     /// May join as the named node, or as any.
     Bootstrapper(Option<String>),
-    /// Authenticated, without rights.
+    /// Any other authenticated user.
     Nobody,
     Anonymous,
 }
@@ -81,7 +100,7 @@ impl User {
             groups: vec![GROUP_UNAUTHENTICATED.to_string()],
             role: Role::Anonymous,
             token: None,
-            certified: None,
+            certificate: None,
             account: None,
         }
     }
@@ -103,22 +122,10 @@ impl User {
 
     /// A ServiceAccount, without rights: bindings grant them.
     pub(crate) fn account(namespace: &str, name: &str, account: Account) -> Self {
-        let name = account_user(namespace, name);
-        let groups = account_groups(&name);
         Self {
             account: Some(account),
-            ..Self::new(&name, groups)
+            ..Self::new(&account_user(namespace, name), account_groups(namespace))
         }
-    }
-
-    /// Adds the rights that bindings grant to a user who has no role otherwise.
-    pub(crate) fn with_grants(self, grants: Vec<Grant>) -> Self {
-        let role = match self.role {
-            Role::Nobody if grants.iter().any(Grant::is_everything) => Role::Admin,
-            Role::Nobody if !grants.is_empty() => Role::Granted(grants),
-            role => role,
-        };
-        Self { role, ..self }
     }
 
     /// Whether the caller holds the server's own token, which admits any node.
@@ -127,12 +134,20 @@ impl User {
             && self.name.strip_prefix("system:bootstrap:") == Some(SERVER_TOKEN_HOLDER)
     }
 
-    /// A user with the role that the groups give. Every user but `system:anonymous` is authenticated.
+    /// An authenticated user, unless it is `system:anonymous`.
     pub(crate) fn new(name: &str, groups: impl IntoIterator<Item = String>) -> Self {
+        let mut user = Self::with_exact_groups(name, groups.into_iter().collect());
+        if !user.is_in(GROUP_AUTHENTICATED) && !user.is_in(GROUP_UNAUTHENTICATED) {
+            user.groups.push(GROUP_AUTHENTICATED.to_string());
+        }
+        user
+    }
+
+    /// The subject of a review, which is in no group that the review does not name.
+    pub(crate) fn with_exact_groups(name: &str, groups: Vec<String>) -> Self {
         if name == ANONYMOUS {
             return Self::anonymous();
         }
-        let mut groups: Vec<String> = groups.into_iter().collect();
         let is = |group: &str| groups.iter().any(|g| g == group);
         let node = name.strip_prefix(NODE_PREFIX).filter(|n| !n.is_empty());
         let role = match node {
@@ -143,15 +158,12 @@ impl User {
             _ if is(GROUP_BOOTSTRAPPERS) => Role::Bootstrapper(None),
             _ => Role::Nobody,
         };
-        if !is(GROUP_AUTHENTICATED) {
-            groups.push(GROUP_AUTHENTICATED.to_string());
-        }
         Self {
             name: name.to_string(),
             groups,
             role,
             token: None,
-            certified: None,
+            certificate: None,
             account: None,
         }
     }
@@ -159,18 +171,34 @@ impl User {
     pub(crate) fn is_anonymous(&self) -> bool {
         self.role == Role::Anonymous
     }
+
+    pub(crate) fn is_in(&self, group: &str) -> bool {
+        self.groups.iter().any(|own| own == group)
+    }
+
+    /// The name of the node that the user is, whatever other groups it is in.
+    pub(crate) fn node(&self) -> Option<&str> {
+        let node = self.name.strip_prefix(NODE_PREFIX)?;
+        (!node.is_empty() && self.is_in(GROUP_NODES)).then_some(node)
+    }
 }
 
-/// The groups of a ServiceAccount, by its user name; none for other users.
-pub(crate) fn account_groups(user: &str) -> Vec<String> {
-    let account = user.strip_prefix("system:serviceaccount:");
-    let namespace = account.and_then(|account| account.split_once(':'));
-    namespace.map_or_else(Vec::new, |(namespace, _)| {
-        vec![
-            GROUP_ACCOUNTS.to_string(),
-            format!("{GROUP_ACCOUNTS}:{namespace}"),
-        ]
-    })
+/// The user name of a ServiceAccount.
+pub(crate) fn account_user(namespace: &str, name: &str) -> String {
+    format!("{ACCOUNT_PREFIX}{namespace}:{name}")
+}
+
+/// The namespace and name of the ServiceAccount with this user name.
+pub(super) fn account_of(user: &str) -> Option<(&str, &str)> {
+    user.strip_prefix(ACCOUNT_PREFIX)?.split_once(':')
+}
+
+/// The groups of the ServiceAccounts of a namespace.
+pub(super) fn account_groups(namespace: &str) -> Vec<String> {
+    vec![
+        GROUP_ACCOUNTS.to_string(),
+        format!("{GROUP_ACCOUNTS}:{namespace}"),
+    ]
 }
 
 /// The user that a client certificate names (CN is the user, each O a group), and the second at which it expires. rustls
@@ -184,10 +212,16 @@ pub(crate) fn from_certificate(der: &CertificateDer<'_>) -> Option<(User, i64)> 
         .filter_map(|o| o.as_str().ok().map(str::to_string));
     let validity = certificate.validity();
     let end = validity.not_after.timestamp();
-    let user = User {
-        certified: Some(pki::issued_at(validity)),
-        ..User::new(name, groups)
-    };
+
+    let mut user = User::new(name, groups);
+    user.certificate = Some(Certificate {
+        holder: user.node().unwrap_or(name).to_string(),
+        is_of_node: user.node().is_some(),
+        issue: Issue {
+            at: pki::issued_at(validity),
+            after: pki::issued_after(user.groups.iter().map(String::as_str)),
+        },
+    });
     (end > Timestamp::now().as_second()).then_some((user, end))
 }
 

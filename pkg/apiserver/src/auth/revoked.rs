@@ -1,19 +1,60 @@
-//! Revoked certificates. A record for each revoked node or user holds the time of the revocation: certificates issued before
-//! are refused, later ones accepted. So the server needs no list of the certificates that it has issued.
+//! Revocation of everything that was issued to a node or user. The server keeps no list of certificates, only one record for each
+//! revoked subject, with a number that grows with every revocation. A certificate or token that is issued later contains that number.
+//! Validity therefore depends on no clock, and a kubelet, which reports only the user and groups of a certificate, can have it checked:
+//! the number is in a group (`pki::issued_after`).
 //!
-//! New certificates are dated after the record. Every request is checked, because connections last.
+//! The number is the time of the revocation unless the clock is behind, because earlier releases compare it with the date of a
+//! certificate. Their records have no field `marked`, and are still evaluated that way.
+//!
+//! Every request is checked, because connections last.
 //!
 //! The record of a node stays: from then on only a token created for this node admits its name
 //! ([`Tokens::check_admitted`]). Revoking deletes the tokens that name the node, so a token that does was created later.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use svcnet_api::{ApiError, names};
 use svcnet_store::Watcher;
 
-use super::identity::{Role, User};
+use super::identity::User;
 use super::tokens::Tokens;
-use crate::pki::Authority;
+use crate::pki::{self, Authority};
+
+/// When a certificate or token was issued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Issue {
+    /// By the issuer's clock, in seconds since 1970.
+    pub(crate) at: i64,
+    /// The number of the subject's latest revocation at that time, if there was one.
+    pub(crate) after: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Revocation {
+    #[serde(rename = "certificatesBefore")]
+    number: i64,
+    /// Whether everything that was issued later contains the number.
+    #[serde(default)]
+    marked: bool,
+}
+
+impl Revocation {
+    /// The revocation that follows `previous`. `now` is in seconds since 1970.
+    fn next(previous: Option<Self>, now: i64) -> Self {
+        Self {
+            number: previous.map_or(now, |previous| now.max(previous.number.saturating_add(1))),
+            marked: true,
+        }
+    }
+
+    pub(crate) fn covers(self, issue: Issue) -> bool {
+        match issue.after {
+            Some(after) => after < self.number,
+            None => self.marked || issue.at <= self.number,
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CertificateSubject<'a> {
@@ -22,16 +63,7 @@ pub(crate) enum CertificateSubject<'a> {
     User(&'a str),
 }
 
-impl<'a> CertificateSubject<'a> {
-    /// Whom the caller's certificate was issued to, if there is one.
-    fn of(user: &'a User) -> Option<Self> {
-        user.certified?;
-        Some(match &user.role {
-            Role::Node(node) => Self::Node(node),
-            _ => Self::User(&user.name),
-        })
-    }
-
+impl CertificateSubject<'_> {
     /// Name of the record. Token ids contain no colon.
     fn record(self) -> String {
         match self {
@@ -68,39 +100,57 @@ impl Tokens {
         authority: &Authority,
     ) -> Result<(), ApiError> {
         subject.check()?;
-        let name = subject.record();
-        let revision = self.records.get::<Value>(&name).map(|(_, revision)| revision);
-        let record = json!({"certificatesBefore": Timestamp::now().as_second()});
-        self.records
-            .put(&name, &record, revision)
-            .await
-            .map_err(ApiError::internal)?;
-        if let CertificateSubject::Node(_) = subject {
-            self.renew_heartbeat_key().await?;
-        }
+        // Tokens first: a join in between would get a certificate that is newer than the record.
         for id in self.of(subject) {
             self.revoke(&id, authority).await?;
+        }
+
+        let name = subject.record();
+        let (previous, revision) = self.records.get::<Revocation>(&name).unzip();
+        let record = json!(Revocation::next(previous, Timestamp::now().as_second()));
+        let stored = self.records.put(&name, &record, revision).await;
+        stored.map_err(ApiError::internal)?;
+        if let CertificateSubject::Node(_) = subject {
+            self.renew_heartbeat_key().await?;
         }
         Ok(())
     }
 
-    /// The second up to which the certificates of a node or user are revoked.
+    pub(crate) fn revocation(&self, subject: CertificateSubject<'_>) -> Option<Revocation> {
+        self.records
+            .get(&subject.record())
+            .map(|(revocation, _)| revocation)
+    }
+
+    /// The number of the latest revocation of a node or user.
     pub(crate) fn revoked_until(&self, subject: CertificateSubject<'_>) -> Option<i64> {
-        let (record, _) = self.records.get::<Value>(&subject.record())?;
-        record["certificatesBefore"].as_i64()
+        self.revocation(subject).map(|revocation| revocation.number)
     }
 
     /// Whether the caller's certificate is revoked.
     pub(crate) fn is_revoked(&self, user: &User) -> bool {
-        match (CertificateSubject::of(user), user.certified) {
-            (Some(subject), Some(made)) => self.revoked_until(subject).is_some_and(|until| made <= until),
-            _ => false,
-        }
+        user.certificate.as_ref().is_some_and(|certificate| {
+            let revocation = self.revocation(certificate.subject());
+            revocation.is_some_and(|revocation| revocation.covers(certificate.issue))
+        })
+    }
+
+    /// Whether a certificate is revoked of which only the user and groups are known. Its date is not, so it must contain the number.
+    pub(crate) fn is_revoked_by_groups(&self, user: &User) -> bool {
+        let subject = user
+            .node()
+            .map_or(CertificateSubject::User(&user.name), CertificateSubject::Node);
+        let issue = Issue {
+            at: i64::MIN,
+            after: pki::issued_after(user.groups.iter().map(String::as_str)),
+        };
+        self.revocation(subject)
+            .is_some_and(|revocation| revocation.covers(issue))
     }
 
     /// Returns once the caller's certificate is revoked.
     pub(crate) async fn certificate_revoked(&self, user: &User) {
-        let Some(mut changes) = CertificateSubject::of(user).and_then(|_| self.changes()) else {
+        let Some(mut changes) = user.certificate.as_ref().and_then(|_| self.changes()) else {
             return std::future::pending().await;
         };
         while !self.is_revoked(user) {
@@ -113,5 +163,44 @@ impl Tokens {
     /// Changes to tokens and revocations from now on.
     pub(crate) fn changes(&self) -> Option<Watcher> {
         self.records.watch(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revocation_does_not_depend_on_the_clock() {
+        let first = Revocation::next(None, 1000);
+        assert!(
+            first.covers(Issue {
+                at: 9999,
+                after: None
+            }),
+            "dated in the future"
+        );
+        let reissued = Issue {
+            at: 5,
+            after: Some(first.number),
+        };
+        assert!(!first.covers(reissued));
+
+        let after_a_reboot_in_1970 = Revocation::next(Some(first), 5);
+        assert!(after_a_reboot_in_1970.covers(reissued));
+    }
+
+    #[test]
+    fn records_of_earlier_releases_compare_dates() {
+        let stored: Revocation =
+            serde_json::from_str(r#"{"revision": 7, "certificatesBefore": 1000}"#).unwrap();
+        assert!(stored.covers(Issue {
+            at: 1000,
+            after: None
+        }));
+        assert!(!stored.covers(Issue {
+            at: 1001,
+            after: None
+        }));
     }
 }

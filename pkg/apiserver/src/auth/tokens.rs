@@ -223,10 +223,17 @@ impl Tokens {
         Ok(())
     }
 
+    /// Whether the credential that the user authenticated with is still valid. A request that issues another one checks this after it has
+    /// read its body: its client could delay the body until after a revocation.
+    pub(crate) fn is_current(&self, user: &User) -> bool {
+        let recorded = user.token.as_ref().filter(|held| held.claims.is_none());
+        !self.is_revoked(user) && recorded.is_none_or(|held| self.records.get::<Token>(&held.id).is_some())
+    }
+
     /// Returns once the token has expired or is revoked.
     pub(crate) async fn ended(&self, held: &TokenHeld) {
         let Some(mut changes) = self.changes() else { return };
-        while !held.is_recorded || self.records.get::<Token>(&held.id).is_some() {
+        while held.claims.is_some() || self.records.get::<Token>(&held.id).is_some() {
             let left = held.expires.map_or(WAIT_MAX, until);
             if left.is_zero() {
                 return;
@@ -274,7 +281,7 @@ impl Token {
         let held = TokenHeld {
             id: self.id.clone(),
             expires: self.expires,
-            is_recorded: true,
+            claims: None,
         };
         let group = match self.role {
             TokenRole::Join => {

@@ -1,9 +1,10 @@
-//! ServiceAccounts: tokens for programs in pods, whose they are, and what bindings let their holders do. Claims and messages are those of
+//! ServiceAccounts: tokens for programs in pods, and their validation. Claims and messages are those of
 //! kube-apiserver (pkg/serviceaccount/claims.go, pkg/registry/core/serviceaccount/storage/token.go).
 //!
-//! No token is stored. One is valid while its account exists, and the pod that it is bound to.
+//! No token is stored. One is valid while its account and the object that it is bound to exist, and the node of its pod is not revoked.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -11,13 +12,13 @@ use axum::response::Response;
 use axum::routing::get;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use svcnet_api::registry::{self, by_kind, by_resource};
-use svcnet_api::selector::LabelSelector;
+use svcnet_api::registry::by_kind;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use svcnet_store::Watcher;
 
-use super::verbs;
-use crate::auth::{self, Account, Attributes, GROUP_RBAC, Grant, Role, TokenCheck, TokenHeld, User};
-use crate::http::response;
+use crate::auth::node::has_identity;
+use crate::auth::{self, Account, CertificateSubject, Issue, TokenCheck, TokenHeld, User};
+use crate::http::{RequestInfo, response};
 use crate::object::{self, meta_text};
 use crate::server::Server;
 
@@ -25,6 +26,13 @@ use crate::server::Server;
 const LASTS: i64 = 3600;
 const LASTS_MIN: i64 = 600;
 const LASTS_MAX: i64 = 1 << 32;
+/// kube-apiserver extends a pod's token of exactly this lifetime to a year, for programs that read the file only once
+/// (`--service-account-extend-token-expiration`). The kubelet still replaces it hourly.
+const EXTENDED: (i64, i64) = (3607, 365 * 24 * 3600);
+/// How often a watch or session checks the pod or Secret that its token is bound to. These change too often to check at each change.
+const BOUND_OBJECT_INTERVAL: Duration = Duration::from_secs(5);
+/// The claim with the number of the latest revocation of the pod's node.
+const ISSUED_AFTER: &str = "svcnet.io/issued-after";
 /// How far the clocks of servers may differ, in seconds.
 const LEEWAY: i64 = 60;
 const KEYS: &str = "/openid/v1/jwks";
@@ -86,10 +94,10 @@ pub(super) fn holder_for(server: &Server, token: &str, wanted: &[String]) -> (To
     if audiences.is_empty() || claims.text("iss") != issuer(server) {
         return (TokenCheck::Unknown, audiences);
     }
-    (shown(server, &claims, Timestamp::now()), audiences)
+    (check(server, &Arc::new(claims), Timestamp::now()), audiences)
 }
 
-fn shown(server: &Server, claims: &Value, now: Timestamp) -> TokenCheck {
+fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     let id = claims.text("jti").to_string();
     // The token of a Secret lasts as long as the Secret.
     let end = claims
@@ -109,10 +117,13 @@ fn shown(server: &Server, claims: &Value, now: Timestamp) -> TokenCheck {
         let claimed = &objects[claim];
         // The node of a pod's token only informs.
         let is_bound = claimed.is_object() && (kind != "Node" || objects["pod"].is_null());
-        is_bound && !exists(server, kind, namespace, claimed, now)
+        let is_valid = |object: Value| {
+            kind != "Pod" || has_identity(&object) && !is_node_revoked(server, claims, &object)
+        };
+        is_bound && !claimed_object(server, kind, namespace, claimed, now).is_some_and(is_valid)
     };
     if is_early
-        || !exists(server, "ServiceAccount", namespace, account, now)
+        || claimed_object(server, "ServiceAccount", namespace, account, now).is_none()
         || bound.into_iter().any(is_gone)
     {
         return TokenCheck::Unknown;
@@ -131,7 +142,7 @@ fn shown(server: &Server, claims: &Value, now: Timestamp) -> TokenCheck {
     let held = TokenHeld {
         id,
         expires: end,
-        is_recorded: false,
+        claims: Some(claims.clone()),
     };
     let user = User::account(namespace, account.text("name"), about);
     TokenCheck::Good(Box::new(User {
@@ -140,14 +151,60 @@ fn shown(server: &Server, claims: &Value, now: Timestamp) -> TokenCheck {
     }))
 }
 
-/// Whether the object that a token names still exists. A pod's token survives the pod's end by a minute, for its last requests.
-fn exists(server: &Server, kind: &str, namespace: &str, claimed: &Value, now: Timestamp) -> bool {
-    let found = stored(server, kind, namespace, claimed.text("name"));
-    found.is_some_and(|(_, object)| {
-        let deleted = meta_text(&object, "deletionTimestamp").parse::<Timestamp>().ok();
-        meta_text(&object, "uid") == claimed.text("uid")
-            && deleted.is_none_or(|at| at.as_second() + LEEWAY > now.as_second())
-    })
+/// The object that a token names, if it still exists. A pod's token outlives the pod's grace period by a minute, for its last requests.
+fn claimed_object(
+    server: &Server,
+    kind: &str,
+    namespace: &str,
+    claimed: &Value,
+    now: Timestamp,
+) -> Option<Value> {
+    let (_, object) = stored(server, kind, namespace, claimed.text("name"))?;
+    let deleted = meta_text(&object, "deletionTimestamp").parse::<Timestamp>().ok();
+    let exists = meta_text(&object, "uid") == claimed.text("uid")
+        && deleted.is_none_or(|at| at.as_second() + LEEWAY > now.as_second());
+    exists.then_some(object)
+}
+
+/// A node has seen the tokens of its pods, so they are revoked with it.
+fn is_node_revoked(server: &Server, claims: &Value, pod: &Value) -> bool {
+    let issue = Issue {
+        at: claims.number("iat"),
+        after: claims[ISSUED_AFTER].as_i64(),
+    };
+    let revocation = server
+        .tokens
+        .revocation(CertificateSubject::Node(pod["spec"].text("nodeName")));
+    revocation.is_some_and(|revocation| revocation.covers(issue))
+}
+
+/// Returns once the token of a ServiceAccount is no longer valid. Never returns for other tokens.
+pub(super) async fn invalidated(server: &Server, token: &TokenHeld) {
+    let Some((claims, accounts)) = token.claims.as_ref().zip(by_kind("v1", "ServiceAccount")) else {
+        return std::future::pending().await;
+    };
+    let store = &server.registry.store;
+    let mut accounts = store
+        .watch(server.registry.collection(accounts), store.revision())
+        .ok();
+    let mut revocations = server.tokens.changes();
+    let is_bound = ["node", "pod", "secret"]
+        .iter()
+        .any(|claim| claims[OBJECTS].has(claim));
+
+    while matches!(check(server, claims, Timestamp::now()), TokenCheck::Good(_)) {
+        tokio::select! {
+            Some(()) = changed(&mut accounts) => {}
+            Some(()) = changed(&mut revocations) => {}
+            () = tokio::time::sleep(BOUND_OBJECT_INTERVAL), if is_bound => {}
+            // The store is closed.
+            else => return,
+        }
+    }
+}
+
+async fn changed(watcher: &mut Option<Watcher>) -> Option<()> {
+    watcher.as_mut()?.changed().await.ok()
 }
 
 fn stored(server: &Server, kind: &str, namespace: &str, name: &str) -> Option<(&'static Kind, Value)> {
@@ -157,92 +214,19 @@ fn stored(server: &Server, kind: &str, namespace: &str, name: &str) -> Option<(&
     Some((kind, object::parse(&entry).ok()?))
 }
 
-/// Adds what bindings grant to a user who has no rights otherwise.
-pub(super) fn with_grants(server: &Server, user: User) -> User {
-    if user.role != Role::Nobody {
-        return user;
-    }
-    let bindings = ["clusterrolebindings", "rolebindings"]
-        .into_iter()
-        .flat_map(|plural| {
-            server
-                .registry
-                .objects(by_resource(GROUP_RBAC, "v1", plural), None)
-        });
-    let grants = bindings
-        .filter_map(|binding| {
-            let namespace = meta_text(&binding, "namespace");
-            Grant::of(&binding, &user, |role| role_rules(server, namespace, role))
-        })
-        .collect();
-    user.with_grants(grants)
-}
-
-/// The rules of the role that a binding names, and those of the ClusterRoles that it aggregates.
-fn role_rules(server: &Server, namespace: &str, role: &Value) -> Vec<Value> {
-    let registry = &server.registry;
-    let cluster_roles = by_resource(GROUP_RBAC, "v1", "clusterroles");
-    let (kind, namespace) = match role.text("kind") {
-        "Role" => (by_resource(GROUP_RBAC, "v1", "roles"), namespace),
-        _ => (cluster_roles, ""),
-    };
-    let entry = kind.and_then(|kind| registry.get(kind, namespace, role.text("name")));
-    let Some(role) = entry.and_then(|entry| object::parse(&entry).ok()) else {
-        return Vec::new();
-    };
-    let mut rules = role.list("rules").to_vec();
-    let selectors = role["aggregationRule"].list("clusterRoleSelectors");
-    let selectors: Vec<LabelSelector> = selectors
-        .iter()
-        .filter_map(|one| LabelSelector::from_json(one).ok())
-        .collect();
-    if !selectors.is_empty() {
-        let others = registry.objects(cluster_roles, None);
-        let aggregated =
-            others.filter(|other| selectors.iter().any(|selector| selector.matches_object(other)));
-        rules.extend(aggregated.flat_map(|other| other.list("rules").to_vec()));
-    }
-    rules
-}
-
-/// What bindings let a user do in a namespace, as PolicyRules.
-pub(crate) fn rules(grants: &[Grant], namespace: &str) -> Vec<Value> {
-    // Rules name no versions.
-    let stored = registry::kinds()
-        .iter()
-        .filter(|kind| kind.stored_version.is_none());
-    let resources = stored.flat_map(|kind| {
-        std::iter::once(("", verbs::discovered(kind)))
-            .chain(verbs::subresources(kind))
-            .map(move |(subresource, verbs)| (kind, subresource, verbs))
-    });
-    let rule = |(kind, subresource, verbs): (&'static Kind, &'static str, &'static [&'static str])| {
-        let allowed = verbs.iter().filter(|verb| {
-            let wanted = Attributes {
-                verb,
-                kind,
-                namespace: if kind.namespaced { namespace } else { "" },
-                name: if kind.namespaced { "" } else { namespace },
-                subresource,
-            };
-            grants.iter().any(|grant| grant.allows(&wanted))
-        });
-        let allowed: Vec<&str> = allowed.copied().collect();
-        let slash = if subresource.is_empty() { "" } else { "/" };
-        let resource = format!("{}{slash}{subresource}", kind.plural);
-        (!allowed.is_empty())
-            .then(|| json!({"verbs": allowed, "apiGroups": [kind.group], "resources": [resource]}))
-    };
-    resources.filter_map(rule).collect()
-}
-
-/// Answers a TokenRequest for the ServiceAccount of this name.
+/// Answers a TokenRequest.
 pub(super) fn issue(
     server: &Server,
     user: &User,
-    (kind, namespace, name): (&'static Kind, &str, &str),
+    info: &RequestInfo,
     mut request: Value,
 ) -> Result<Value, ApiError> {
+    let (kind, namespace, name) = (info.kind, &*info.namespace, &*info.name);
+    if !request.is_object() || !(request["spec"].is_object() || request["spec"].is_null()) {
+        return Err(ApiError::bad_request(
+            "the object provided is unrecognized (must be of type TokenRequest)",
+        ));
+    }
     let invalid = |field: &str, why: String| {
         let why =
             format!("TokenRequest.authentication.k8s.io \"\" is invalid: spec.{field}: Invalid value: {why}");
@@ -267,20 +251,28 @@ pub(super) fn issue(
             .filter_map(|one| one.as_str().map(str::to_string))
             .collect(),
     };
-    let mut objects = json!({"namespace": namespace, "serviceaccount": reference(&account)});
+
+    let now = Timestamp::now().as_second();
+    let mut claims = json!({
+        "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": audiences, "iat": now, "nbf": now, "exp": now + lasts,
+        "jti": uuid::Uuid::new_v4().to_string(), OBJECTS: {"namespace": namespace, "serviceaccount": reference(&account)},
+    });
     let bound = &spec["boundObjectRef"];
     if bound.is_object() {
-        bind(server, namespace, name, bound, &mut objects)?;
+        bind(server, namespace, name, bound, &mut claims)?;
     }
-    if let Role::Node(node) = &user.role {
-        let why = node_refusal(node, bound, &objects);
-        why.map_or(Ok(()), |why| Err(ApiError::forbidden(kind, name, why)))?;
+    server
+        .registry
+        .authorizer
+        .admit_token_request(user, &info.attributes(), spec)?;
+    if !server.tokens.is_current(user) {
+        return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }
-    let now = Timestamp::now().as_second();
-    let claims = json!({
-        "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": audiences, "iat": now, "nbf": now, "exp": now + lasts,
-        "jti": uuid::Uuid::new_v4().to_string(), OBJECTS: objects,
-    });
+    if lasts == EXTENDED.0 && claims[OBJECTS].has("pod") && audiences == [issuer(server)] {
+        claims[OBJECTS]["warnafter"] = (now + lasts).into();
+        claims["exp"] = (now + EXTENDED.1).into();
+    }
+
     let token = server.signing_key.sign(&claims);
     let token = token.ok_or_else(|| ApiError::internal("the system gives no random numbers"))?;
     let end = Timestamp::from_second(now + lasts).unwrap_or(Timestamp::MAX);
@@ -316,7 +308,7 @@ fn bind(
     namespace: &str,
     account: &str,
     given: &Value,
-    objects: &mut Value,
+    claims: &mut Value,
 ) -> Result<(), ApiError> {
     let (kind, name, uid) = (given.text("kind"), given.text("name"), given.text("uid"));
     let claim = match (given.text("apiVersion"), kind) {
@@ -340,31 +332,22 @@ fn bind(
         );
         return Err(ApiError::conflict(kind, name, &why));
     }
-    if claim == "pod" && object["spec"].text("serviceAccountName") != account {
+    if claim == "pod" && (object["spec"].text("serviceAccountName") != account || !has_identity(&object)) {
         let why = format!(
             "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
         );
         return Err(ApiError::bad_request(why));
     }
-    objects[claim] = reference(&object);
-    let node = object["spec"].text("nodeName");
-    if claim == "pod"
-        && let Some((_, node)) = stored(server, "Node", "", node)
-    {
-        objects["node"] = reference(&node);
+    claims[OBJECTS][claim] = reference(&object);
+
+    if claim == "pod" {
+        let node = object["spec"].text("nodeName");
+        if let Some((_, node)) = stored(server, "Node", "", node) {
+            claims[OBJECTS]["node"] = reference(&node);
+        }
+        if let Some(after) = server.tokens.revoked_until(CertificateSubject::Node(node)) {
+            claims[ISSUED_AFTER] = after.into();
+        }
     }
     Ok(())
-}
-
-/// Why a node does not get the token: a kubelet needs tokens for its own pods only (plugin/pkg/admission/noderestriction).
-fn node_refusal(node: &str, given: &Value, objects: &Value) -> Option<&'static str> {
-    if objects["pod"].is_null() {
-        Some("node requested token not bound to a pod")
-    } else if given.text("uid").is_empty() {
-        Some("node requested token with a pod binding without a uid")
-    } else if objects["node"].text("name") != node {
-        Some("node requested token bound to a pod scheduled on a different node")
-    } else {
-        None
-    }
 }

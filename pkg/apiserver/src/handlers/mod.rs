@@ -19,18 +19,15 @@ pub(crate) mod write_options;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{any, get};
 use axum::{Extension, Router};
-use svcnet_api::gateway;
-use svcnet_api::registry::by_resource;
-use svcnet_api::types::ObjectKey;
 use svcnet_api::{ApiError, Reason};
 
 pub use self::discovery::VERSION;
 use self::reviews::Review;
-use crate::auth::{self, Caller, may_read_path};
+use crate::auth::{self, Caller};
 use crate::http::connections::Frontend;
 use crate::http::{
     AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind, errors,
@@ -56,7 +53,7 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .route("/api/{version}/{*path}", any(objects::handle))
         .route("/apis/{group}/{version}/{*path}", any(objects::handle))
         .merge(reviews::routes())
-        .merge(cluster_api::routes())
+        .merge(cluster_api::routes(server))
         .merge(page::routes())
         .route_layer(from_fn_with_state(server.clone(), limit));
     let readable = Router::new()
@@ -70,7 +67,7 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .merge(discovery::routes())
         .merge(accounts::routes())
         .method_not_allowed_fallback(method_not_allowed)
-        .route_layer(from_fn(authorize_path));
+        .route_layer(from_fn_with_state(server.clone(), authorize_path));
     limited
         .merge(readable)
         .fallback(unknown_path)
@@ -83,14 +80,26 @@ async fn method_not_allowed() -> ErrorResponse {
     errors::method_not_allowed().into()
 }
 
-async fn unknown_path(Extension(caller): Extension<Caller>, request: Request) -> ErrorResponse {
-    let path = request.uri().path();
+async fn unknown_path(
+    State(server): State<Arc<Server>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> ErrorResponse {
     // Newer agents recognize by 404 that an older server lacks an endpoint.
-    let readable = match path.starts_with(cluster_api::ROOT) {
+    let readable = match request.uri().path().starts_with(cluster_api::ROOT) {
         true => Ok(()),
-        false => may_read_path(&caller.user, path, &request.method().as_str().to_lowercase()),
+        false => may_read_path(&server, &caller, &request),
     };
     readable.err().unwrap_or_else(errors::not_found).into()
+}
+
+/// These paths only serve reads, so a user who may get one learns that other methods are not allowed.
+fn may_read_path(server: &Server, caller: &Caller, request: &Request) -> Result<(), ApiError> {
+    let (authorizer, path) = (&server.registry.authorizer, request.uri().path());
+    if authorizer.allows_path(&caller.user, path, "get") {
+        return Ok(());
+    }
+    authorizer.authorize_path(&caller.user, path, &request.method().as_str().to_lowercase())
 }
 
 /// Finds out what a request is about, sets its deadline, and authenticates its caller.
@@ -167,12 +176,12 @@ fn caller(
     let path = request.uri().path();
     let holder = |token: &str| accounts::holder(server, token);
     let peer = connection.user.clone();
-    let caller = match auth::authenticate(&server.tokens, peer, request.headers(), holder) {
-        Ok(mut caller) => {
-            caller.user = accounts::with_grants(server, caller.user);
+    let authorizer = &server.registry.authorizer;
+    let caller = match auth::authenticate(&server.tokens, authorizer, peer, request.headers(), holder) {
+        Ok(caller) => {
             trail.set_caller(&caller.user, caller.impersonator.as_ref());
             let anonymous = caller.user.is_anonymous();
-            let refused = anonymous.then(|| may_read_path(&caller.user, path, "get"));
+            let refused = anonymous.then(|| authorizer.authorize_path(&caller.user, path, "get"));
             refused.unwrap_or(Ok(())).map(|()| caller)
         }
         Err(refused) => {
@@ -210,36 +219,11 @@ async fn limit(
 }
 
 async fn authorize_path(
+    State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
 ) -> Result<Response, ErrorResponse> {
-    let method = request.method().as_str().to_lowercase();
-    may_read_path(&caller.user, request.uri().path(), &method)?;
+    may_read_path(&server, &caller, &request)?;
     Ok(next.run(request).await)
-}
-
-/// Whether a node needs the Secret of this name, for one of its pods or to serve an Ingress or a Gateway.
-fn needs_secret(registry: &Registry, node: &str, namespace: &str, name: &str) -> bool {
-    let pods = registry.objects(by_resource("", "v1", "pods"), Some(namespace));
-    let networking = |plural| by_resource("networking.k8s.io", "v1", plural);
-    let serving = &registry.config.ingress_secrets;
-    let is_default = |key: &ObjectKey| key.namespace == namespace && key.name == name;
-    let serves_ingress = || {
-        let ingresses = registry.objects(networking("ingresses"), Some(namespace));
-        let classes = registry.objects(networking("ingressclasses"), None);
-        serving.default_certificate.as_ref().is_some_and(is_default)
-            || auth::is_needed_to_serve(ingresses, classes, name)
-    };
-    let serves_gateway = || {
-        let gateway = |plural| by_resource(gateway::GROUP, "v1", plural);
-        auth::is_certificate(
-            registry.objects(gateway("gateways"), None),
-            registry.objects(gateway("listenersets"), None),
-            registry.objects(gateway("gatewayclasses"), None),
-            registry.objects(gateway("referencegrants"), Some(namespace)),
-            (namespace, name),
-        )
-    };
-    auth::needs_secret(pods, node, name) || serving.may_read(node) && (serves_ingress() || serves_gateway())
 }

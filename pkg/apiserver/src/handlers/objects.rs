@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use svcnet_api::{ApiError, Kind, Reason};
 
 use super::write_options::Options;
-use super::{accounts, kubelet, list_options, needs_secret, proxy, read, verbs, watch};
+use super::{accounts, kubelet, list_options, proxy, read, verbs, watch};
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
 use crate::http::errors::{method_not_allowed, not_found, unsupported};
 use crate::http::request_info::VERB_OPTIONS;
@@ -112,7 +112,10 @@ impl Call {
         if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
             return Err(method_not_allowed());
         }
-        auth::may(&self.user, &info.attributes(), |_| false)?;
+        server
+            .registry
+            .authorizer
+            .authorize(&self.user, &info.attributes())?;
         let is_proxy = info.subresource == PROXY;
         // Browsers get many files through the proxies of pods and Services.
         if auth::leads_inside(&info.subresource) && !(is_proxy && info.kind.namespaced) {
@@ -154,8 +157,7 @@ impl Call {
             ..info.attributes()
         };
         self.trail.set_name(wanted.name);
-        let related = |node: &str| needs_secret(registry, node, &info.namespace, wanted.name);
-        auth::may(&self.user, &wanted, related)?;
+        registry.authorizer.authorize(&self.user, &wanted)?;
         negotiate::acceptable(&self.headers)?;
         let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(|| self.unsupported())?;
         if !allowed.contains(&verb) {
@@ -303,9 +305,17 @@ impl Call {
 
     fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
         let (request, _) = decode::value(request_body::media_type(&self.headers), body)?;
-        let account = (self.info.kind, &*self.info.namespace, &*self.info.name);
-        let issued = accounts::issue(&self.server, &self.user, account, request)?;
+        let issued = accounts::issue(&self.server, &self.user, &self.info, request)?;
         Ok(response::json(201, &issued))
+    }
+
+    /// An update or apply that creates its object needs the verb `create` too.
+    fn authorize_create(&self) -> Result<(), ApiError> {
+        let wanted = Attributes {
+            verb: "create",
+            ..self.info.attributes()
+        };
+        self.server.registry.authorizer.authorize(&self.user, &wanted)
     }
 
     async fn update(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -316,7 +326,9 @@ impl Call {
         let has_revision = !object::meta_text(&object, "resourceVersion").is_empty();
         let replace = |old: &Value| {
             if !has_revision && request.kind.revision_required {
-                auth::may_object(&request.user, &request.attributes(), Some(old), Some(&object))?;
+                registry
+                    .authorizer
+                    .admit(&request.user, &request.attributes(), Some(old), Some(&object))?;
                 return Err(no_revision(&request));
             }
             Ok(kind.to_stored(object.clone()))
@@ -324,7 +336,8 @@ impl Call {
         // A client that names a revision means an existing object.
         let creates = kind.create_on_update && request.subresource.is_empty() && !has_revision;
         let done = match registry.modify(request.clone(), replace).await {
-            Err(error) if error.reason == Reason::NotFound && creates => {
+            Err(error) if creates && is_missing(&request, &error) => {
+                self.authorize_create()?;
                 registry
                     .create(request.clone(), kind.to_stored(object.clone()))
                     .await?
@@ -401,7 +414,8 @@ impl Call {
         let registry = &self.server.registry;
         for _ in 0..APPLY_TRIES {
             let done = match registry.modify(request.clone(), merge).await {
-                Err(error) if error.reason == Reason::NotFound && request.subresource.is_empty() => {
+                Err(error) if request.subresource.is_empty() && is_missing(&request, &error) => {
+                    self.authorize_create()?;
                     let new = merge(&managed::empty(kind))?;
                     no_uid(&request, &new)?;
                     registry.create(request.clone(), new).await
@@ -461,6 +475,12 @@ impl Call {
         let revision = registry.store.revision();
         Ok(read::deleted_list(self.info.kind, deleted, revision))
     }
+}
+
+/// Whether a write failed because its own object does not exist, rather than one that it refers to.
+fn is_missing(request: &WriteRequest, error: &ApiError) -> bool {
+    error.reason == Reason::NotFound
+        && error.message == ApiError::not_found(request.kind, &request.name).message
 }
 
 fn delete_parameters(query: &Query) -> Result<Value, ApiError> {

@@ -1,7 +1,6 @@
 //! Reviews: questions about users and their rights (authentication.k8s.io, authorization.k8s.io), which `kubectl auth can-i` and
 //! `auth whoami` ask. The answers come from the functions that authorize requests. Nothing is stored.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -12,16 +11,11 @@ use axum::{Extension, Router};
 use http::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
 use svcnet_api::registry::{self, GroupVersion};
-use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
-use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_api::{ApiError, Fields as _, Reason};
 
-use super::{accounts, method_not_allowed, needs_secret, verbs};
-use crate::auth::rules::{
-    self, Attributes, DISCOVERY_PATHS, LOG, NODE_RIGHTS, NodeWriteScope, OPEN_PATHS, READS, VIEWER_PATHS,
-    cannot,
-};
-use crate::auth::{Caller, Role, TokenCheck, User};
-use crate::http::{ErrorResponse, ObjectRef, errors, request_body, response};
+use super::{accounts, method_not_allowed};
+use crate::auth::{Attributes, Caller, TokenCheck, User};
+use crate::http::{ErrorResponse, ObjectRef, errors, negotiate, request_body, response};
 use crate::object::{self, decode, text};
 use crate::server::Server;
 
@@ -93,7 +87,16 @@ async fn answer(
     body: Body,
 ) -> Result<Response, ErrorResponse> {
     let (review, namespace) = Review::at(uri.path()).ok_or_else(errors::not_found)?;
-    review.authorize(&caller.user, namespace)?;
+    let wanted = Attributes {
+        verb: "create",
+        group: review.group,
+        resource: &review.plural(),
+        namespace,
+        ..Attributes::default()
+    };
+    server.registry.authorizer.authorize(&caller.user, &wanted)?;
+    negotiate::acceptable_as_plain(&headers)?;
+
     let body = request_body::read(body).await?;
     let (question, _) = decode::value(request_body::media_type(&headers), &body)?;
     let answer = review.answer(&server, &caller, namespace, question)?;
@@ -144,34 +147,11 @@ impl Review {
         self.kind.starts_with("Local")
     }
 
-    /// Whether it is about the caller, so that every authenticated user may create it.
-    fn is_about_caller(&self) -> bool {
-        self.kind.starts_with("Self")
-    }
-
     pub(super) fn object_ref(&self, namespace: &str) -> ObjectRef {
         ObjectRef {
             namespace: namespace.to_string(),
             ..ObjectRef::new((self.group, self.version, &self.plural()), "")
         }
-    }
-
-    /// Kubelets ask who their own clients are, and what these may do.
-    fn is_allowed(&self, user: &User) -> bool {
-        let asks_about_others = matches!(user.role, Role::Admin | Role::Controller | Role::Node(_));
-        !user.is_anonymous() && (asks_about_others || self.is_about_caller())
-    }
-
-    fn authorize(&self, user: &User, namespace: &str) -> Result<(), ApiError> {
-        if self.is_allowed(user) {
-            return Ok(());
-        }
-        let plural = self.plural();
-        let why = cannot(user, "create", &plural, self.group, namespace);
-        let why = format!("{plural}.{} is forbidden: {why}", self.group);
-        let mut error = ApiError::new(Reason::Forbidden, why);
-        error.details = Some(json!({"group": self.group, "kind": plural}));
-        Err(error)
     }
 
     /// The review with its status.
@@ -227,7 +207,7 @@ fn user_info(user: &User) -> Value {
         extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
     };
     if let Some(held) = &user.token {
-        let kind = if held.is_recorded { "TOKEN" } else { "JTI" };
+        let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
         add("credential-id", &format!("{kind}={}", held.id));
     }
     if let Some(account) = &user.account {
@@ -281,7 +261,7 @@ fn self_access(server: &Server, caller: &Caller, question: &Value) -> Result<Val
     access(server, &caller.user, question)
 }
 
-fn subject_access(server: &Server, _: &Caller, question: &Value) -> Result<Value, Problem> {
+fn subject_access(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
     let user = text(question, "/spec/user");
     let groups = question.pointer("/spec/groups").and_then(Value::as_array);
     let groups: Vec<String> = groups
@@ -295,8 +275,23 @@ fn subject_access(server: &Server, _: &Caller, question: &Value) -> Result<Value
             "\"\": at least one of user or group must be specified".to_string(),
         ));
     }
-    let user = accounts::with_grants(server, User::new(user, groups));
-    access(server, &user, question)
+
+    let user = User::with_exact_groups(user, groups);
+    let status = access(server, &user, question)?;
+    if is_about_certificate(&caller.user, question) && server.tokens.is_revoked_by_groups(&user) {
+        let reason = format!("the certificate of {} is revoked", user.name);
+        return Ok(json!({"allowed": false, "denied": true, "reason": reason}));
+    }
+    Ok(status)
+}
+
+/// Whether the reviewer has authenticated its client by a certificate. Kubelets trust the cluster's CA and know no revocation lists,
+/// and those before 1.32 name the credential only if it is a token.
+fn is_about_certificate(reviewer: &User, question: &Value) -> bool {
+    match question["spec"]["extra"]["authentication.kubernetes.io/credential-id"][0].as_str() {
+        Some(credential) => credential.starts_with("X509"),
+        None => reviewer.node().is_some(),
+    }
 }
 
 fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Problem> {
@@ -317,7 +312,13 @@ fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Probl
             ));
         }
         (Some(resource), None) => may_resource(server, user, resource),
-        (None, Some(path)) => may_path(user, text(path, "/path"), text(path, "/verb")),
+        (None, Some(path)) => {
+            let allowed = server
+                .registry
+                .authorizer
+                .allows_path(user, path.text("path"), path.text("verb"));
+            if allowed { Ok(()) } else { Err(String::new()) }
+        }
     };
     Ok(match judged {
         Ok(()) => json!({"allowed": true}),
@@ -326,197 +327,75 @@ fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Probl
     })
 }
 
-/// The reason of a refusal is empty if it is only the role.
-fn may_path(user: &User, path: &str, verb: &str) -> Result<(), String> {
-    let allowed = if path.starts_with("/svcnet/") {
-        rules::may_use_cluster_api(user, path, verb)
-    } else {
-        let reads = matches!(verb, "get" | "head") || user.role == Role::Admin;
-        reads && rules::may_read_path(user, path, verb).is_ok()
-    };
-    if allowed { Ok(()) } else { Err(String::new()) }
-}
-
+/// The error is the reason for the denial, if there is a specific one.
 fn may_resource(server: &Server, user: &User, asked: &Value) -> Result<(), String> {
-    let (verb, group, resource) = (
-        text(asked, "/verb"),
-        text(asked, "/group"),
-        text(asked, "/resource"),
-    );
-    let (namespace, name, subresource) = (
-        text(asked, "/namespace"),
-        text(asked, "/name"),
-        text(asked, "/subresource"),
-    );
-    match user.role {
-        Role::Admin => return Ok(()),
-        Role::Controller if !rules::leads_inside(subresource) => return Ok(()),
-        _ => {}
-    }
-    let is_allowed_review = |r: &Review| r.is_allowed(user) && r.group == group && r.plural() == resource;
-    if verb == "create" && REVIEWS.iter().any(is_allowed_review) {
-        return Ok(());
-    }
-    let kind = registry::kinds()
-        .iter()
-        .find(|k| k.group == group && k.plural == resource);
-    let Some(kind) = kind.filter(|kind| verbs::verbs(kind, subresource).is_some()) else {
-        return Err(String::new());
-    };
     let wanted = Attributes {
-        verb,
-        kind,
-        namespace,
-        name,
-        subresource,
+        verb: asked.text("verb"),
+        group: asked.text("group"),
+        resource: asked.text("resource"),
+        subresource: asked.text("subresource"),
+        namespace: asked.text("namespace"),
+        name: asked.text("name"),
     };
-    let related = |node: &str| needs_secret(&server.registry, node, namespace, name);
-    rules::may(user, &wanted, related).map_err(|_| String::new())?;
-    match &user.role {
-        Role::Node(node) if !READS.contains(&verb) => may_write_as_node(server, user, node, &wanted),
+    let decided = server.registry.authorizer.decide(user, &wanted);
+    decided.map_err(|_| String::new())?;
+    match user.node() {
+        Some(node) if matches!(wanted.verb, "delete" | "patch" | "update") => {
+            may_write_as_node(server, user, node, &wanted)
+        }
         _ => Ok(()),
     }
 }
 
-/// Whether a node may write the object of this name, or any object if there is no name.
+/// Also applies NodeRestriction, so that `kubectl auth can-i` matches what the node can do to the stored object.
 fn may_write_as_node(
     server: &Server,
     user: &User,
     node: &str,
     wanted: &Attributes<'_>,
 ) -> Result<(), String> {
-    let Some(right) = rules::right(wanted) else {
-        return Err(String::new());
+    let mut kinds = registry::kinds().iter();
+    let Some(kind) = kinds.find(|kind| (kind.group, kind.plural) == (wanted.group, wanted.resource)) else {
+        return Ok(());
     };
-    if wanted.name.is_empty() {
-        let possible = right.extent != NodeWriteScope::Lease || wanted.namespace == NAMESPACE_NODE_LEASE;
-        return match wanted.verb {
-            "create" if possible => Ok(()),
-            _ => Err(format!(
-                "node \"{node}\" may only do this to its own {}",
-                wanted.kind.plural
-            )),
-        };
+    if wanted.name.is_empty() && matches!(kind.plural, "nodes" | "pods") {
+        return Err(format!(
+            "node \"{node}\" may only do this to its own {}",
+            kind.plural
+        ));
     }
-    let stored = server.registry.get(wanted.kind, wanted.namespace, wanted.name);
+
+    let namespace = if kind.namespaced { wanted.namespace } else { "" };
+    let stored = server.registry.get(kind, namespace, wanted.name);
     let stored = stored.and_then(|entry| object::parse(&entry).ok());
-    // The content of a new object is not known.
-    let old = stored.as_ref().filter(|_| wanted.verb != "create");
-    rules::may_object(user, wanted, old, None).map_err(|error| error.message)
+    let unchanged = stored.as_ref().filter(|_| wanted.verb != "delete");
+    let admitted = server
+        .registry
+        .authorizer
+        .admit(user, wanted, stored.as_ref(), unchanged);
+    admitted.map_err(|error| error.message)
 }
 
-fn self_rules(_: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
-    if text(question, "/spec/namespace").is_empty() {
+fn self_rules(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {
+    let namespace = text(question, "/spec/namespace");
+    if namespace.is_empty() {
         return Err(Problem::Request("no namespace on request".to_string()));
     }
-    let user = &caller.user;
-    let mut resources = Vec::new();
-    let mut paths: Vec<&str> = OPEN_PATHS.to_vec();
-    if !user.is_anonymous() {
-        paths.extend(DISCOVERY_PATHS);
-        let mut own: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for review in REVIEWS.iter().filter(|r| r.is_allowed(user)) {
-            let plurals = own.entry(review.group).or_default();
-            if !plurals.contains(&review.plural()) {
-                plurals.push(review.plural());
-            }
-        }
-        let rule = |(group, plurals): (&str, Vec<String>)| json!({"verbs": ["create"], "apiGroups": [group], "resources": plurals});
-        resources.extend(own.into_iter().map(rule));
-    }
-    match &user.role {
-        Role::Admin | Role::Controller => {
-            let all = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]});
-            let everywhere = json!({"verbs": ["*"], "nonResourceURLs": ["*"]});
-            return Ok(
-                json!({"resourceRules": [all], "nonResourceRules": [everywhere], "incomplete": false}),
-            );
-        }
-        Role::Node(node) => {
-            resources.extend(read_rules(&["status", "finalize"]));
-            resources.extend(NODE_RIGHTS.iter().map(|right| node_rule(right, node)));
-            paths.extend(VIEWER_PATHS);
-        }
-        Role::Viewer => {
-            resources.extend(read_rules(&["status", "finalize", LOG]));
-            paths.extend(VIEWER_PATHS);
-        }
-        Role::Granted(grants) => {
-            let namespace = text(question, "/spec/namespace");
-            resources.extend(accounts::rules(grants, namespace));
-            resources.extend(
-                grants
-                    .iter()
-                    .flat_map(|grant| grant.named_rules(namespace))
-                    .cloned(),
-            );
-        }
-        Role::Bootstrapper(_) | Role::Nobody | Role::Anonymous => {}
-    }
-    let urls: Vec<String> = paths
-        .into_iter()
-        .flat_map(|p| {
-            if p.is_empty() {
-                vec!["/".to_string()]
-            } else {
-                vec![format!("/{p}"), format!("/{p}/*")]
-            }
-        })
-        .collect();
-    let mut status = json!({
-        "resourceRules": resources, "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": urls}],
-        "incomplete": false,
-    });
-    if let Role::Node(node) = &user.role {
+
+    let rules = server
+        .registry
+        .authorizer
+        .rules(&caller.user, namespace)
+        .into_iter();
+    let (for_resources, for_paths): (Vec<_>, Vec<_>) = rules.partition(|rule| rule.paths.is_empty());
+    let mut status =
+        json!({"resourceRules": for_resources, "nonResourceRules": for_paths, "incomplete": false});
+    if let Some(node) = caller.user.node() {
         status["incomplete"] = true.into();
         status["evaluationError"] = format!(
-            "a node may write only its own pods and events, and read only the secrets that pods on {node} name"
+            "a node may write only its own objects, and also read those that the pods on {node} refer to"
         )
         .into();
     }
     Ok(status)
-}
-
-fn read_rules(subresources: &[&str]) -> Vec<Value> {
-    let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    // Rules name no versions.
-    let open = |kind: &&Kind| !rules::is_confidential(kind) && kind.stored_version.is_none();
-    for kind in registry::kinds().iter().filter(open) {
-        let resources = groups.entry(kind.group).or_default();
-        resources.push(kind.plural.to_string());
-        let served = subresources.iter().filter(|s| verbs::verbs(kind, s).is_some());
-        resources.extend(served.map(|s| format!("{}/{s}", kind.plural)));
-    }
-    let rule = |(group, resources): (&str, Vec<String>)| json!({"verbs": READS, "apiGroups": [group], "resources": resources});
-    groups.into_iter().map(rule).collect()
-}
-
-fn node_rule(right: &rules::NodePermission, node: &str) -> Value {
-    let resources: Vec<String> = right
-        .subresources
-        .iter()
-        .map(|s| {
-            if s.is_empty() {
-                right.plural.to_string()
-            } else {
-                format!("{}/{s}", right.plural)
-            }
-        })
-        .collect();
-    let mut rule = Map::new();
-    rule.insert("verbs".to_string(), json!(right.verbs));
-    let shown = registry::kinds().iter().filter(|kind| {
-        let stored = kind.stored();
-        (stored.group, stored.plural) == (right.group, right.plural)
-    });
-    let groups: Vec<&str> = shown.map(|kind| kind.group).collect();
-    rule.insert("apiGroups".to_string(), json!(groups));
-    rule.insert("resources".to_string(), json!(resources));
-    if matches!(
-        right.extent,
-        NodeWriteScope::Node | NodeWriteScope::CsiNode | NodeWriteScope::Lease
-    ) {
-        rule.insert("resourceNames".to_string(), json!([node]));
-    }
-    Value::Object(rule)
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::read::{self, Selection};
-use super::table;
+use super::{accounts, table};
 use crate::auth::User;
 use crate::http::{Form, Query, RequestInfo, response};
 use crate::object;
@@ -115,8 +115,10 @@ pub(crate) fn watch(
         let initial = entries.into_iter().map(|(_, entry)| entry.value);
         if watch.initial(initial, marks_end, &sender).await.is_some() {
             tokio::select! {
-                () = watch.follow(&server, deadline, &sender) => {}
+                // A change that follows a revocation must not be delivered.
+                biased;
                 () = ended(&server, &client.user) => {}
+                () = watch.follow(&server, deadline, &sender) => {}
             }
         }
         metrics::gauge!("svcnet_apiserver_watches", "resource" => watch.kind.plural).decrement(1);
@@ -315,7 +317,10 @@ impl Sender {
 /// Returns once the user's token or certificate has expired or is revoked.
 pub(super) async fn ended(server: &Server, user: &User) {
     match &user.token {
-        Some(token) => server.tokens.ended(token).await,
+        Some(token) => tokio::select! {
+            () = server.tokens.ended(token) => {}
+            () = accounts::invalidated(server, token) => {}
+        },
         None => server.tokens.certificate_revoked(user).await,
     }
 }

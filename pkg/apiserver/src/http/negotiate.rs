@@ -40,11 +40,25 @@ pub(crate) fn acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
     if ranges(headers).any(known) {
         return Ok(());
     }
+    Err(not_acceptable())
+}
+
+/// Like [`acceptable`], for a response that exists neither as a Table nor as metadata alone.
+pub(crate) fn acceptable_as_plain(headers: &HeaderMap) -> Result<(), ApiError> {
+    acceptable(headers)?;
+    let is_converted = |one: &str| range(one).is_some_and(|form| form != Form::Plain);
+    if ranges(headers).all(is_converted) {
+        return Err(not_acceptable());
+    }
+    Ok(())
+}
+
+fn not_acceptable() -> ApiError {
     let why = format!(
         "only the following media types are accepted: {}",
         SERVED.join(", ")
     );
-    Err(ApiError::new(Reason::NotAcceptable, why))
+    ApiError::new(Reason::NotAcceptable, why)
 }
 
 fn range(range: &str) -> Option<Form> {

@@ -42,12 +42,12 @@ impl<S: Sync> FromRequestParts<S> for RequestInfo {
 
 impl RequestInfo {
     pub(crate) fn attributes(&self) -> Attributes<'_> {
+        // As in kube-apiserver, the RoleBindings of a namespace apply to the Namespace itself.
+        let is_namespace = (self.kind.group, self.kind.plural) == ("", "namespaces");
+        let namespace = if is_namespace { &self.name } else { &self.namespace };
         Attributes {
-            verb: self.verb,
-            kind: self.kind,
-            namespace: &self.namespace,
-            name: &self.name,
             subresource: &self.subresource,
+            ..Attributes::of(self.verb, self.kind, namespace, &self.name)
         }
     }
 

@@ -35,6 +35,10 @@ const PRESENT_MIN: i64 = 1_767_225_600;
 const CA_DAYS: u64 = 20 * 365;
 /// The fraction of its lifetime that a certificate has left when it is renewed: a third.
 const RENEW_PART: u32 = 3;
+/// A certificate of a subject that was revoked before has a second group: this, and the number of the revocation.
+const GROUP_ISSUED_AFTER: &str = "svcnet:issued-after:";
+/// The OID of the attribute O. rcgen keeps one value for each `DnType`, so the second group uses a custom one.
+const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -157,8 +161,8 @@ impl Authority {
         Ok(params.signed_by(key, &self.issuer).context(MAKE)?.pem())
     }
 
-    /// Signs a node's request, of which only the public key counts. `after` is the second up to which certificates in this name
-    /// are revoked.
+    /// Signs a node's request, of which only the public key counts. `after` is the number of the node's latest
+    /// revocation.
     pub(crate) fn sign_node(
         &self,
         request: &CertificateSigningRequestParams,
@@ -169,7 +173,7 @@ impl Authority {
     }
 
     /// The certificate and key stored under this name. A new certificate is issued if it is missing, near its expiry, signed by
-    /// another CA, for another user, or not newer than `after`.
+    /// another CA, for another user, or not issued after the revocation `after`.
     pub(crate) fn client_pair(
         &self,
         file: &str,
@@ -184,8 +188,9 @@ impl Authority {
         if let Some((cert, key)) = kept
             && self.is_good(&cert, |c| {
                 let common = c.subject().iter_common_name().next();
+                let groups = c.subject().iter_organization().filter_map(|o| o.as_str().ok());
                 common.and_then(|n| n.as_str().ok()) == Some(name.user)
-                    && after.is_none_or(|after| issued_at(c.validity()) > after)
+                    && issued_after(groups) >= after
                     && fits(c, &key)
             })
         {
@@ -204,8 +209,15 @@ impl Authority {
         params
             .distinguished_name
             .push(DnType::OrganizationName, name.group);
+        if let Some(after) = after {
+            let organization = DnType::CustomDnType(ORGANIZATION.to_vec());
+            params
+                .distinguished_name
+                .push(organization, format!("{GROUP_ISSUED_AFTER}{after}"));
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        // Servers of earlier releases compare the date with the revocation.
         let now = Timestamp::now().as_second();
         self.date_from(&mut params, after.map_or(now, |after| now.max(after + 1)));
         params
@@ -238,6 +250,11 @@ pub(super) fn fits(certificate: &X509Certificate<'_>, key: &str) -> bool {
 /// When a certificate was issued, in seconds since 1970.
 pub(crate) fn issued_at(validity: &Validity) -> i64 {
     validity.not_before.timestamp() + i64::try_from(DAY).unwrap_or_default()
+}
+
+/// The number of the revocation after which a certificate with these groups was issued.
+pub(crate) fn issued_after<'a>(mut groups: impl Iterator<Item = &'a str>) -> Option<i64> {
+    groups.find_map(|group| group.strip_prefix(GROUP_ISSUED_AFTER)?.parse().ok())
 }
 
 /// Valid from the day before `from`, since clocks differ, and until its lifetime after `passed` is over.

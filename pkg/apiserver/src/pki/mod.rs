@@ -9,7 +9,7 @@ mod token;
 
 use std::path::Path;
 
-pub(crate) use authority::{Authority, ClientName, issued_at};
+pub(crate) use authority::{Authority, ClientName, issued_after, issued_at};
 pub(crate) use cluster_keys::ClusterKeys;
 pub(crate) use kubeconfig::write_kubeconfig;
 pub(crate) use serving::{Serving, first_host, sans};

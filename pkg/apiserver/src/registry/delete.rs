@@ -21,7 +21,6 @@ use super::Registry;
 use super::garbage_collector::Propagation;
 use super::update::{bump_generation, metadata_generation, preconditions};
 use super::write::{GUARD_TRIES, Outcome, Stop, WriteRequest, WriteResult};
-use crate::auth;
 use crate::object::{self, text};
 
 /// How long after the grace period the program that runs a pod without a kubelet may still confirm its deletion.
@@ -206,7 +205,8 @@ impl Registry {
         let key = self.key(request.kind, &request.namespace, &request.name);
         let _lock = self.lock(&key).await;
         let stored = self.stored(request, &key)?;
-        auth::may_object(&request.user, &request.attributes(), Some(&stored.object), None)?;
+        self.authorizer
+            .admit(&request.user, &request.attributes(), Some(&stored.object), None)?;
         let kind = request.kind;
         if kind.undeletable.contains(&request.name.as_str()) {
             let why = format!("this {} may not be deleted", request.kind.singular);

@@ -31,7 +31,7 @@ use self::servers::Servers;
 use self::shared_allocations::SharedAllocations;
 pub(crate) use self::update::{no_revision, no_uid};
 pub(crate) use self::write::{Outcome, WriteRequest, WriteResult, unavailable};
-use crate::auth::TOKEN_COLLECTION;
+use crate::auth::{Authorizer, TOKEN_COLLECTION};
 use crate::config::Config;
 use crate::object;
 
@@ -43,6 +43,7 @@ pub(crate) struct Registry {
     pub(crate) config: Arc<Config>,
     pub(crate) store: Store,
     pub(crate) servers: Servers,
+    pub(crate) authorizer: Authorizer,
     allocations: SharedAllocations,
     collections: HashMap<(&'static str, &'static str), Collection>,
     locks: Vec<Mutex<()>>,
@@ -80,6 +81,7 @@ impl Registry {
         Self {
             collections: collections.collect(),
             servers: Servers::new(&store, config.advertise_address),
+            authorizer: Authorizer::new(&store, config.ingress_secrets.clone()),
             allocations: SharedAllocations::new(&store, config.clone()),
             config,
             store,

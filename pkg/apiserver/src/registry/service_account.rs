@@ -7,7 +7,6 @@ use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
 use svcnet_api::{ApiError, Fields as _};
 
 use super::{Registry, WriteRequest};
-use crate::auth::Role;
 use crate::object::{self, generated_name};
 
 /// The account that every namespace has.
@@ -25,7 +24,7 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
         return Ok(());
     };
     let annotations = &new["metadata"]["annotations"];
-    let runs = matches!(request.user.role, Role::Node(_))
+    let runs = request.user.node().is_some()
         || [ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS]
             .iter()
             .any(|name| annotations.has(name));
@@ -48,7 +47,7 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
         }
     };
     let spec = &mut new["spec"];
-    // The older name of the field.
+    // The older name of the field. It also records this admission, without which the pod gets no token (`auth::node::has_identity`).
     spec["serviceAccount"] = name.into();
     if spec.list("imagePullSecrets").is_empty() && !account.list("imagePullSecrets").is_empty() {
         spec["imagePullSecrets"] = account["imagePullSecrets"].clone();

@@ -9,7 +9,7 @@ use svcnet_store::{Change, CommitError, Entry, Key, SyncError, Write};
 
 use super::update::{name_mismatch, prepare, set_namespace};
 use super::{Registry, address_pools, default_class, delete, namespace, service_account};
-use crate::auth::{self, Attributes, User};
+use crate::auth::{Attributes, User};
 use crate::object::{self, managed};
 
 /// Attempts to find a generated name that is free.
@@ -86,11 +86,8 @@ impl WriteRequest {
 
     pub(crate) fn attributes(&self) -> Attributes<'_> {
         Attributes {
-            verb: self.verb,
-            kind: self.kind,
-            namespace: &self.namespace,
-            name: &self.name,
             subresource: &self.subresource,
+            ..Attributes::of(self.verb, self.kind, &self.namespace, &self.name)
         }
     }
 
@@ -258,7 +255,8 @@ impl Registry {
         guards: Vec<(Key, u64)>,
     ) -> Result<WriteResult, Stop> {
         let old = stored.as_ref().map(|s| &s.object);
-        auth::may_object(&request.user, &request.attributes(), old, Some(&new))?;
+        self.authorizer
+            .admit(&request.user, &request.attributes(), old, Some(&new))?;
         self.allocations.follow();
         let (operation, outcome, given) = match old {
             Some(_) => (Operation::Update, Outcome::Updated, Value::Null),

@@ -130,8 +130,7 @@ async fn a_node_joins_and_may_write_its_own_objects() {
         "{made}"
     );
     // It is deleted, and created again with a network that every other node would route to it.
-    let delete = node.send(Method::DELETE, "/api/v1/nodes/n2", "", &Value::Null);
-    assert_eq!(delete.await.0, 200);
+    assert_eq!(server.delete("/api/v1/nodes/n2").await.0, 200);
     let mut diverting = own.clone();
     diverting["spec"] = json!({"podCIDR": "198.51.100.0/24"});
     let (code, refused) = node.send(Method::POST, "/api/v1/nodes", "", &diverting).await;
@@ -152,7 +151,7 @@ async fn a_node_joins_and_may_write_its_own_objects() {
     let pods = "/api/v1/namespaces/default/pods";
     let pod = |node: &str| {
         json!({
-            "kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"},
+            "kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p", "annotations": {"svcnet.io/not-for-kubelets": "true"}},
             "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
         })
     };

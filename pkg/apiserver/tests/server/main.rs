@@ -7,6 +7,7 @@
 )]
 
 mod access;
+mod actor;
 mod apply_every_kind;
 mod certificates;
 mod client;
@@ -27,11 +28,13 @@ mod kubelets;
 mod lifecycle;
 mod limits;
 mod managed;
+mod nodes;
 mod objects;
 mod patch_order;
 mod pools;
 mod proxy;
 mod quotas;
+mod rbac;
 mod reviews;
 mod service_accounts;
 mod tokens;

@@ -66,7 +66,7 @@ async fn a_program_may_do_what_bindings_grant_and_nothing_more() {
     assert_eq!(code(Method::GET, "/api/v1/namespaces/default/pods").await, 403);
     bind(&server, "rolebindings", "editors", "edit").await;
     assert_eq!(code(Method::DELETE, &format!("{SHOP}/configmaps/x")).await, 404);
-    assert_eq!(code(Method::POST, &format!("{SHOP}/pods/x/exec")).await, 403);
+    assert_eq!(code(Method::PUT, &format!("{SHOP}/pods/x/status")).await, 403);
     // Nobody grants more than they may do.
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop/rolebindings";
     assert_eq!(code(Method::POST, bindings).await, 403);

@@ -104,6 +104,8 @@ fn refusal(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
     let object = if named { " \"theirs\"" } else { "" };
     let place = if kind.namespaced {
         "in the namespace \"default\""
+    } else if named && kind.plural == "namespaces" {
+        "in the namespace \"theirs\""
     } else {
         "at the cluster scope"
     };
@@ -258,6 +260,19 @@ async fn make_theirs(admin: &Client) {
     .await;
 }
 
+/// Whether a node may read objects that are not related to it, as documented.
+fn node_may_read(verb: &str, kind: &Kind) -> bool {
+    match (kind.group, kind.plural) {
+        ("gateway.networking.k8s.io" | "metallb.io" | "discovery.k8s.io" | "node.k8s.io", _) => true,
+        ("networking.k8s.io", plural) => plural != "ipaddresses",
+        (_, "csidrivers" | "namespaces" | "nodes" | "pods" | "services") => true,
+        (_, "endpoints") => verb == "get",
+        ("", "events" | "persistentvolumeclaims" | "replicationcontrollers") => verb == "list",
+        (_, "daemonsets" | "deployments" | "jobs" | "replicasets" | "statefulsets") => verb == "list",
+        _ => false,
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_cannot_write_objects_of_others() {
     let server = audited_server().await;
@@ -283,9 +298,9 @@ async fn a_node_cannot_write_objects_of_others() {
         for (verb, method, named) in VERBS {
             let path = path(kind, verb, named);
             let reads = matches!(verb, "get" | "list" | "watch");
-            if reads && kind.plural != "secrets" {
+            if reads {
                 let code = status_of_read(&client, &path, &token).await;
-                assert!(matches!(code, 200 | 404), "{path}: {code}");
+                assert_eq!(code != 403, node_may_read(verb, kind), "{verb} {path}: {code}");
                 continue;
             }
             // For these kinds the object decides, so that missing objects get another response.
@@ -299,7 +314,7 @@ async fn a_node_cannot_write_objects_of_others() {
             }
             let body = node.is_refused(&server, verb, &method, &path).await;
             assert_eq!(body["reason"], "Forbidden", "{body}");
-            if !own && kind.plural != "secrets" {
+            if !own {
                 assert_eq!(body["message"], refusal("system:node:n1", verb, kind, named));
             }
         }
@@ -313,8 +328,11 @@ async fn a_node_cannot_write_objects_of_others() {
         let body = node.is_refused(&server, verb, &method, &theirs).await;
         assert_eq!(
             body["message"],
-            "leases.coordination.k8s.io \"theirs\" is forbidden: can only access node lease with the same name as the \
-             requesting node"
+            format!(
+                "leases.coordination.k8s.io \"theirs\" is forbidden: User \"system:node:n1\" cannot {verb} resource \"leases\" in API \
+                 group \"coordination.k8s.io\" in the namespace \"kube-node-lease\": can only access node lease with the same name as \
+                 the requesting node"
+            )
         );
     }
     server.stop().await;
@@ -357,7 +375,10 @@ async fn a_node_cannot_create_objects_of_another() {
                 line["requestURI"] == path && line["verb"] == "create"
             })
             .await;
-        assert_eq!(line["objectRef"]["name"], name, "{line}");
+        // A Lease in another namespace is refused before the body is read.
+        if !path.ends_with("default/leases") {
+            assert_eq!(line["objectRef"]["name"], name, "{line}");
+        }
         assert_eq!(line["responseStatus"]["reason"], "Forbidden");
     }
     server.stop().await;

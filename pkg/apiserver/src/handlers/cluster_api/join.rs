@@ -53,7 +53,7 @@ pub(super) async fn join(
     }
     server.tokens.check_admitted(&node, only.as_deref())?;
     duplicate_node::refuse(&server.registry, &node, host.parse().ok().as_ref()).await?;
-    let certificate = sign(&server, &node, &csr)?;
+    let certificate = sign(&server, &caller, &node, &csr)?;
     let config = &server.config;
     let list = |items: Vec<String>| items.join(",");
     let joined = json!({
@@ -85,13 +85,13 @@ pub(super) async fn renew(
         _ => return Err(forbidden(&caller, "post", "/svcnet/v1/renew").into()),
     };
     let wanted: RenewRequest = read(body, "request for a certificate").await?;
-    let certificate = sign(&server, node, &wanted.csr)?;
+    let certificate = sign(&server, &caller, node, &wanted.csr)?;
     tracing::info!(node, "renewed a node's certificate");
     Ok(response::json(200, &json!({"certificate": certificate})))
 }
 
 /// Signs a certificate for a node. Only the key is taken from the request.
-fn sign(server: &Server, node: &str, csr: &str) -> Result<String, ApiError> {
+fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<String, ApiError> {
     let user = format!("system:node:{node}");
     // Parsing verifies the signature, which proves that the caller has the key.
     let request = CertificateSigningRequestParams::from_pem(csr)
@@ -110,12 +110,12 @@ fn sign(server: &Server, node: &str, csr: &str) -> Result<String, ApiError> {
         user: &user,
         group: "system:nodes",
     };
-    server
-        .authority
-        .sign_node(
-            &request,
-            name,
-            server.tokens.revoked_until(CertificateSubject::Node(node)),
-        )
-        .map_err(ApiError::internal)
+
+    // In this order: a revocation between the two steps covers the new certificate.
+    let after = server.tokens.revoked_until(CertificateSubject::Node(node));
+    if !server.tokens.is_current(&caller.user) {
+        return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
+    }
+    let signed = server.authority.sign_node(&request, name, after);
+    signed.map_err(ApiError::internal)
 }

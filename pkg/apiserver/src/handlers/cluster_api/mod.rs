@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{delete, get, post};
 use axum::{Extension, Router};
@@ -19,7 +19,7 @@ use svcnet_store::Contents;
 
 use super::method_not_allowed;
 use super::proxy::agents;
-use crate::auth::{Caller, CertificateSubject, NewToken, may_use_cluster_api};
+use crate::auth::{Caller, CertificateSubject, NewToken};
 use crate::http::response::{self, ChunkedBody};
 use crate::http::{AuditTrail, ErrorResponse, ObjectRef, request_body};
 use crate::server::Server;
@@ -27,7 +27,7 @@ use crate::server::Server;
 pub(super) const ROOT: &str = "/svcnet/";
 pub(super) const JOIN: &str = "/svcnet/v1/join";
 
-pub(super) fn routes() -> Router<Arc<Server>> {
+pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
     Router::new()
         .route(JOIN, post(join::join))
         .route("/svcnet/v1/renew", post(join::renew))
@@ -41,17 +41,18 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/svcnet/v1/store", get(store_contents))
         .route("/svcnet/v1/store/snapshot", get(store_snapshot))
         .method_not_allowed_fallback(method_not_allowed)
-        .route_layer(from_fn(authorize))
+        .route_layer(from_fn_with_state(server.clone(), authorize))
 }
 
 /// Refuses callers who may use an endpoint with no method at all. The router refuses the methods that an endpoint lacks.
 async fn authorize(
+    State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
 ) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
-    let may = |verb: &&str| may_use_cluster_api(&caller.user, path, verb);
+    let may = |verb: &&str| server.registry.authorizer.allows_path(&caller.user, path, verb);
     if ["get", "post", "delete"].iter().any(may) {
         return Ok(next.run(request).await);
     }

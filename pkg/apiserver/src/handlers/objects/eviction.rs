@@ -27,6 +27,9 @@ impl Call {
         let is_dry_run = options.dry_run || deletion.dry_run;
         let entry = registry.get(info.kind, &info.namespace, &info.name);
         let pod = object::parse(&entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?)?;
+        registry
+            .authorizer
+            .admit(&self.user, &info.attributes(), Some(&pod), None)?;
         if deletion.uid.is_empty() {
             // Its controller may create a pod of the same name meanwhile.
             deletion.uid = meta_text(&pod, "uid").to_string();

@@ -14,7 +14,7 @@ use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Reason};
-use svcnet_inspect::{STANDBY_PATH, STANDBY_PROTOCOL};
+use svcnet_inspect::{Access, STANDBY_PATH, STANDBY_PROTOCOL};
 use svcnet_websocket::port_forward::{self, Side};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
@@ -27,6 +27,9 @@ use crate::http::response::notes;
 use crate::http::{Connection, ErrorResponse, Query};
 use crate::server::Server;
 use crate::standby::AGENT_TIMEOUT;
+
+/// The query parameter with which a server asks another for [`Access::Inspect`].
+const INSPECT_ONLY: &str = "inspectOnly";
 
 /// `GET /svcnet/v1/standby`: an agent opens its connection.
 pub(in crate::handlers) async fn stand_by(
@@ -57,11 +60,17 @@ pub(in crate::handlers) async fn hand_over(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
     Extension(caller): Extension<Caller>,
+    Extension(query): Extension<Query>,
     Path(node): Path<String>,
     request: Request<Body>,
 ) -> Result<Response, ErrorResponse> {
     let client = standby_client(caller, connection, request)?;
-    let agent = server.standbys.connect(&node).await;
+    let access = if query.flag(INSPECT_ONLY) {
+        Access::Inspect
+    } else {
+        Access::Full
+    };
+    let agent = server.standbys.connect(&node, access).await;
     let agent = agent.ok_or_else(|| not_connected(&node))?;
     tunnel::serve(&server, client, |other| tunnel::exchange(other, agent))?;
     Ok(switching(standby_headers()))
@@ -86,9 +95,14 @@ pub(super) async fn forward(
             port_forward::PROTOCOL
         )));
     };
-    let agent: Box<dyn Stream> = match server.standbys.connect(node).await {
+    let access = if server.registry.authorizer.is_administrator(&client.user) {
+        Access::Full
+    } else {
+        Access::Inspect
+    };
+    let agent: Box<dyn Stream> = match server.standbys.connect(node, access).await {
         Some(agent) => Box::new(agent),
-        None => of_other_servers(server, node)
+        None => of_other_servers(server, node, access)
             .await
             .ok_or_else(|| not_connected(node))?,
     };
@@ -99,7 +113,7 @@ pub(super) async fn forward(
 }
 
 /// The agent's connection from the server that has it. This server is asked too, and refuses at once.
-async fn of_other_servers(server: &Server, node: &str) -> Option<Box<dyn Stream>> {
+async fn of_other_servers(server: &Server, node: &str, access: Access) -> Option<Box<dyn Stream>> {
     let nodes = by_resource("", "v1", "nodes")?;
     if !server.registry.store.is_shared() || server.registry.get(nodes, "", node).is_none() {
         return None;
@@ -112,10 +126,13 @@ async fn of_other_servers(server: &Server, node: &str) -> Option<Box<dyn Stream>
             tls: Some(tls.clone()),
         };
         Box::pin(async move {
-            let request = Request::get(format!("{STANDBY_PATH}/{node}"))
-                .header(HOST, address.to_string())
-                .header(CONNECTION, "Upgrade")
-                .header(UPGRADE, STANDBY_PROTOCOL);
+            let request = Request::get(format!(
+                "{STANDBY_PATH}/{node}?{INSPECT_ONLY}={}",
+                access == Access::Inspect
+            ))
+            .header(HOST, address.to_string())
+            .header(CONNECTION, "Upgrade")
+            .header(UPGRADE, STANDBY_PROTOCOL);
             let request = request.body(Body::empty()).map_err(ApiError::internal)?;
             upstream.upgrade(request).await
         })

@@ -25,7 +25,7 @@ use svcnet_runtime::any_certificate::AnyCertificate;
 
 use super::target::Reference;
 use super::upstream::Upstream;
-use crate::auth::{CertificateSubject, Role, User, from_certificate};
+use crate::auth::{CertificateSubject, Revocation, User, from_certificate};
 use crate::object;
 use crate::pki::{ClientName, hex};
 use crate::server::Server;
@@ -164,7 +164,7 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
                     .to_string(),
                 signed: signed.build().map_err(ApiError::internal)?,
                 members: members.build().map_err(ApiError::internal)?,
-                revoked_until: server.tokens.revoked_until(CertificateSubject::Node(name)),
+                revocation: server.tokens.revocation(CertificateSubject::Node(name)),
                 provider: provider.clone(),
             })
         }
@@ -198,8 +198,7 @@ struct KubeletVerifier {
     reported: String,
     signed: Arc<WebPkiServerVerifier>,
     members: Arc<dyn ClientCertVerifier>,
-    /// The second up to which the node's certificates are revoked.
-    revoked_until: Option<i64>,
+    revocation: Option<Revocation>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -209,8 +208,12 @@ impl KubeletVerifier {
         let Some((user, _)) = from_certificate(certificate) else {
             return false;
         };
-        matches!(&user.role, Role::Node(name) if *name == self.node)
-            && user.certified > self.revoked_until
+        let is_revoked = |revocation: Revocation| {
+            let certificate = user.certificate.as_ref();
+            certificate.is_none_or(|certificate| revocation.covers(certificate.issue))
+        };
+        user.node() == Some(&self.node)
+            && !self.revocation.is_some_and(is_revoked)
             && self.members.verify_client_cert(certificate, &[], now).is_ok()
     }
 }

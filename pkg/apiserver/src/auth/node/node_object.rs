@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_api::wireguard::ANNOTATION_VPN_CLIENTS;
 
 /// Labels of Kubernetes that a kubelet sets (k8s.io/kubelet, pkg/apis/well_known_labels.go).
@@ -37,6 +38,17 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
     if old.is_some_and(|old| taints(old) != taints(new)) {
         return Some(format!("node \"{node}\" is not allowed to modify taints"));
     }
+    if old
+        .is_some_and(|old| old["metadata"].list("ownerReferences") != new["metadata"].list("ownerReferences"))
+    {
+        return Some(format!(
+            "node \"{node}\" is not allowed to modify ownerReferences"
+        ));
+    }
+    let source = &new["spec"]["configSource"];
+    if !source.is_null() && old.is_none_or(|old| old["spec"]["configSource"] != *source) {
+        return Some(format!("node \"{node}\" is not allowed to set spec.configSource"));
+    }
     if old.and_then(vpn_clients) != vpn_clients(new) {
         return Some(format!(
             "node \"{node}\" is not allowed to modify the annotation {ANNOTATION_VPN_CLIENTS}"
@@ -45,10 +57,10 @@ pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> O
     let labels = forbidden_labels(old, new).join(", ");
     let what = match old {
         _ if labels.is_empty() => return None,
-        Some(_) => "modify labels",
-        None => "set the following labels",
+        Some(_) => "is not allowed to modify labels".to_string(),
+        None => format!("node \"{node}\" is not allowed to set the following labels"),
     };
-    Some(format!("is not allowed to {what}: {labels}"))
+    Some(format!("{what}: {labels}"))
 }
 
 /// Whether a write changes the pod network. A write that omits it does not.
@@ -134,10 +146,45 @@ mod tests {
         );
         assert_eq!(
             refusal("n1", None, Some(&roles)).unwrap(),
-            format!("is not allowed to set the following labels: {names}")
+            format!("node \"n1\" is not allowed to set the following labels: {names}")
         );
         // An administrator's labels stay.
         assert_eq!(refusal("n1", Some(&roles), Some(&roles)), None);
+    }
+
+    #[test]
+    fn a_node_cannot_choose_its_pod_network_or_its_owner() {
+        let with = |spec: Value| json!({"metadata": {"name": "n1"}, "spec": spec});
+        let given = with(json!({"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]}));
+        for spec in [
+            json!({"podCIDR": "198.51.100.0/24"}),
+            json!({"podCIDRs": ["198.51.100.0/24"]}),
+            // Clients may read the older field.
+            json!({"podCIDR": "198.51.100.0/24", "podCIDRs": ["10.244.1.0/24"]}),
+        ] {
+            for old in [None, Some(with(json!({}))), Some(given.clone())] {
+                let why = refusal("n1", old.as_ref(), Some(&with(spec.clone()))).unwrap();
+                assert!(why.contains("not allowed to set spec.podCIDR"), "{why}");
+            }
+        }
+        assert_eq!(
+            refusal("n1", None, Some(&with(json!({"podCIDR": "", "podCIDRs": []})))),
+            None
+        );
+        assert_eq!(refusal("n1", Some(&given), Some(&given)), None);
+        assert_eq!(
+            refusal("n1", Some(&given), Some(&with(json!({"unschedulable": true})))),
+            None
+        );
+
+        // The garbage collector would delete the Node, and with it its taints.
+        let mut owned = given.clone();
+        owned["metadata"]["ownerReferences"] = json!([{"kind": "Node", "name": "gone"}]);
+        assert!(
+            refusal("n1", Some(&given), Some(&owned))
+                .unwrap()
+                .contains("ownerReferences")
+        );
     }
 
     #[test]

@@ -1,0 +1,105 @@
+//! The attributes of a request that authorization depends on, and the error for a refused request.
+
+use serde_json::json;
+use svcnet_api::{ApiError, Kind, Reason};
+
+use super::User;
+
+/// The subresource that forwards to a pod or a kubelet.
+pub(crate) const PROXY: &str = "proxy";
+/// The subresource that issues tokens of a ServiceAccount.
+pub(crate) const TOKEN: &str = "token";
+/// The subresource with the output of containers, which may contain secrets.
+pub(crate) const LOG: &str = "log";
+/// The other subresources through which a request acts inside a pod.
+pub(super) const INTO_PODS: [&str; 3] = ["attach", "exec", "portforward"];
+pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
+
+/// A request for a resource. The resource need not be served: reviews ask about `nodes/metrics` and about the kinds of add-ons.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Attributes<'a> {
+    pub(crate) verb: &'a str,
+    pub(crate) group: &'a str,
+    /// The plural name, as in URLs.
+    pub(crate) resource: &'a str,
+    pub(crate) subresource: &'a str,
+    pub(crate) namespace: &'a str,
+    /// Also set for lists and watches that select one name.
+    pub(crate) name: &'a str,
+}
+
+impl<'a> Attributes<'a> {
+    /// A request for objects of a served kind.
+    pub(crate) fn of(verb: &'a str, kind: &Kind, namespace: &'a str, name: &'a str) -> Self {
+        Self {
+            verb,
+            group: kind.group,
+            resource: kind.plural,
+            subresource: "",
+            namespace,
+            name,
+        }
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        READS.contains(&self.verb)
+    }
+
+    /// 403 with kube-apiserver's message, for a user who lacks the permission. `reason` may be empty.
+    pub(super) fn denied(&self, user: &User, reason: &str) -> ApiError {
+        let Self {
+            verb,
+            group,
+            resource,
+            subresource,
+            namespace,
+            ..
+        } = *self;
+        let slash = if subresource.is_empty() { "" } else { "/" };
+        let scope = match namespace {
+            "" => "at the cluster scope".to_string(),
+            _ => format!("in the namespace \"{namespace}\""),
+        };
+        let colon = if reason.is_empty() { "" } else { ": " };
+
+        self.forbidden(&format!(
+            "User \"{}\" cannot {verb} resource \"{resource}{slash}{subresource}\" in API group \"{group}\" {scope}{colon}{reason}",
+            user.name
+        ))
+    }
+
+    /// 403 with this explanation.
+    pub(super) fn forbidden(&self, why: &str) -> ApiError {
+        let mut details = json!({"kind": self.resource});
+        let mut object = self.resource.to_string();
+        if !self.group.is_empty() {
+            details["group"] = self.group.into();
+            object = format!("{object}.{}", self.group);
+        }
+        if !self.name.is_empty() {
+            details["name"] = self.name.into();
+            object = format!("{object} \"{}\"", self.name);
+        }
+
+        let mut error = ApiError::new(Reason::Forbidden, format!("{object} is forbidden: {why}"));
+        error.details = Some(details);
+        error
+    }
+}
+
+/// Whether requests for the subresource act inside a pod or on a node.
+pub(crate) fn leads_inside(subresource: &str) -> bool {
+    subresource == PROXY || INTO_PODS.contains(&subresource)
+}
+
+/// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
+pub(crate) fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
+    let is_forwarded = (wanted.group, wanted.resource, wanted.subresource) == ("", "pods", "portforward");
+    let node = wanted.name.strip_prefix(svcnet_inspect::AGENT_PREFIX)?;
+    (is_forwarded && wanted.namespace == svcnet_inspect::NAMESPACE).then_some(node)
+}
+
+/// Whether a request for the subresource has no time limit.
+pub(crate) fn is_long_running(subresource: &str) -> bool {
+    leads_inside(subresource) || subresource == LOG
+}

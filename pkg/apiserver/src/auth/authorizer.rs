@@ -1,0 +1,162 @@
+//! Decides whether a user may make a request, as kube-apiserver does with `--authorization-mode=Node,RBAC`.
+
+use serde_json::{Value, json};
+use svcnet_api::{ApiError, Reason};
+use svcnet_store::Store;
+
+use super::attributes::{Attributes, INTO_PODS, agent_of};
+use super::identity::{Role, User};
+use super::node::{self, NodeAuthorizer};
+use super::rbac::{self, PolicyRule, Rbac};
+use crate::config::IngressSecrets;
+
+/// The prefix of the cluster API, which `nonResourceURLs` do not cover: a monitoring role that may get `*` must not get the store.
+const CLUSTER_API: &str = "/svcnet/";
+
+#[derive(Debug)]
+pub(crate) struct Authorizer {
+    rbac: Rbac,
+    nodes: NodeAuthorizer,
+}
+
+impl Authorizer {
+    pub(crate) fn new(store: &Store, ingress: IngressSecrets) -> Self {
+        Self {
+            rbac: Rbac::new(store),
+            nodes: NodeAuthorizer::new(store, ingress),
+        }
+    }
+
+    /// Whether the user has the permission. The error is the reason for the denial, if there is a specific one.
+    pub(crate) fn decide(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), String> {
+        // `svcnet why` works on every node. Unlike a Pod on the host's network, an agent forwards to no other port of its host.
+        let queries_agents = matches!(user.role, Role::Node(_) | Role::Controller);
+        if queries_agents && agent_of(wanted).is_some() {
+            return Ok(());
+        }
+
+        let of_node = match user.node() {
+            Some(node) => self.nodes.decide(node, wanted),
+            None => Err(String::new()),
+        };
+        match of_node {
+            Err(_) if self.rbac.allows(user, wanted) => Ok(()),
+            decided => decided,
+        }
+    }
+
+    /// Authorizes a request for a resource.
+    pub(crate) fn authorize(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), ApiError> {
+        if user.is_anonymous() {
+            return Err(unauthorized());
+        }
+
+        let mut wanted = *wanted;
+        // A WebSocket into a pod starts with a GET, but is not a read (pkg/registry/core/pod/rest/subresources.go).
+        if INTO_PODS.contains(&wanted.subresource) {
+            wanted.verb = "create";
+        }
+        let decided = self.decide(user, &wanted);
+        decided.map_err(|reason| wanted.denied(user, &reason))
+    }
+
+    /// Checks a write with its objects: `old` is the stored one, `new` the one to store.
+    pub(crate) fn admit(
+        &self,
+        user: &User,
+        wanted: &Attributes<'_>,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> Result<(), ApiError> {
+        if let Some(node) = user.node() {
+            let admitted = node::restrict(&self.nodes, node, wanted, old, new);
+            admitted.map_err(|why| wanted.forbidden(&why))?;
+        }
+        match new {
+            Some(new) if wanted.group == rbac::GROUP => self.rbac.prevent_escalation(user, wanted, old, new),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a node's request for a token of the pod that `bound` refers to.
+    pub(crate) fn admit_token_request(
+        &self,
+        user: &User,
+        wanted: &Attributes<'_>,
+        spec: &Value,
+    ) -> Result<(), ApiError> {
+        let Some(node) = user.node() else {
+            return Ok(());
+        };
+
+        let may_request = |audience: &str| {
+            let wanted = Attributes {
+                verb: "request-serviceaccounts-token-audience",
+                resource: audience,
+                subresource: "",
+                ..*wanted
+            };
+            self.rbac.allows(user, &wanted)
+        };
+        let admitted = node::restrict_token(&self.nodes, node, wanted.namespace, spec, may_request);
+        admitted.map_err(|why| wanted.forbidden(&why))
+    }
+
+    /// Whether the user has every permission on every resource of the cluster.
+    pub(crate) fn is_administrator(&self, user: &User) -> bool {
+        let everything = Attributes {
+            verb: "*",
+            group: "*",
+            resource: "*",
+            ..Attributes::default()
+        };
+        self.rbac.allows(user, &everything)
+    }
+
+    /// Whether the user may request a path that is no resource. `verb` is the HTTP method in lower case.
+    pub(crate) fn allows_path(&self, user: &User, path: &str, verb: &str) -> bool {
+        let Some(endpoint) = path.strip_prefix(CLUSTER_API) else {
+            return self.rbac.allows_path(user, path, verb);
+        };
+
+        let endpoint = endpoint.trim_end_matches('/').strip_prefix("v1/");
+        let endpoint = endpoint.unwrap_or_default();
+        match (&user.role, endpoint.split('/').next().unwrap_or_default()) {
+            (Role::Bootstrapper(_), "join") => verb == "post",
+            (Role::Node(_), "renew") => verb == "post" && user.token.is_none(),
+            (Role::Node(_), "heartbeat-key") => verb == "get",
+            (Role::Node(_), "standby") => verb == "get" && endpoint == "standby",
+            (_, "tokens" | "store" | "standby") => self.is_administrator(user),
+            _ => false,
+        }
+    }
+
+    /// Authorizes a request for a path that is no resource.
+    pub(crate) fn authorize_path(&self, user: &User, path: &str, verb: &str) -> Result<(), ApiError> {
+        if self.allows_path(user, path, verb) {
+            return Ok(());
+        }
+        if user.is_anonymous() {
+            return Err(unauthorized());
+        }
+
+        let why = format!("forbidden: User \"{}\" cannot {verb} path \"{path}\"", user.name);
+        let mut error = ApiError::new(Reason::Forbidden, why);
+        // As in kube-apiserver: the path names no kind.
+        error.details = Some(json!({}));
+        Err(error)
+    }
+
+    /// The rules that apply to the user in a namespace, without those that depend on a node's pods.
+    pub(crate) fn rules(&self, user: &User, namespace: &str) -> Vec<PolicyRule> {
+        let mut rules = self.rbac.rules(user, namespace);
+        if let Some(node) = user.node() {
+            rules.extend(node::rules(node));
+        }
+        rules
+    }
+}
+
+fn unauthorized() -> ApiError {
+    ApiError::new(Reason::Unauthorized, "Unauthorized")
+}

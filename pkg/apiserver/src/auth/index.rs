@@ -1,0 +1,194 @@
+//! Secondary indexes of stored objects, so that the cost of authorizing a request does not grow with the number of objects.
+//!
+//! An index is built by its first lookup. Every lookup first applies the changes that the store has committed since the previous one,
+//! so it reflects all acknowledged writes, and an index that is never used costs nothing.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde_json::Value;
+use svcnet_store::{Collection, Range, Store, Watcher};
+
+/// Returns the keys under which an object is indexed, each with a value.
+pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
+
+#[derive(Debug)]
+pub(super) struct Index<V> {
+    store: Store,
+    collection: Option<Collection>,
+    extract: Extract<V>,
+    state: Mutex<State<V>>,
+}
+
+#[derive(Debug)]
+struct State<V> {
+    /// `None` until the index is built.
+    watcher: Option<Watcher>,
+    /// By key, then by the path of the object.
+    values: HashMap<Arc<str>, HashMap<Arc<str>, V>>,
+    /// The keys of each object, by its path.
+    keys: HashMap<Arc<str>, Vec<Arc<str>>>,
+}
+
+impl<V> Index<V> {
+    /// `resource` is the name of a collection, such as `roles.rbac.authorization.k8s.io`.
+    pub(super) fn new(store: &Store, resource: &str, extract: Extract<V>) -> Self {
+        Self {
+            store: store.clone(),
+            collection: store.collection(resource),
+            extract,
+            state: Mutex::new(State {
+                watcher: None,
+                values: HashMap::new(),
+                keys: HashMap::new(),
+            }),
+        }
+    }
+
+    /// Whether a value under the key satisfies the predicate. The predicate must not use this index.
+    pub(super) fn any(&self, key: &str, predicate: impl FnMut(&V) -> bool) -> bool {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.apply_changes(&mut state) {
+            self.rebuild(&mut state);
+        }
+        let values = state.values.get(key);
+        values.is_some_and(|values| values.values().any(predicate))
+    }
+
+    pub(super) fn contains(&self, key: &str) -> bool {
+        self.any(key, |_| true)
+    }
+
+    /// Returns false if the index is not built, or has fallen behind the store's history.
+    fn apply_changes(&self, state: &mut State<V>) -> bool {
+        let Some(watcher) = &mut state.watcher else {
+            return false;
+        };
+
+        // Only the last state of each object is parsed.
+        let mut latest = HashMap::new();
+        loop {
+            let Ok(pending) = watcher.pending() else {
+                return false;
+            };
+            latest.extend(
+                pending
+                    .events
+                    .into_iter()
+                    .map(|event| (event.path.clone(), event)),
+            );
+            if !pending.more {
+                break;
+            }
+        }
+
+        for (path, event) in latest {
+            state.remove(&path);
+            if !event.deleted {
+                state.insert(path, &event.value, self.extract);
+            }
+        }
+        true
+    }
+
+    /// On failure the index is empty, which grants nothing, and the next lookup tries again.
+    fn rebuild(&self, state: &mut State<V>) {
+        state.watcher = None;
+        state.values.clear();
+        state.keys.clear();
+
+        let Some(collection) = self.collection else { return };
+        let Ok(snapshot) = self.store.list(collection, &Range::default(), None) else {
+            return;
+        };
+        state.watcher = self.store.watch(collection, snapshot.revision).ok();
+        for (path, entry) in snapshot.entries {
+            state.insert(path, &entry.value, self.extract);
+        }
+    }
+}
+
+impl<V> State<V> {
+    fn insert(&mut self, path: Arc<str>, object: &[u8], extract: Extract<V>) {
+        let Ok(object) = serde_json::from_slice(object) else {
+            return;
+        };
+
+        let mut keys = Vec::new();
+        for (key, value) in extract(&object) {
+            let entry = self.values.entry(key.into());
+            keys.push(entry.key().clone());
+            entry.or_default().insert(path.clone(), value);
+        }
+        if !keys.is_empty() {
+            self.keys.insert(path, keys);
+        }
+    }
+
+    fn remove(&mut self, path: &str) {
+        for key in self.keys.remove(path).unwrap_or_default() {
+            let Some(values) = self.values.get_mut(&key) else {
+                continue;
+            };
+            values.remove(path);
+            if values.is_empty() {
+                self.values.remove(&key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use serde_json::json;
+    use svcnet_api::Fields as _;
+    use svcnet_store::CollectionSpec;
+
+    use super::*;
+    use crate::records::Records;
+
+    static PARSED: AtomicUsize = AtomicUsize::new(0);
+
+    fn by_colour(object: &Value) -> Vec<(String, ())> {
+        PARSED.fetch_add(1, Ordering::Relaxed);
+        vec![(object.text("colour").to_string(), ())]
+    }
+
+    #[tokio::test]
+    async fn lookups_see_every_write_and_parse_only_changed_objects() {
+        let dir = tempfile::tempdir().unwrap();
+        let spec = CollectionSpec {
+            name: "balls".to_string(),
+            volatile: true,
+            encrypted: false,
+        };
+        let store = Store::open(dir.path(), &[spec]).unwrap();
+        let (balls, index) = (
+            Records::new(&store, "balls"),
+            Index::new(&store, "balls", by_colour),
+        );
+        let revision = |name: &str| balls.get::<Value>(name).map(|(_, revision)| revision);
+        let paint = async |name: &str, colour: &str| {
+            let ball = json!({"colour": colour});
+            balls.put(name, &ball, revision(name)).await.unwrap();
+        };
+        for number in 0..100 {
+            paint(&number.to_string(), "red").await;
+        }
+        assert!(index.contains("red") && !index.contains("blue"));
+        assert_eq!(PARSED.load(Ordering::Relaxed), 100);
+
+        paint("7", "green").await;
+        paint("7", "blue").await;
+        assert!(index.contains("blue") && !index.contains("green"));
+        assert_eq!(PARSED.load(Ordering::Relaxed), 101);
+        balls.delete("7", revision("7").unwrap()).await.unwrap();
+        assert!(!index.contains("blue") && index.contains("red"));
+
+        paint("8", "white").await;
+        store.compact(store.revision());
+        assert!(index.contains("white"), "rebuilt after a compaction");
+    }
+}

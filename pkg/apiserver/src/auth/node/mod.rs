@@ -1,0 +1,254 @@
+//! What a node may do: Kubernetes' Node authorizer (plugin/pkg/auth/authorizer/node) and its admission plugin NodeRestriction.
+//!
+//! A node's credential serves both its kubelet and its agent, so a node has the permissions of a kubelet and, in addition, those that
+//! kube-proxy, a CNI plugin, DNS, an announcer and an ingress controller would have: it reads the network objects of the whole cluster.
+
+mod ingress_config_maps;
+mod ingress_secrets;
+mod node_object;
+mod pod;
+mod references;
+mod restriction;
+mod token;
+
+use std::sync::LazyLock;
+
+use serde_json::Value;
+use svcnet_api::wellknown::{
+    CLAIMS_DIR, GROUP_GATEWAY, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
+};
+use svcnet_api::{Fields as _, metallb};
+use svcnet_store::{Key, Range, Store};
+
+pub(crate) use self::pod::has_identity;
+use self::references::Reference;
+pub(super) use self::restriction::restrict;
+pub(super) use self::token::restrict_token;
+use super::attributes::{Attributes, TOKEN};
+use super::index::Index;
+use super::rbac::{self, PolicyRule, READ};
+use crate::config::IngressSecrets;
+
+const LEASES: &str = "coordination.k8s.io";
+const STORAGE: &str = "storage.k8s.io";
+
+/// The permissions of every node. `restriction` limits the writes to the node's own objects.
+static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| {
+    let mut rules = vec![
+        // A kubelet.
+        PolicyRule::new("create", "", "nodes pods pods/eviction"),
+        PolicyRule::new("patch update", "", "nodes nodes/status pods/status"),
+        PolicyRule::new("delete", "", "pods"),
+        PolicyRule::new("create patch update", "", "events"),
+        PolicyRule::new("create patch update", "events.k8s.io", "events"),
+        PolicyRule::new("get", "", "endpoints"),
+        PolicyRule::new(READ, STORAGE, "csidrivers"),
+        PolicyRule::new(READ, "node.k8s.io", "runtimeclasses"),
+        // The roles of an agent. The CNI daemon adds a runtime's labels to the Pods that it has registered.
+        PolicyRule::new(READ, "", "namespaces nodes pods services"),
+        PolicyRule::new(READ, "discovery.k8s.io", "endpointslices"),
+        PolicyRule::new(
+            READ,
+            "networking.k8s.io",
+            "ingressclasses ingresses networkpolicies servicecidrs",
+        ),
+        PolicyRule::new("patch", "", "pods"),
+        PolicyRule::new(
+            "create delete patch update",
+            metallb::GROUP,
+            "servicel2statuses servicel2statuses/status",
+        ),
+        // `svcnet status` and `svcnet why` on the node explain why a Service has no endpoints.
+        PolicyRule::new("list", "", "events persistentvolumeclaims replicationcontrollers"),
+        PolicyRule::new("list", "apps", "daemonsets deployments replicasets statefulsets"),
+        PolicyRule::new("list", "batch", "jobs"),
+    ];
+    rules.extend(rbac::for_kinds(READ, |kind| {
+        [GROUP_GATEWAY, metallb::GROUP].contains(&kind.group)
+    }));
+    rules.extend(rbac::reviewer());
+    rules
+});
+
+/// Relates nodes to the objects that their pods and their ingress use.
+#[derive(Debug)]
+pub(super) struct NodeAuthorizer {
+    store: Store,
+    ingress: IngressSecrets,
+    /// The objects that pods refer to, by [`Reference::key`] with the pod's node.
+    pods: Index<()>,
+    /// The namespace and name of the claim of each PersistentVolume, by [`Reference::key`] of the Secrets that a mount needs.
+    volumes: Index<(String, String)>,
+}
+
+/// The permissions of a node that can be written as rules.
+pub(super) fn rules(node: &str) -> Vec<PolicyRule> {
+    let own =
+        |group, resource| PolicyRule::new("create delete get patch update", group, resource).named(node);
+    let mut rules = RULES.clone();
+    rules.extend([own(LEASES, "leases"), own(STORAGE, "csinodes")]);
+    rules
+}
+
+impl NodeAuthorizer {
+    pub(super) fn new(store: &Store, ingress: IngressSecrets) -> Self {
+        Self {
+            store: store.clone(),
+            ingress,
+            pods: Index::new(store, "pods", references::index_pod),
+            volumes: Index::new(store, "persistentvolumes", references::index_volume),
+        }
+    }
+
+    /// Whether the node has the permission. The error is the reason for the denial, if there is a specific one.
+    pub(super) fn decide(&self, node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
+        if RULES.iter().any(|rule| rule.allows(wanted)) {
+            return Ok(());
+        }
+
+        let Attributes {
+            verb,
+            namespace,
+            name,
+            ..
+        } = *wanted;
+        let is_used = |resource| self.is_used(node, resource, namespace, name);
+        let is_related = match (wanted.group, wanted.resource, wanted.subresource) {
+            ("", "secrets", "") if wanted.is_read() => self.needs_secret(node, namespace, name),
+            ("", "configmaps", "") if wanted.is_read() => {
+                is_used("configmaps") || self.configures_agents(namespace, name)
+            }
+            ("", "persistentvolumeclaims", "") if verb == "get" => is_used(wanted.resource),
+            ("", "persistentvolumeclaims", "status") if matches!(verb, "patch" | "update") => {
+                is_used(wanted.resource)
+            }
+            ("", "persistentvolumes", "") if verb == "get" => self.needs_volume(node, name),
+            ("", "serviceaccounts", "") if verb == "get" => is_used(wanted.resource),
+            ("", "serviceaccounts", TOKEN) if verb == "create" => is_used(wanted.resource),
+            (LEASES, "leases", "") => return decide_lease(node, wanted),
+            (STORAGE, "csinodes", "") => return decide_own(node, wanted, restriction::OWN_CSI_NODE),
+            _ => return Err(String::new()),
+        };
+
+        if is_related {
+            Ok(())
+        } else if name.is_empty() {
+            Err("No Object name found".to_string())
+        } else {
+            Err(format!(
+                "no relationship found between node '{node}' and this object"
+            ))
+        }
+    }
+
+    /// Whether a pod of the node refers to the object.
+    fn is_used(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
+        let reference = Reference {
+            resource,
+            namespace,
+            name,
+        };
+        self.pods.contains(&reference.key(node))
+    }
+
+    fn needs_secret(&self, node: &str, namespace: &str, name: &str) -> bool {
+        if namespace.is_empty() || name.is_empty() {
+            return false;
+        }
+        let secret = Reference {
+            resource: "secrets",
+            namespace,
+            name,
+        };
+        let is_mounted = |(namespace, claim): &(String, String)| {
+            self.is_used(node, "persistentvolumeclaims", namespace, claim)
+        };
+
+        self.pods.contains(&secret.key(node))
+            || self.volumes.any(&secret.key(""), is_mounted)
+            || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
+    }
+
+    fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
+        let default = self.ingress.default_certificate.as_ref();
+        let gateways =
+            |plural: &str, namespace| self.objects(&format!("{plural}.{GROUP_GATEWAY}"), namespace);
+
+        default.is_some_and(|key| key.namespace == namespace && key.name == name)
+            || ingress_secrets::is_needed_to_serve(
+                self.objects("ingresses.networking.k8s.io", Some(namespace)),
+                self.objects("ingressclasses.networking.k8s.io", None),
+                name,
+            )
+            || ingress_secrets::is_certificate(
+                gateways("gateways", None),
+                gateways("listenersets", None),
+                gateways("gatewayclasses", None),
+                gateways("referencegrants", Some(namespace)),
+                (namespace, name),
+            )
+    }
+
+    /// Whether the proxy, the announcer or the ingress reads the ConfigMap.
+    fn configures_agents(&self, namespace: &str, name: &str) -> bool {
+        match (namespace, name) {
+            (NAMESPACE_METALLB | ingress_config_maps::NAMESPACE, _) | (NAMESPACE_SYSTEM, "kube-proxy") => {
+                true
+            }
+            ("", _) | (_, "") => false,
+            _ => ingress_config_maps::is_referenced(self, namespace, name),
+        }
+    }
+
+    /// A node also reads the volumes of the built-in provisioner: it deletes their directories after their pods are gone.
+    fn needs_volume(&self, node: &str, name: &str) -> bool {
+        let Some(volume) = self.object("persistentvolumes", "", name) else {
+            return false;
+        };
+        let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
+        std::path::Path::new(spec["hostPath"].text("path")).starts_with(CLAIMS_DIR)
+            || self.is_used(
+                node,
+                "persistentvolumeclaims",
+                claim.text("namespace"),
+                claim.text("name"),
+            )
+    }
+
+    /// `resource` is the name of a collection.
+    fn object(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+        let key = Key::new(self.store.collection(resource)?, namespace, name);
+        serde_json::from_slice(&self.store.get(&key)?.value).ok()
+    }
+
+    fn objects(&self, resource: &str, namespace: Option<&str>) -> impl Iterator<Item = Value> + use<> {
+        let range = Range {
+            namespace: namespace.map(str::to_string),
+            ..Range::default()
+        };
+        let collection = self.store.collection(resource);
+        let snapshot = collection.and_then(|collection| self.store.list(collection, &range, None).ok());
+        let entries = snapshot.into_iter().flat_map(|snapshot| snapshot.entries);
+        entries.filter_map(|(_, entry)| serde_json::from_slice(&entry.value).ok())
+    }
+}
+
+/// `svcnet status` on a node reads the Leases of all nodes.
+fn decide_lease(node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
+    if wanted.namespace != NAMESPACE_NODE_LEASE {
+        return Err(restriction::OWN_LEASE_NAMESPACE.to_string());
+    }
+    if wanted.is_read() {
+        return Ok(());
+    }
+    decide_own(node, wanted, restriction::OWN_LEASE)
+}
+
+/// Allows requests for the one object with the node's name. The name of a new object is checked with its body.
+fn decide_own(node: &str, wanted: &Attributes<'_>, reason: &str) -> Result<(), String> {
+    match wanted.verb {
+        "create" => Ok(()),
+        "delete" | "get" | "patch" | "update" if wanted.name == node => Ok(()),
+        _ => Err(reason.to_string()),
+    }
+}

@@ -1,0 +1,264 @@
+//! The objects that a pod or a PersistentVolume refers to, and that its node therefore reads.
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+use super::pod::has_identity;
+
+/// Volume sources with a field `secretRef`.
+const WITH_SECRET_REF: [&str; 7] = [
+    "cephfs",
+    "cinder",
+    "flexVolume",
+    "iscsi",
+    "rbd",
+    "scaleIO",
+    "storageos",
+];
+/// The Secrets of a CSI volume that the node passes to the driver. The others are for its controller.
+const CSI_NODE_SECRETS: [&str; 3] = [
+    "nodeExpandSecretRef",
+    "nodePublishSecretRef",
+    "nodeStageSecretRef",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Reference<'a> {
+    pub(super) resource: &'a str,
+    pub(super) namespace: &'a str,
+    pub(super) name: &'a str,
+}
+
+impl Reference<'_> {
+    /// The key in an index. The lengths keep names that contain the separator from matching another key.
+    pub(super) fn key(&self, node: &str) -> String {
+        let Self {
+            resource,
+            namespace,
+            name,
+        } = self;
+        format!(
+            "{resource}/{}/{node}/{}/{namespace}/{name}",
+            node.len(),
+            namespace.len()
+        )
+    }
+}
+
+pub(super) fn index_pod(pod: &Value) -> Vec<(String, ())> {
+    let (spec, namespace) = (&pod["spec"], pod["metadata"].text("namespace"));
+    let node = spec.text("nodeName");
+    if node.is_empty() {
+        return Vec::new();
+    }
+
+    let mut named: Vec<(&str, String)> = Vec::new();
+    let mut add =
+        |resource, names: Vec<&str>| named.extend(names.into_iter().map(|name| (resource, name.to_string())));
+    add("secrets", secrets(spec));
+    add("configmaps", config_maps(spec));
+    // Earlier releases let a node name these in a pod that it created, but not the Secrets above.
+    if has_identity(pod) {
+        add("secrets", volume_secrets(spec));
+        add("serviceaccounts", vec![spec.text("serviceAccountName")]);
+        let claims = spec
+            .list("volumes")
+            .iter()
+            .filter_map(|volume| claim(pod, volume));
+        named.extend(claims.map(|claim| ("persistentvolumeclaims", claim)));
+    }
+
+    let key = |(resource, name): &(&str, String)| {
+        let reference = Reference {
+            resource,
+            namespace,
+            name,
+        };
+        (reference.key(node), ())
+    };
+    named
+        .iter()
+        .filter(|(_, name)| !name.is_empty())
+        .map(key)
+        .collect()
+}
+
+pub(super) fn index_volume(volume: &Value) -> Vec<(String, (String, String))> {
+    let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
+    let claim = (
+        claim.text("namespace").to_string(),
+        claim.text("name").to_string(),
+    );
+
+    let in_tree = WITH_SECRET_REF.iter().map(|source| &spec[source]["secretRef"]);
+    let of_csi = CSI_NODE_SECRETS.iter().map(|field| &spec["csi"][field]);
+    let secrets = in_tree
+        .chain(of_csi)
+        .map(|secret| (secret.text("namespace"), secret.text("name")));
+    let azure = &spec["azureFile"];
+    let secrets = secrets.chain([(azure.text("secretNamespace"), azure.text("secretName"))]);
+
+    let key = |(namespace, name): (&str, &str)| {
+        let reference = Reference {
+            resource: "secrets",
+            namespace: if namespace.is_empty() { &claim.0 } else { namespace },
+            name,
+        };
+        (reference.key(""), claim.clone())
+    };
+    secrets.filter(|(_, name)| !name.is_empty()).map(key).collect()
+}
+
+/// The name of the claim behind a volume of the pod.
+pub(super) fn claim(pod: &Value, volume: &Value) -> Option<String> {
+    if volume.has("ephemeral") {
+        return Some(format!(
+            "{}-{}",
+            pod["metadata"].text("name"),
+            volume.text("name")
+        ));
+    }
+    volume["persistentVolumeClaim"]["claimName"]
+        .as_str()
+        .map(str::to_string)
+}
+
+/// The Secrets in environment variables, in `secret` and `projected` volumes, and for image pulls.
+pub(super) fn secrets(spec: &Value) -> Vec<&str> {
+    let mut names = in_environment(spec, "secretKeyRef", "secretRef");
+    names.extend(in_volumes(spec, "secret", "secretName"));
+    names.extend(
+        spec.list("imagePullSecrets")
+            .iter()
+            .filter_map(|secret| secret["name"].as_str()),
+    );
+    names
+}
+
+/// The credentials of volume drivers.
+pub(super) fn volume_secrets(spec: &Value) -> Vec<&str> {
+    let mut names = Vec::new();
+    for volume in spec.list("volumes") {
+        let in_tree = WITH_SECRET_REF
+            .iter()
+            .map(|source| &volume[source]["secretRef"]["name"]);
+        let others = [
+            &volume["csi"]["nodePublishSecretRef"]["name"],
+            &volume["azureFile"]["secretName"],
+        ];
+        names.extend(in_tree.chain(others).filter_map(Value::as_str));
+    }
+    names
+}
+
+pub(super) fn config_maps(spec: &Value) -> Vec<&str> {
+    let mut names = in_environment(spec, "configMapKeyRef", "configMapRef");
+    names.extend(in_volumes(spec, "configMap", "name"));
+    names
+}
+
+fn in_environment<'a>(spec: &'a Value, of_variable: &str, of_all: &str) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    let lists = ["containers", "initContainers", "ephemeralContainers"];
+    for container in lists.iter().flat_map(|list| spec.list(list)) {
+        let variables = container
+            .list("env")
+            .iter()
+            .map(|variable| &variable["valueFrom"][of_variable]);
+        let sources = container.list("envFrom").iter().map(|source| &source[of_all]);
+        names.extend(
+            variables
+                .chain(sources)
+                .filter_map(|reference| reference["name"].as_str()),
+        );
+    }
+    names
+}
+
+fn in_volumes<'a>(spec: &'a Value, source: &str, name_field: &str) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for volume in spec.list("volumes") {
+        names.extend(volume[source][name_field].as_str());
+        let projected = volume["projected"].list("sources").iter();
+        names.extend(projected.filter_map(|projection| projection[source]["name"].as_str()));
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn refers(mut spec: Value, resource: &str, name: &str) -> bool {
+        spec["nodeName"] = "n1".into();
+        let pod = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": spec});
+        let reference = Reference {
+            resource,
+            namespace: "shop",
+            name,
+        };
+        index_pod(&pod)
+            .iter()
+            .any(|(key, ())| *key == reference.key("n1"))
+    }
+
+    #[test]
+    fn pods_refer_to_objects_in_many_places() {
+        let volume = |source: Value| json!({"volumes": [source]});
+        for (resource, mut spec) in [
+            ("secrets", volume(json!({"secret": {"secretName": "web-x"}}))),
+            (
+                "secrets",
+                volume(json!({"projected": {"sources": [{"secret": {"name": "web-x"}}]}})),
+            ),
+            (
+                "secrets",
+                volume(json!({"csi": {"nodePublishSecretRef": {"name": "web-x"}}})),
+            ),
+            (
+                "secrets",
+                volume(json!({"iscsi": {"secretRef": {"name": "web-x"}}})),
+            ),
+            (
+                "secrets",
+                json!({"containers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "web-x"}}}]}]}),
+            ),
+            (
+                "secrets",
+                json!({"initContainers": [{"envFrom": [{"secretRef": {"name": "web-x"}}]}]}),
+            ),
+            ("secrets", json!({"imagePullSecrets": [{"name": "web-x"}]})),
+            ("configmaps", volume(json!({"configMap": {"name": "web-x"}}))),
+            (
+                "configmaps",
+                json!({"ephemeralContainers": [{"envFrom": [{"configMapRef": {"name": "web-x"}}]}]}),
+            ),
+            (
+                "persistentvolumeclaims",
+                volume(json!({"persistentVolumeClaim": {"claimName": "web-x"}})),
+            ),
+            (
+                "persistentvolumeclaims",
+                volume(json!({"name": "x", "ephemeral": {}})),
+            ),
+            ("serviceaccounts", json!({"serviceAccountName": "web-x"})),
+        ] {
+            spec["serviceAccount"] = "any".into();
+            assert!(refers(spec.clone(), resource, "web-x"), "{spec}");
+            assert!(!refers(spec.clone(), resource, "other"), "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_stored_pod_of_a_node_grants_it_nothing_new() {
+        let spec = json!({
+            "serviceAccountName": "x",
+            "volumes": [{"csi": {"nodePublishSecretRef": {"name": "x"}}}, {"persistentVolumeClaim": {"claimName": "x"}}],
+        });
+        for resource in ["serviceaccounts", "secrets", "persistentvolumeclaims"] {
+            assert!(!refers(spec.clone(), resource, "x"), "{resource}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! NodeRestriction: limits a node's writes to its own objects, even where a binding grants it more. Messages are those of
+//! kube-apiserver (plugin/pkg/admission/noderestriction).
+
+use serde_json::Value;
+use svcnet_api::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
+use svcnet_api::{Fields as _, metallb};
+
+use super::{LEASES, NodeAuthorizer, STORAGE, node_object, pod};
+use crate::auth::Attributes;
+use crate::object::{self, meta_text, text};
+
+pub(super) const OWN_CSI_NODE: &str = "can only access CSINode with the same name as the requesting node";
+pub(super) const OWN_LEASE: &str = "can only access node lease with the same name as the requesting node";
+pub(super) const OWN_LEASE_NAMESPACE: &str =
+    "can only access leases in the \"kube-node-lease\" system namespace";
+
+/// The fields of a claim's status that a kubelet sets when it expands the volume.
+const EXPANSION_FIELDS: [&str; 4] = [
+    "allocatedResourceStatuses",
+    "allocatedResources",
+    "capacity",
+    "conditions",
+];
+
+/// Checks a write by a node: `old` is the stored object, `new` the one to store. The error says why the write is forbidden.
+pub(in crate::auth) fn restrict(
+    nodes: &NodeAuthorizer,
+    node: &str,
+    wanted: &Attributes<'_>,
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> Result<(), String> {
+    let Attributes { verb, name, .. } = *wanted;
+    let all = |is_own: fn(&Value, &str) -> bool| {
+        [old, new]
+            .into_iter()
+            .flatten()
+            .all(|object| is_own(object, node))
+    };
+
+    let why = match (wanted.group, wanted.resource) {
+        ("", "pods") => return restrict_pod(nodes, node, wanted.subresource, old, new),
+        ("", "persistentvolumeclaims") => return restrict_claim(node, wanted.subresource, old, new),
+        ("", "nodes") if name == node => return node_object::refusal(node, old, new).map_or(Ok(()), Err),
+        ("", "nodes") => format!("node \"{node}\" is not allowed to modify node \"{name}\""),
+        (STORAGE, "csinodes") if name != node => OWN_CSI_NODE.to_string(),
+        (LEASES, "leases") if wanted.namespace != NAMESPACE_NODE_LEASE => OWN_LEASE_NAMESPACE.to_string(),
+        (LEASES, "leases") if name != node => OWN_LEASE.to_string(),
+        ("", "events") if !all(is_source) => {
+            format!("node \"{node}\" can only {verb} events whose source.host or reportingInstance is itself")
+        }
+        (metallb::GROUP, "servicel2statuses") if !all(is_announcer) => {
+            format!("node \"{node}\" can only {verb} statuses of its own announcements")
+        }
+        _ => return Ok(()),
+    };
+    Err(why)
+}
+
+fn restrict_pod(
+    nodes: &NodeAuthorizer,
+    node: &str,
+    subresource: &str,
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> Result<(), String> {
+    let is_own = |pod: &Value| text(pod, "/spec/nodeName") == node;
+    match (subresource, old, new) {
+        ("", None, Some(new)) => {
+            let stored = nodes.object("nodes", "", node);
+            pod::check_create(node, stored.as_ref().map(|stored| meta_text(stored, "uid")), new)
+        }
+        ("", Some(old), Some(new)) => pod::check_update(node, old, new),
+        ("status", Some(old), Some(new)) => pod::check_status(node, old, new),
+        ("", Some(old), None) if !is_own(old) => Err(format!(
+            "node \"{node}\" can only delete pods with spec.nodeName set to itself"
+        )),
+        ("eviction", Some(old), _) if !is_own(old) => Err(format!(
+            "node {node} can only evict pods with spec.nodeName set to itself"
+        )),
+        ("" | "eviction" | "status", ..) => Ok(()),
+        _ => Err(format!(
+            "unexpected pod subresource \"{subresource}\", only 'status' and 'eviction' are allowed"
+        )),
+    }
+}
+
+fn restrict_claim(
+    node: &str,
+    subresource: &str,
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> Result<(), String> {
+    if subresource != "status" {
+        return Err("may only update PVC status".to_string());
+    }
+
+    let protected = |claim: &Value| {
+        let mut claim = claim.clone();
+        object::metadata(&mut claim).remove("managedFields");
+        if let Some(status) = claim["status"].as_object_mut() {
+            status.retain(|field, _| !EXPANSION_FIELDS.contains(&field.as_str()));
+        }
+        claim
+    };
+    if old
+        .zip(new)
+        .is_some_and(|(old, new)| protected(old) != protected(new))
+    {
+        return Err(format!(
+            "node \"{node}\" is not allowed to update fields other than status.quantity and status.conditions"
+        ));
+    }
+    Ok(())
+}
+
+/// Whether an Event names the node as its source.
+fn is_source(event: &Value, node: &str) -> bool {
+    let host = event["source"].text("host");
+    host == node || host.is_empty() && event.text("reportingInstance") == node
+}
+
+/// Whether a ServiceL2Status is about the node.
+fn is_announcer(status: &Value, node: &str) -> bool {
+    status["metadata"]["labels"][LABEL_L2_STATUS_NODE] == node
+        && ["", node].contains(&text(status, "/status/node"))
+}

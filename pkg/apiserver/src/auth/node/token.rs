@@ -1,0 +1,68 @@
+//! NodeRestriction for tokens: a kubelet only needs those that the volumes of its own pods ask for.
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+use super::{NodeAuthorizer, STORAGE, references};
+
+/// Checks the `spec` of a node's TokenRequest. `may_request` returns whether RBAC grants the node an audience. The caller checks that
+/// the pod exists, and that it has the uid and the ServiceAccount of the request.
+pub(in crate::auth) fn restrict_token(
+    nodes: &NodeAuthorizer,
+    node: &str,
+    namespace: &str,
+    spec: &Value,
+    may_request: impl FnOnce(&str) -> bool,
+) -> Result<(), String> {
+    let bound = &spec["boundObjectRef"];
+    if (bound.text("apiVersion"), bound.text("kind")) != ("v1", "Pod") || bound.text("name").is_empty() {
+        return Err("node requested token not bound to a pod".to_string());
+    }
+    if bound.text("uid").is_empty() {
+        return Err("node requested token with a pod binding without a uid".to_string());
+    }
+    let pod = nodes.object("pods", namespace, bound.text("name"));
+    let Some(pod) = pod.filter(|pod| pod["spec"].text("nodeName") == node) else {
+        return Err("node requested token bound to a pod scheduled on a different node".to_string());
+    };
+
+    // The empty audience is that of the API.
+    let audience = match spec.list("audiences") {
+        [] => "",
+        [only] => only.as_str().unwrap_or_default(),
+        _ => return Err("node may only request 0 or 1 audiences".to_string()),
+    };
+    let mut volumes = pod["spec"].list("volumes").iter();
+    if volumes.any(|volume| needs_audience(nodes, &pod, volume, audience)) || may_request(audience) {
+        return Ok(());
+    }
+    Err(format!(
+        "audience {audience:?} not found in pod spec volume, system:node:{node} is not authorized to request tokens for this audience"
+    ))
+}
+
+/// Whether the volume projects a token for the audience, or its CSI driver requests one.
+fn needs_audience(nodes: &NodeAuthorizer, pod: &Value, volume: &Value, audience: &str) -> bool {
+    let is_for_audience = |request: &Value| request.is_object() && request.text("audience") == audience;
+    let mut projections = volume["projected"].list("sources").iter();
+    if projections.any(|source| is_for_audience(&source["serviceAccountToken"])) {
+        return true;
+    }
+
+    let driver = csi_driver(nodes, pod, volume)
+        .and_then(|name| nodes.object(&format!("csidrivers.{STORAGE}"), "", &name));
+    driver.is_some_and(|driver| driver["spec"].list("tokenRequests").iter().any(is_for_audience))
+}
+
+fn csi_driver(nodes: &NodeAuthorizer, pod: &Value, volume: &Value) -> Option<String> {
+    let Some(claim) = references::claim(pod, volume) else {
+        return volume["csi"]["driver"].as_str().map(str::to_string);
+    };
+    let claim = nodes.object(
+        "persistentvolumeclaims",
+        pod["metadata"].text("namespace"),
+        &claim,
+    )?;
+    let volume = nodes.object("persistentvolumes", "", claim["spec"].text("volumeName"))?;
+    volume["spec"]["csi"]["driver"].as_str().map(str::to_string)
+}

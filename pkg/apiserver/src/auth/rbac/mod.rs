@@ -1,0 +1,167 @@
+//! The RBAC evaluator (rbac.authorization.k8s.io). A user's rules are those of the built-in roles of its groups, and those of the
+//! Roles and ClusterRoles that stored bindings grant.
+
+pub(crate) mod aggregation;
+mod built_in;
+pub(crate) mod defaults;
+mod escalation;
+mod rule;
+
+use std::sync::Arc;
+
+use serde::Deserialize as _;
+use serde_json::Value;
+use svcnet_api::Fields as _;
+use svcnet_store::Store;
+
+pub(super) use self::built_in::{for_kinds, reviewer};
+pub(super) use self::defaults::READ;
+pub(crate) use self::rule::PolicyRule;
+use super::attributes::Attributes;
+use super::identity::{User, account_user};
+use super::index::Index;
+
+pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
+
+/// Indexes of the stored roles and bindings.
+#[derive(Debug)]
+pub(super) struct Rbac {
+    /// Both by [`subject_key`].
+    bindings: Index<RoleRef>,
+    cluster_bindings: Index<RoleRef>,
+    /// Both by `NAMESPACE/NAME`.
+    roles: Index<Arc<[PolicyRule]>>,
+    cluster_roles: Index<Arc<[PolicyRule]>>,
+}
+
+/// The role that a binding grants.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct RoleRef {
+    is_cluster_role: bool,
+    /// `NAMESPACE/NAME`.
+    key: Arc<str>,
+}
+
+impl Rbac {
+    pub(super) fn new(store: &Store) -> Self {
+        let resource = |plural: &str| format!("{plural}.{GROUP}");
+        Self {
+            bindings: Index::new(store, &resource("rolebindings"), by_subject),
+            cluster_bindings: Index::new(store, &resource("clusterrolebindings"), by_subject),
+            roles: Index::new(store, &resource("roles"), by_name),
+            cluster_roles: Index::new(store, &resource("clusterroles"), by_name),
+        }
+    }
+
+    pub(super) fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
+        self.any_rule(user, wanted.namespace, &mut |rule| rule.allows(wanted))
+    }
+
+    pub(super) fn allows_path(&self, user: &User, path: &str, verb: &str) -> bool {
+        self.any_rule(user, "", &mut |rule| rule.allows_path(path, verb))
+    }
+
+    /// The user's rules in a namespace, or at the cluster scope.
+    pub(super) fn rules(&self, user: &User, namespace: &str) -> Vec<PolicyRule> {
+        let mut rules = Vec::new();
+        self.any_rule(user, namespace, &mut |rule| {
+            rules.push(rule.clone());
+            false
+        });
+        rules
+    }
+
+    /// Visits the user's rules until one matches.
+    fn any_rule(&self, user: &User, namespace: &str, matches: &mut dyn FnMut(&PolicyRule) -> bool) -> bool {
+        if built_in::rules(user).any(&mut *matches) {
+            return true;
+        }
+        // As with kube-apiserver's `--anonymous-auth=false`.
+        if user.is_anonymous() {
+            return false;
+        }
+
+        let groups = user.groups.iter().map(|group| ("Group", group));
+        let mut subjects = std::iter::once(("User", &user.name)).chain(groups);
+        let mut grants = |role: &RoleRef| {
+            let rules = self.role(role);
+            rules.is_some_and(|rules| rules.iter().any(&mut *matches))
+        };
+        subjects.any(|(kind, name)| {
+            self.cluster_bindings
+                .any(&subject_key("", kind, name), &mut grants)
+                || !namespace.is_empty()
+                    && self
+                        .bindings
+                        .any(&subject_key(namespace, kind, name), &mut grants)
+        })
+    }
+
+    /// The rules of a role, if it exists.
+    fn role(&self, role: &RoleRef) -> Option<Arc<[PolicyRule]>> {
+        let index = if role.is_cluster_role {
+            &self.cluster_roles
+        } else {
+            &self.roles
+        };
+        let mut found = None;
+        index.any(&role.key, |rules| {
+            found = Some(rules.clone());
+            true
+        });
+        found
+    }
+}
+
+impl RoleRef {
+    fn of(binding: &Value) -> Self {
+        let role = &binding["roleRef"];
+        let is_cluster_role = role.text("kind") == "ClusterRole";
+        let namespace = if is_cluster_role {
+            ""
+        } else {
+            binding["metadata"].text("namespace")
+        };
+        Self {
+            is_cluster_role,
+            key: format!("{namespace}/{}", role.text("name")).into(),
+        }
+    }
+}
+
+/// A review may name any namespace. Its length keeps one with a separator in it from matching another key.
+fn subject_key(namespace: &str, kind: &str, name: &str) -> String {
+    format!("{}/{namespace}/{kind}/{name}", namespace.len())
+}
+
+fn by_subject(binding: &Value) -> Vec<(String, RoleRef)> {
+    let namespace = binding["metadata"].text("namespace");
+    let role = RoleRef::of(binding);
+
+    let key = |subject: &Value| match (subject.text("kind"), subject.text("name")) {
+        (kind @ ("User" | "Group"), name) => Some(subject_key(namespace, kind, name)),
+        ("ServiceAccount", name) => {
+            // The namespace of an account defaults to that of the RoleBinding.
+            let own = Some(subject.text("namespace")).filter(|own| !own.is_empty());
+            let user = account_user(own.unwrap_or(namespace), name);
+            Some(subject_key(namespace, "User", &user))
+        }
+        _ => None,
+    };
+    let keys = binding.list("subjects").iter().filter_map(key);
+    keys.map(|key| (key, role.clone())).collect()
+}
+
+fn by_name(role: &Value) -> Vec<(String, Arc<[PolicyRule]>)> {
+    let metadata = &role["metadata"];
+    let key = format!("{}/{}", metadata.text("namespace"), metadata.text("name"));
+    vec![(key, rules_of(role).into())]
+}
+
+/// The rules of a Role or ClusterRole. A rule that does not decode grants nothing.
+pub(crate) fn rules_of(role: &Value) -> Vec<PolicyRule> {
+    let rules = role.list("rules").iter();
+    rules
+        .filter_map(|rule| PolicyRule::deserialize(rule).ok())
+        .collect()
+}

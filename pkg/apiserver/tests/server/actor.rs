@@ -1,0 +1,112 @@
+//! Requests as any user, by impersonation, and the RBAC objects that tests need for them.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::harness::Running;
+
+pub const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+pub const DEFAULT: &str = "/api/v1/namespaces/default";
+
+pub struct Actor<'a> {
+    server: &'a Running,
+    user: String,
+    group: Option<&'a str>,
+}
+
+impl<'a> Actor<'a> {
+    pub fn user(server: &'a Running, name: &str) -> Self {
+        Self {
+            server,
+            user: name.to_string(),
+            group: None,
+        }
+    }
+
+    pub fn node(server: &'a Running, name: &str) -> Self {
+        Self::user(server, &format!("system:node:{name}")).in_group("system:nodes")
+    }
+
+    pub fn in_group(self, group: &'a str) -> Self {
+        Self {
+            group: Some(group),
+            ..self
+        }
+    }
+
+    pub async fn send(&self, method: Method, path: &str, media: &str, body: &Value) -> (u16, Value) {
+        let mut headers = vec![("impersonate-user", self.user.as_str()), ("content-type", media)];
+        headers.extend(self.group.map(|group| ("impersonate-group", group)));
+        let (code, _, body) = self
+            .server
+            .http_full(method, path, &headers, body.to_string())
+            .await;
+        (code, serde_json::from_slice(&body).unwrap_or_default())
+    }
+
+    pub async fn get(&self, path: &str) -> u16 {
+        self.send(Method::GET, path, "application/json", &json!({}))
+            .await
+            .0
+    }
+
+    pub async fn delete(&self, path: &str) -> u16 {
+        self.send(Method::DELETE, path, "application/json", &json!({}))
+            .await
+            .0
+    }
+
+    pub async fn post(&self, path: &str, body: &Value) -> (u16, Value) {
+        self.send(Method::POST, path, "application/json", body).await
+    }
+
+    pub async fn patch(&self, path: &str, body: &Value) -> (u16, Value) {
+        self.send(Method::PATCH, path, "application/merge-patch+json", body)
+            .await
+    }
+
+    pub async fn can(&self, verb: &str, group: &str, resource: &str) -> bool {
+        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+        let wanted = json!({"verb": verb, "group": group, "resource": resource, "subresource": subresource, "namespace": "default"});
+        let review = json!({"spec": {"resourceAttributes": wanted}});
+        let (code, review) = self
+            .post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review)
+            .await;
+        assert_eq!(code, 201, "{review}");
+        review["status"]["allowed"] == true
+    }
+}
+
+/// Creates an object as the administrator.
+pub async fn create(server: &Running, path: &str, object: Value) -> Value {
+    let (code, created) = server.post(path, &object).await;
+    assert_eq!(code, 201, "{path}: {created}");
+    created
+}
+
+pub fn rule(verbs: &[&str], group: &str, resources: &[&str]) -> Value {
+    json!({"verbs": verbs, "apiGroups": [group], "resources": resources})
+}
+
+pub fn binding(name: &str, user: &str, kind: &str, role: &str) -> Value {
+    json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "metadata": {"name": name},
+        "subjects": [{"kind": "User", "name": user}], "roleRef": {"kind": kind, "name": role},
+    })
+}
+
+/// Grants rules to a user in the whole cluster.
+pub async fn grant(server: &Running, name: &str, user: &str, rules: Value) {
+    create(
+        server,
+        &format!("{RBAC}/clusterroles"),
+        json!({"metadata": {"name": name}, "rules": rules}),
+    )
+    .await;
+    create(
+        server,
+        &format!("{RBAC}/clusterrolebindings"),
+        binding(name, user, "ClusterRole", name),
+    )
+    .await;
+}

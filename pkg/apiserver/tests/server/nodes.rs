@@ -1,0 +1,402 @@
+//! What a compromised node can reach: the objects and tokens of its own pods, until it is revoked.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::actor::{Actor, DEFAULT, create, grant, rule};
+use crate::client::Client;
+use crate::harness::Running;
+
+const TOKENS: &str = "/api/v1/namespaces/default/serviceaccounts/default/token";
+
+fn pod(name: &str, node: &str, more: Value) -> Value {
+    let mut pod = json!({"metadata": {"name": name}, "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]}});
+    json_patch::merge(&mut pod, &more);
+    pod
+}
+
+fn token_request(pod: &Value, more: Value) -> Value {
+    let metadata = &pod["metadata"];
+    let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": metadata["name"], "uid": metadata["uid"]});
+    let mut request = json!({"spec": {"boundObjectRef": bound}});
+    json_patch::merge(&mut request["spec"], &more);
+    request
+}
+
+async fn token_of(actor: &Actor<'_>, pod: &Value, more: Value) -> String {
+    let (code, issued) = actor.post(TOKENS, &token_request(pod, more)).await;
+    assert_eq!(code, 201, "{issued}");
+    issued["status"]["token"].as_str().unwrap().to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_gets_no_token_for_a_pod_that_it_created() {
+    let server = Running::start().await;
+    let (node, pods) = (Actor::node(&server, "n1"), format!("{DEFAULT}/pods"));
+    let registered = json!({"metadata": {"annotations": {"svcnet.io/not-for-kubelets": "true"}}});
+    let mut with_account = pod("x", "n1", registered.clone());
+    with_account["spec"]["serviceAccountName"] = "default".into();
+    assert_eq!(node.post(&pods, &with_account).await.0, 403);
+    assert_eq!(node.post(&pods, &pod("x", "n1", json!({}))).await.0, 403);
+
+    // A scheduled pod relates the account to the node, so only the pod itself decides.
+    create(&server, &pods, pod("scheduled", "n1", json!({}))).await;
+    let (code, own) = node.post(&pods, &pod("x", "n1", registered)).await;
+    assert_eq!(
+        (code, &own["spec"]["serviceAccountName"]),
+        (201, &json!("default"))
+    );
+    assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
+    assert_eq!(server.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
+
+    // Without its annotation, the pod is like one that an earlier release let a node create.
+    let unmarked = json!({"metadata": {"annotations": null}});
+    for path in [format!("{pods}/x"), format!("{pods}/x/status")] {
+        assert_eq!(node.patch(&path, &unmarked).await.0, 403, "{path}");
+    }
+    let media = "application/merge-patch+json";
+    assert_eq!(
+        server
+            .http(Method::PATCH, &format!("{pods}/x"), media, unmarked.to_string())
+            .await
+            .0,
+        200
+    );
+    assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
+    let server = Running::start().await;
+    let (node, pods) = (Actor::node(&server, "n1"), format!("{DEFAULT}/pods"));
+    create(&server, "/api/v1/nodes", json!({"metadata": {"name": "n1"}})).await;
+    create(&server, &pods, pod("own", "n1", json!({}))).await;
+    create(&server, &pods, pod("other", "n2", json!({}))).await;
+    assert_eq!(
+        node.delete("/api/v1/nodes/n1").await,
+        403,
+        "it could register again without taints"
+    );
+
+    // NodeRestriction holds even if a binding grants everything.
+    grant(
+        &server,
+        "all",
+        "system:node:n1",
+        json!([rule(&["*"], "*", &["*"])]),
+    )
+    .await;
+    let relabelled = json!({"metadata": {"labels": {"app": "bank"}}});
+    let image = json!({"spec": {"containers": [{"name": "c", "image": "evil"}]}});
+    let debugger = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
+    let running = json!({"status": {"phase": "Running"}});
+    for (path, patch, expected) in [
+        ("own", &relabelled, 403),
+        ("own", &image, 403),
+        ("own/status", &relabelled, 403),
+        ("own/ephemeralcontainers", &debugger, 403),
+        ("other/status", &running, 403),
+        ("own/status", &running, 200),
+    ] {
+        assert_eq!(
+            node.patch(&format!("{pods}/{path}"), patch).await.0,
+            expected,
+            "{path} {patch}"
+        );
+    }
+
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction"});
+    assert_eq!(
+        node.post(&format!("{pods}/other/eviction"), &eviction).await.0,
+        403
+    );
+    assert!(
+        !server
+            .get(&format!("{pods}/other"))
+            .await
+            .1
+            .to_string()
+            .contains("DisruptionTarget")
+    );
+    assert_eq!(node.post(&format!("{pods}/own/eviction"), &eviction).await.0, 201);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
+    let server = Running::start().await;
+    let (own, other) = (Actor::node(&server, "n1"), Actor::node(&server, "n2"));
+    let storage = json!({"storage": "1Gi"});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": storage}});
+    create(
+        &server,
+        &format!("{DEFAULT}/persistentvolumeclaims"),
+        json!({"metadata": {"name": "data"}, "spec": claim}),
+    )
+    .await;
+    let secret = |name: &str| json!({"namespace": "kube-system", "name": name});
+    let volume = json!({
+        "accessModes": ["ReadWriteOnce"], "capacity": storage, "claimRef": {"namespace": "default", "name": "data"},
+        "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": secret("stage"), "controllerPublishSecretRef": secret("attach")},
+    });
+    create(
+        &server,
+        "/api/v1/persistentvolumes",
+        json!({"metadata": {"name": "disk"}, "spec": volume}),
+    )
+    .await;
+    let volumes = json!([
+        {"name": "a", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "inline"}}},
+        {"name": "b", "persistentVolumeClaim": {"claimName": "data"}},
+        {"name": "c", "configMap": {"name": "settings"}},
+    ]);
+    create(
+        &server,
+        &format!("{DEFAULT}/pods"),
+        pod("p", "n1", json!({"spec": {"volumes": volumes}})),
+    )
+    .await;
+
+    // 404 is an authorized read of an object that does not exist.
+    let related = [
+        ("namespaces/default/secrets/inline", 404),
+        ("namespaces/kube-system/secrets/stage", 404),
+        ("namespaces/default/configmaps/settings", 404),
+        ("namespaces/default/persistentvolumeclaims/data", 200),
+        ("namespaces/default/serviceaccounts/default", 200),
+        ("persistentvolumes/disk", 200),
+    ];
+    for (path, expected) in related {
+        let path = format!("/api/v1/{path}");
+        assert_eq!(
+            (own.get(&path).await, other.get(&path).await),
+            (expected, 403),
+            "{path}"
+        );
+    }
+    assert_eq!(
+        own.get("/api/v1/namespaces/kube-system/secrets/attach").await,
+        403
+    );
+
+    let status = format!("{DEFAULT}/persistentvolumeclaims/data/status");
+    let expanded = json!({"status": {"capacity": {"storage": "2Gi"}}});
+    assert_eq!(
+        (
+            own.patch(&status, &expanded).await.0,
+            other.patch(&status, &expanded).await.0
+        ),
+        (200, 403)
+    );
+    assert_eq!(
+        own.patch(&status, &json!({"status": {"phase": "Lost"}})).await.0,
+        403
+    );
+
+    assert_eq!(
+        server
+            .delete(&format!("{DEFAULT}/pods/p?gracePeriodSeconds=0"))
+            .await
+            .0,
+        200
+    );
+    for (path, _) in related {
+        assert_eq!(own.get(&format!("/api/v1/{path}")).await, 403, "{path}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_the_config_maps_of_its_roles() {
+    let server = Running::start().await;
+    let node = Actor::node(&server, "n1");
+    let headers = "/api/v1/namespaces/kube-public/configmaps/headers";
+    for (path, expected) in [
+        ("/api/v1/namespaces/kube-system/configmaps/kube-proxy", 200),
+        ("/api/v1/namespaces/metallb-system/configmaps", 200),
+        ("/api/v1/namespaces/ingress-nginx/configmaps", 200),
+        ("/api/v1/namespaces/kube-system/configmaps", 403),
+        (headers, 403),
+    ] {
+        assert_eq!(node.get(path).await, expected, "{path}");
+    }
+
+    let annotations = json!({"nginx.ingress.kubernetes.io/custom-headers": "kube-public/headers"});
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let ingress =
+        json!({"metadata": {"name": "web", "annotations": annotations}, "spec": {"defaultBackend": backend}});
+    create(
+        &server,
+        "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
+        ingress,
+    )
+    .await;
+    assert_eq!(node.get(headers).await, 404);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_of_pods_are_revoked_with_their_node() {
+    let server = Running::start().await;
+    let (node, program) = (Actor::node(&server, "n2"), Client::anonymous(&server));
+    let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n2", json!({}))).await;
+    let vault = token_request(&pod, json!({"audiences": ["vault"]}));
+    assert_eq!(
+        node.post(TOKENS, &vault).await.0,
+        403,
+        "no volume of the pod has this audience"
+    );
+    let code = async |token: &str| program.send(Method::GET, "/api", token, &Value::Null).await.0;
+
+    // Twice within a second.
+    for _ in 0..2 {
+        let token = token_of(&node, &pod, json!({})).await;
+        assert_eq!(code(&token).await, 200);
+        assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.0, 200);
+        assert_eq!(code(&token).await, 401);
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_token_of_a_pod_lasts_a_year() {
+    let server = Running::start().await;
+    let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n1", json!({}))).await;
+    for (requested, expected) in [(3607, 365 * 24 * 3600), (3600, 3600)] {
+        let request = token_request(&pod, json!({"expirationSeconds": requested}));
+        let (_, issued) = Actor::node(&server, "n1").post(TOKENS, &request).await;
+        let status = &issued["status"];
+        let claims = URL_SAFE_NO_PAD.decode(status["token"].as_str().unwrap().split('.').nth(1).unwrap());
+        let claims: Value = serde_json::from_slice(&claims.unwrap()).unwrap();
+        let since_issue = |second: i64| second - claims["iat"].as_i64().unwrap();
+        assert_eq!(since_issue(claims["exp"].as_i64().unwrap()), expected);
+
+        let reported: jiff::Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
+        assert_eq!(
+            since_issue(reported.as_second()),
+            requested,
+            "the kubelet renews it hourly"
+        );
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_is_closed_when_its_account_is_deleted() {
+    let server = Running::start().await;
+    create(
+        &server,
+        &format!("{DEFAULT}/serviceaccounts"),
+        json!({"metadata": {"name": "spy"}}),
+    )
+    .await;
+    grant(
+        &server,
+        "spy",
+        "system:serviceaccount:default:spy",
+        json!([rule(&["watch"], "", &["secrets"])]),
+    )
+    .await;
+    let issued = create(
+        &server,
+        &format!("{DEFAULT}/serviceaccounts/spy/token"),
+        json!({}),
+    )
+    .await;
+    let secrets = format!("{DEFAULT}/secrets");
+    let token = issued["status"]["token"].as_str().unwrap();
+    let mut watch = Client::anonymous(&server)
+        .watch(&format!("{secrets}?watch=true"), token)
+        .await;
+
+    create(&server, &secrets, json!({"metadata": {"name": "before"}})).await;
+    assert_eq!(watch.next_named().await.1, "before");
+    assert_eq!(
+        server.delete(&format!("{DEFAULT}/serviceaccounts/spy")).await.0,
+        200
+    );
+    create(&server, &secrets, json!({"metadata": {"name": "after"}})).await;
+    assert_eq!(watch.next().await, None);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubelets_learn_that_a_certificate_is_revoked() {
+    let server = Running::start().await;
+    let kubelet = Actor::node(&server, "n1");
+    let admits = async |groups: &Value, extra: Value| {
+        let logs = json!({"verb": "get", "resource": "nodes", "subresource": "proxy", "name": "n1"});
+        let review = json!({"spec": {"user": "svcnet-admin", "groups": groups, "extra": extra, "resourceAttributes": logs}});
+        kubelet
+            .post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review)
+            .await
+            .1["status"]["allowed"]
+            == true
+    };
+    let credential = |id: &str| json!({"authentication.kubernetes.io/credential-id": [id]});
+    let leaked = json!(["system:masters", "system:authenticated"]);
+    assert!(admits(&leaked, Value::Null).await);
+
+    assert_eq!(server.delete("/svcnet/v1/tokens/users/svcnet-admin").await.0, 200);
+    assert!(!admits(&leaked, Value::Null).await && !admits(&leaked, credential("X509SHA256=00")).await);
+    assert!(admits(&leaked, credential("TOKEN=later")).await);
+
+    // The groups of the certificate that replaces it.
+    let start = std::time::Instant::now();
+    let groups = loop {
+        let admin = Client::of(&server, "etc/kubeconfig.yaml");
+        let (code, review) = admin
+            .send(
+                Method::POST,
+                "/apis/authentication.k8s.io/v1/selfsubjectreviews",
+                "",
+                &json!({}),
+            )
+            .await;
+        if code == 201 {
+            break review["status"]["userInfo"]["groups"].clone();
+        }
+        assert!(start.elapsed() < crate::harness::SOON, "{review}");
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    };
+    assert!(admits(&groups, credential("X509SHA256=01")).await, "{groups}");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_from_the_future_is_revoked_too() {
+    let server = Running::start().await;
+    let read = |name: &str| std::fs::read_to_string(server.path(&format!("data/pki/{name}"))).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(
+        &read("ca.crt"),
+        rcgen::KeyPair::from_pem(&read("ca.key")).unwrap(),
+    )
+    .unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "system:node:shed");
+    params
+        .distinguished_name
+        .push(rcgen::DnType::OrganizationName, "system:nodes");
+    let in_days = |days: u64| {
+        let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
+        rcgen::date_time_ymd(1970, 1, 1) + now + std::time::Duration::from_secs(days * 24 * 3600)
+    };
+    (params.not_before, params.not_after) = (in_days(2), in_days(300));
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, &issuer).unwrap();
+    let shed = Client::new(
+        &server,
+        Some((certificate.pem().into(), key.serialize_pem().into())),
+        b"http/1.1",
+    );
+
+    assert_eq!(shed.get("/api/v1/services").await, 200);
+    assert_eq!(server.delete("/svcnet/v1/tokens/nodes/shed").await.0, 200);
+    assert_eq!(shed.get("/api/v1/services").await, 401);
+    server.stop().await;
+}
