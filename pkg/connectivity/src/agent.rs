@@ -14,6 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use svcnet_api::names;
+use svcnet_api::types::is_remote_unicast;
 use svcnet_inspect::Routes;
 use svcnet_netlink::netns::NetNs;
 use svcnet_why::gather::{pod_namespace, query_dns};
@@ -211,10 +212,9 @@ fn prepare(attempt: &Attempt) -> Result<PreparedRequest, String> {
     ))
 }
 
-/// The right to ask an agent does not include the services that listen on its host's loopback address.
 fn of_cluster(ip: IpAddr) -> Result<IpAddr, String> {
     let ip = ip.to_canonical();
-    if ip.is_loopback() || ip.is_unspecified() {
+    if !is_remote_unicast(ip) {
         return Err(format!("{ip} is no address of the cluster"));
     }
     Ok(ip)

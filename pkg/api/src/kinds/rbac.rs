@@ -13,6 +13,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 const BASE: Kind = Kind {
     group: GROUP,
     name_rule: NameRule::PathSegment,
+    create_on_update: true,
     ..Kind::BASE
 };
 

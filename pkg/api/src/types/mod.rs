@@ -2,6 +2,7 @@
 
 mod cidr;
 mod cron;
+mod destination;
 mod duration;
 mod family;
 pub mod legacy;
@@ -15,6 +16,7 @@ mod quantity;
 
 pub use cidr::{CidrList, PodCidr, ServiceCidr, nth_host};
 pub use cron::{CronError, CronSchedule};
+pub use destination::is_remote_unicast;
 pub use duration::{GoDuration, GoDurationError};
 pub use family::Family;
 pub use link::{IfName, MacAddr, Vni};

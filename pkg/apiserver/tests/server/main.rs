@@ -8,6 +8,7 @@
 
 mod access;
 mod actor;
+mod agents;
 mod apply_every_kind;
 mod certificates;
 mod client;

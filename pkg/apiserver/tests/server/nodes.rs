@@ -125,14 +125,12 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
-    let server = Running::start().await;
-    let (own, other) = (Actor::node(&server, "n1"), Actor::node(&server, "n2"));
+/// A pod on n1 with an inline CSI volume, a ConfigMap, and a claim that a CSI volume is bound to.
+async fn create_pod_with_volumes(server: &Running) {
     let storage = json!({"storage": "1Gi"});
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": storage}});
     create(
-        &server,
+        server,
         &format!("{DEFAULT}/persistentvolumeclaims"),
         json!({"metadata": {"name": "data"}, "spec": claim}),
     )
@@ -143,7 +141,7 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
         "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": secret("stage"), "controllerPublishSecretRef": secret("attach")},
     });
     create(
-        &server,
+        server,
         "/api/v1/persistentvolumes",
         json!({"metadata": {"name": "disk"}, "spec": volume}),
     )
@@ -154,11 +152,18 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
         {"name": "c", "configMap": {"name": "settings"}},
     ]);
     create(
-        &server,
+        server,
         &format!("{DEFAULT}/pods"),
         pod("p", "n1", json!({"spec": {"volumes": volumes}})),
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
+    let server = Running::start().await;
+    let (own, other) = (Actor::node(&server, "n1"), Actor::node(&server, "n2"));
+    create_pod_with_volumes(&server).await;
 
     // 404 is an authorized read of an object that does not exist.
     let related = [

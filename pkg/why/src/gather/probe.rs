@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use svcnet_api::types::is_remote_unicast;
 use svcnet_firewall::{Flow, Obstacle, Trace};
 use svcnet_netlink::conntrack;
 use svcnet_netlink::nft::{Family, Socket};
@@ -95,9 +96,8 @@ fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Questi
             connection.protocol
         ));
     }
-    // The right to ask an agent does not include the services that listen on its host's loopback address.
     let ip = connection.to.ip().to_canonical();
-    if ip.is_loopback() || ip.is_unspecified() {
+    if !is_remote_unicast(ip) {
         return ProbeResult::Impossible(format!("{ip} is no address of the cluster"));
     }
     let tried = match origin {

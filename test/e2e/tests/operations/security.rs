@@ -98,6 +98,48 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
 }
 
 #[test]
+fn a_revoked_certificate_is_refused_on_the_kubelet_port() {
+    let lab = Lab::up(&["--nodes", "1"]);
+    let dir = tempfile::tempdir().unwrap();
+    // Copies the administrator's current certificate and key into one file.
+    let copy = |name: &str| {
+        let path = dir.path().join(name).display().to_string();
+        let script = r#"awk '/client-(certificate|key)-data/ {print $2}' "$KUBECONFIG" | while read -r part; do echo "$part" | base64 -d; done > "$0""#;
+        assert!(lab.exec("n1", &["sh", "-ec", script, &path]).ok);
+        path
+    };
+    let status = |identity: &str| {
+        let curl = [
+            "curl",
+            "-sk",
+            "--noproxy",
+            "*",
+            "-m",
+            "20",
+            "-o",
+            "/dev/null",
+            "-w",
+            "%{http_code}",
+            "--cert",
+            identity,
+        ];
+        lab.exec("n1", &[&curl[..], &["https://127.0.0.1:10250/pods"]].concat())
+            .out
+    };
+    let leaked = copy("leaked.pem");
+    until("the port admits the administrator", || {
+        (status(&leaked) == "200").then_some(())
+    });
+
+    assert!(token(&lab, &["revoke", "--user", "svcnet-admin"]).ok);
+    assert_eq!(status(&leaked), "403");
+    until("the port admits the new certificate", || {
+        (status(&copy("new.pem")) == "200").then_some(())
+    });
+    assert_eq!(status(&leaked), "403");
+}
+
+#[test]
 fn agents_outlive_their_certificates() {
     let lab = Lab::up(&["--nodes", "2", "--server-arg=--cluster-signing-duration=20s"]);
     lab.pod("web1", "n2", "app=nginx");

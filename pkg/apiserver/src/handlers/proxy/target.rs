@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
+use svcnet_api::types::is_remote_unicast;
 use svcnet_api::{ApiError, Fields as _, Reason};
 
 /// `web`, `web:80`, `web:http` or `https:web:443`.
@@ -45,7 +46,7 @@ pub(super) fn of_pod(reference: &Reference<'_>, pod: &Value) -> Result<Vec<Socke
     let name = reference.name;
     let ip = addresses(pod).next();
     let ip = ip.ok_or_else(|| unavailable(format!("pod {name:?} has no address yet")))?;
-    if !may_forward(ip) {
+    if !is_remote_unicast(ip) {
         return Err(ApiError::bad_request("address not allowed"));
     }
     let containers = pod["spec"].list("containers").iter();
@@ -105,7 +106,7 @@ pub(super) fn of_service(
                     .iter()
                     .any(|own| *own == ip.to_string())
             };
-            let own = addresses(&pod).filter(|ip| is_own(ip) && may_forward(*ip));
+            let own = addresses(&pod).filter(|ip| is_own(ip) && is_remote_unicast(*ip));
             found.extend(own.map(|ip| SocketAddr::new(ip, port)));
         }
     }
@@ -122,16 +123,6 @@ fn addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
     let all = status.list("podIPs").iter().map(|entry| entry.text("ip"));
     let first = std::iter::once(status.text("podIP")).filter(|_| status.list("podIPs").is_empty());
     all.chain(first).filter_map(|ip| ip.parse().ok())
-}
-
-/// `IsProxyableIP`: an address of another host than this one and not of its link, where clouds serve credentials.
-fn may_forward(ip: IpAddr) -> bool {
-    let ip = ip.to_canonical();
-    let is_special = match ip {
-        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    };
-    !(is_special || ip.is_loopback() || ip.is_multicast() || ip.is_unspecified())
 }
 
 #[cfg(test)]
