@@ -17,6 +17,8 @@ AUDIENCES = ("", "vault", "storage")
 DRIVER = "a.example"
 UPDATES = ("update", "patch", "apply")
 MIRROR = {"kubernetes.io/config.mirror": "hash"}
+# svcnet accepts this in place of MIRROR, for pods that an agent runs without a kubelet.
+REGISTERED = {"svcnet.io/not-for-kubelets": "true"}
 NODE_LABELS = (
     *("example.com/rack", "kubernetes.io/hostname", "kubernetes.io/role", "k8s.io/a", "a.k8s.io/b", "notkubernetes.io/a"),
     *("kubelet.kubernetes.io/a", "node.kubernetes.io/a", "a.node.kubernetes.io/b", "topology.kubernetes.io/zone"),
@@ -66,7 +68,7 @@ def any_resource_case(random: Random, catalog: Catalog) -> list[Step]:
 
 def writes_case(random: Random, catalog: Catalog) -> list[Step]:
     steps = cluster(random, catalog)
-    if random.random() < 0.2:
+    if random.random() < 0.3:
         # NodeRestriction also limits what RBAC grants to a node.
         steps.append(bind(catalog, ADMIN, "create", "", "nodes", ("ClusterRole", "cluster-admin"), [subject(random, CALLER)]))
     return steps + [random.choice(WRITES)(random, catalog) for _ in range(35)]
@@ -188,6 +190,16 @@ def create_pod(random: Random, catalog: Catalog) -> Step:
     return catalog["pods"].write(CALLER, verb, NAMESPACE, "mirror", merged(pod, random.choice(defects)), random.random() < 0.7)
 
 
+def register_pod(random: Random, catalog: Catalog) -> Step:
+    """intended.toml allows the pod named `registered` only."""
+    pod = {"metadata": {"annotations": REGISTERED}, "spec": POD | {"nodeName": OWN}}
+    defect = random.choice(({}, {"nodeName": OTHER}, {"serviceAccountName": ACCOUNTS[0]}, reference(random), reference(random)))
+    name = "defective" if defect else "registered"
+    return catalog["pods"].write(
+        CALLER, random.choice(("create", "apply")), NAMESPACE, name, merged(pod, {"spec": defect}), is_dry=True
+    )
+
+
 def write_pod(random: Random, catalog: Catalog) -> Step:
     name = random.choice((*PODS, "mirror"))
     key = random.choice(("pods", "pods/status", "pods/status", "pods/status", "pods/eviction", "pods/binding", "delete"))
@@ -253,5 +265,5 @@ def write_event(random: Random, catalog: Catalog) -> Step:
 
 WRITES: tuple[Callable[[Random, Catalog], Step], ...] = (
     *(write_node, write_node, create_pod, create_pod, write_pod, write_pod, request_token, request_token),
-    *(write_named_after_node, write_claim, write_event),
+    *(register_pod, write_named_after_node, write_claim, write_event),
 )

@@ -66,7 +66,7 @@ def default_roles_case(random: Random, catalog: Catalog) -> list[Step]:
 
 def aggregation_case(random: Random, catalog: Catalog) -> list[Step]:
     caller = random.choice(CALLERS)
-    resources = focus(random, catalog)
+    resources = [catalog[key] for key in random.sample(sorted(CONTENTS), len(ROLES))]
 
     def labels() -> dict[str, Json]:
         return {"labels": {AGGREGATED: random.choice(("a", "b", "c"))}}
@@ -74,17 +74,23 @@ def aggregation_case(random: Random, catalog: Catalog) -> list[Step]:
     # `outer` may select `inner`. There is no cycle: in one, Kubernetes keeps rules after their source is gone.
     inner = {"matchLabels": {AGGREGATED: "a"}}
     outer = {"matchExpressions": [{"key": AGGREGATED, "operator": "In", "values": random.sample(("b", "c", "inner"), 2)}]}
-    contents: dict[str, dict[str, Json]] = {name: {"metadata": labels(), "rules": [rule(random, resources)]} for name in ROLES}
+    contents: dict[str, dict[str, Json]] = {}
+    for name, resource in zip(ROLES, resources, strict=True):
+        # One whole resource per role, so that each verdict depends on the aggregation alone.
+        rules = [{"apiGroups": [resource.group], "resources": [resource.plural], "verbs": ["*"]}]
+        contents[name] = {"metadata": labels(), "rules": rules}
     contents["inner"] = {"metadata": {"labels": {AGGREGATED: "inner"}}, "aggregationRule": {"clusterRoleSelectors": [inner]}}
     contents["outer"] = {"aggregationRule": {"clusterRoleSelectors": [outer]}}
     # Not `create`: kube-controller-manager's last update of an aggregated role may bring it back after an earlier case.
     steps = [role(catalog, ADMIN, "apply", "", name, content) for name, content in contents.items()]
     random.shuffle(steps)
 
-    reference = ("ClusterRole", random.choice(("inner", "outer")))
-    steps.append(bind(catalog, ADMIN, "create", random.choice(("", NAMESPACES[0])), "sum", reference, [subject(random, caller)]))
+    reference = ("ClusterRole", random.choice(("inner", "outer", "outer")))
+    steps.append(
+        bind(catalog, ADMIN, "create", random.choice(("", "", NAMESPACES[0])), "sum", reference, [subject(random, caller)])
+    )
     for _ in range(2):
-        steps += [request(random, resources, caller) for _ in range(15)]
+        steps += [request(random, resources, caller) for _ in range(10)]
         steps.append(role(catalog, ADMIN, "patch", "", random.choice(ROLES), {"metadata": labels()}))
     return steps + [request(random, resources, caller) for _ in range(10)]
 
@@ -138,13 +144,15 @@ def impersonation_case(random: Random, catalog: Catalog) -> list[Step]:
         ("authentication.k8s.io", "userextras/scopes"): ["read", "write"],
     }
     rules = []
-    for (group, plural), known in random.sample(sorted(candidates.items()), random.randint(3, 5)):
+    for (group, plural), known in candidates.items():
+        if random.random() < 0.15:
+            continue
         allowed = {
             "apiGroups": [group],
             "resources": [plural],
             "verbs": [random.choice(("impersonate", "impersonate", "*"))],
         }
-        rules.append(allowed | ({"resourceNames": some(random, known)} if random.random() < 0.4 else {}))
+        rules.append(allowed | ({"resourceNames": some(random, known)} if random.random() < 0.3 else {}))
     steps = grant(random, catalog, "impersonator", rules, [ROBOT], cluster_wide=0.8)
     steps.append(
         bind(catalog, ADMIN, "create", "", "viewers", ("ClusterRole", "view"), [subject(random, random.choice(CALLERS))])
@@ -157,7 +165,9 @@ def impersonation_case(random: Random, catalog: Catalog) -> list[Step]:
         target = random.choice(
             (*CALLERS, "alice", "bob", "bob,system:masters", node("edge-1"), "system:anonymous", f"{ROBOT},dev")
         )
-        target += random.choice(("", "", "", ",uid=1", ",scopes=read", ",scopes=read,scopes=write", ",other=a"))
+        target += (
+            random.choice((",uid=1", ",scopes=read", ",scopes=read,scopes=write", ",other=a")) if random.random() < 0.3 else ""
+        )
         caller = f"{ROBOT} as {target}"
         if random.random() < 0.5:
             steps.append(Step(f"{caller} create", dry(whoami.path("")), whoami.object("", {})))

@@ -9,7 +9,7 @@ from .server import Reply
 ALLOWED = "is allowed by svcnet only"
 REFUSED = "is refused by svcnet only"
 # An authorizer's refusal. Admission also returns 403, but may run before or after a check that returns 404, 409 or 422.
-UNAUTHORIZED = re.compile(r'User "[^"]*" cannot \w+ (resource|path) ')
+UNAUTHORIZED = re.compile(r'User "[^"]*" cannot (?P<verb>\w+) (resource|path) ')
 POD_SECURITY_WARNING = re.compile(r'would violate PodSecurity \\"([^"\\]+)')
 
 
@@ -21,7 +21,7 @@ def compare(request: Request, reference: Reply, svcnet: Reply) -> list[Differenc
 
     # A request that fails later, with 404 for example, still shows that it passed authorization.
     passed = [succeeded(request, reply) for reply in replies]
-    if not any(passed) and any(map(is_unauthorized, replies)):
+    if not any(passed) and any(is_unauthorized(request, reply) for reply in replies):
         passed = [reply.status not in (401, 403) for reply in replies]
     if passed[0] != passed[1]:
         return difference(ALLOWED if passed[1] else REFUSED, [describe(request, reply) for reply in replies])
@@ -37,8 +37,12 @@ def succeeded(request: Request, reply: Reply) -> bool:
     return reply.accepted and (request.verb not in REVIEWS or bool(reply.body["status"].get("allowed")))
 
 
-def is_unauthorized(reply: Reply) -> bool:
-    return reply.status == 401 or (reply.status == 403 and bool(UNAUTHORIZED.search(reply.body.get("message", ""))))
+def is_unauthorized(request: Request, reply: Reply) -> bool:
+    refusal = UNAUTHORIZED.search(reply.body.get("message", "")) if reply.status == 403 else None
+    if refusal and refusal["verb"] == "create" and request.verb in ("update", "apply"):
+        # This second authorization, for a missing object, is as late as admission.
+        return False
+    return reply.status == 401 or refusal is not None
 
 
 def describe(request: Request, reply: Reply) -> str:

@@ -28,6 +28,7 @@ SUBJECTS: tuple[Callable[[Random, Catalog], list[Step]], ...] = (
     rbac.aggregation_case,
     nodes.any_resource_case,
 )
+WEBSOCKETS = ("get pods/attach", "get pods/exec", "get pods/portforward")
 # kube-apiserver authorizes and admits from caches, so a difference counts only if it lasts this many seconds.
 SETTLE_TIMEOUT = 2.0
 # The same for a difference that has lasted twice. Shrinking reproduces it many times.
@@ -89,7 +90,7 @@ class Authorization:
         start, pause = time.monotonic(), 0.005
         while True:
             replies = [server.send(request) for server in self.servers]
-            differences = verdict.compare(request, *replies)
+            differences = [self.with_context(request, found) for found in verdict.compare(request, *replies)]
             if self.both.table.explains(self.name, differences):
                 return replies, differences
 
@@ -100,6 +101,14 @@ class Authorization:
                 return replies, differences
             time.sleep(pause)
             pause = min(2 * pause, timeout / 4)
+
+    def with_context(self, request: Request, difference: Difference) -> Difference:
+        """Adds kube-apiserver's decision on `create` to a WebSocket request, so that intended.toml can require it."""
+        if request.verb != "get" or request.action not in WEBSOCKETS:
+            return difference
+        post = replace(request, verb="create")
+        decision = "refuses" if verdict.is_unauthorized(post, self.servers[0].send(post)) else "authorizes"
+        return replace(difference, reference=f"{difference.reference}; it {decision} create")
 
     def clean_up(self, written: set[str]) -> None:
         for path in sorted(written):
