@@ -1,5 +1,7 @@
 //! Validates `metadata` (k8s.io/apimachinery, pkg/api/validation).
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use crate::field::FieldError;
@@ -121,7 +123,7 @@ fn validate_finalizers(finalizers: &Field<'_>, old: Option<&Value>, is_custom: b
     let Some(old) = old.filter(|old| old.has("deletionTimestamp")) else {
         return errors;
     };
-    let known = old.list("finalizers");
+    let known: HashSet<&Value> = old.list("finalizers").iter().collect();
     let added = finalizers
         .items()
         .filter(|finalizer| !known.contains(finalizer.value));

@@ -210,6 +210,50 @@ pub fn http_path(value: &str) -> Vec<String> {
     )]
 }
 
+/// The `reason` of a condition.
+pub(crate) fn condition_reason(value: &str) -> Vec<String> {
+    let is_valid = value.starts_with(|c: char| c.is_ascii_alphabetic())
+        && !value.ends_with([',', ':'])
+        && value
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_,:".contains(c));
+    if is_valid {
+        return Vec::new();
+    }
+
+    let message = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric \
+                   characters or '_,:', and must end with an alphanumeric character or '_'";
+    let examples = [
+        "my_name",
+        "MY_NAME",
+        "MyName",
+        "ReasonA,ReasonB",
+        "ReasonA:ReasonB",
+    ];
+    vec![regex_message(
+        message,
+        "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?",
+        &examples,
+    )]
+}
+
+/// The name of a kernel parameter, with dots or slashes (`IsValidSysctlName`).
+pub(crate) fn sysctl(value: &str) -> Vec<String> {
+    const SEGMENT: &str = "[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
+    let is_edge = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_segment = |segment: &str| {
+        segment.starts_with(is_edge)
+            && segment.ends_with(is_edge)
+            && segment.chars().all(|c| is_edge(c) || "-_".contains(c))
+    };
+    if value.len() <= 253 && value.split(['.', '/']).all(is_segment) {
+        return Vec::new();
+    }
+    vec![format!(
+        "must have at most 253 characters and match regex ^({SEGMENT}[\\./])*{SEGMENT}$"
+    )]
+}
+
 /// `25%` (`IsValidPercent`).
 pub fn percentage(value: &str) -> Vec<String> {
     let digits = value.strip_suffix('%').unwrap_or_default();

@@ -121,9 +121,12 @@ pub(crate) fn amounts(spec: &Value, part: &str) -> Usage {
     };
     let (mut sidecars, mut most) = (Usage::new(), Usage::new());
     for container in spec.list("initContainers") {
-        let running = merged(sidecars.clone(), of(&container["resources"]), Total::plus);
+        let mut running = of(&container["resources"]);
+        for (name, amount) in &mut running {
+            *amount = sidecars.get(name).copied().unwrap_or_default().plus(*amount);
+        }
         if container.text("restartPolicy") == "Always" {
-            sidecars.clone_from(&running);
+            sidecars.extend(running.clone());
         }
         most = merged(most, running, Total::max);
     }

@@ -5,6 +5,8 @@ use serde_json::Value;
 use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::kinds::event::view;
+use crate::rules::{Field, without_known};
+use crate::wellknown::GROUP_GATEWAY;
 use crate::{kinds, metadata};
 
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
@@ -75,7 +77,8 @@ static KINDS: [Kind; 62] = [
 ];
 
 impl Kind {
-    /// All errors of an object. `old` is the stored object on update, for immutable fields.
+    /// All errors of an object. `old` is the stored object on update, for immutable fields. An update may keep the errors that
+    /// the stored object has outside its metadata.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         // The metadata of a view is validated with the stored kind.
         let mut errors = if self.is_view() {
@@ -83,7 +86,18 @@ impl Kind {
         } else {
             metadata::validate(self, new, old)
         };
-        errors.extend((self.validate)(new, old));
+        let known = || old.map_or_else(Vec::new, |old| self.validate_content(old, Some(old)));
+        errors.extend(without_known(self.validate_content(new, old), known));
+        errors
+    }
+
+    fn validate_content(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let mut errors = (self.validate)(new, old);
+        if self.group == GROUP_GATEWAY && !self.is_view() {
+            errors.extend(kinds::conditions::validate_gateway_status(&Field::of(
+                new, "status",
+            )));
+        }
         errors
     }
 

@@ -1,5 +1,6 @@
 //! Validation rules that several kinds share, in kube-apiserver's words, and access to objects held as JSON.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use serde_json::{Map, Value};
@@ -126,14 +127,14 @@ impl<'a> Field<'a> {
 
     /// An error for each item of a list that equals an earlier one.
     pub(crate) fn duplicates(&self) -> Vec<FieldError> {
-        let items: Vec<Self> = self.items().collect();
-        let repeated = items.iter().enumerate().filter(|(index, item)| {
-            items
-                .iter()
-                .take(*index)
-                .any(|earlier| earlier.value == item.value)
-        });
-        repeated.map(|(_, item)| item.duplicate()).collect()
+        let mut seen = HashSet::new();
+        let repeated = self.items().filter(|item| !seen.insert(item.value));
+        repeated.map(|item| item.duplicate()).collect()
+    }
+
+    pub(crate) fn check_count(&self, max: usize) -> Option<FieldError> {
+        let count = self.value.as_array().map_or(0, Vec::len);
+        (count > max).then(|| FieldError::too_many(self.path.clone(), count, max))
     }
 
     /// Applies a rule of [`names`] to the text.
@@ -301,6 +302,18 @@ impl<'a> Field<'a> {
         let is_address = self.text().parse::<IpAddr>().is_ok();
         is_address.then(|| self.invalid("must be a DNS name, not an IP address"))
     }
+}
+
+/// Removes the errors that the stored object has too, so that an object that an earlier release accepted can still be updated.
+pub(crate) fn without_known(
+    mut errors: Vec<FieldError>,
+    known: impl FnOnce() -> Vec<FieldError>,
+) -> Vec<FieldError> {
+    if !errors.is_empty() {
+        let known: HashSet<String> = known().iter().map(ToString::to_string).collect();
+        errors.retain(|error| !known.contains(&error.to_string()));
+    }
+    errors
 }
 
 /// One error for each message of a rule.

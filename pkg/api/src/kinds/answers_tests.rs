@@ -1,5 +1,6 @@
 //! Compares defaults and validation with `answers.json`: what kube-apiserver 1.34.3 answered to a valid object of each kind, and to
-//! the same object with changes, sent for creation or as an update.
+//! the same object with changes, sent for creation or as an update. `base` changes the object before the update, and `statuses`
+//! are successive updates of its status.
 
 use serde_json::{Value, json};
 
@@ -37,6 +38,18 @@ fn created(kind: &Kind, base: &Value, changes: &Value) -> Value {
     object
 }
 
+/// Writes the statuses in turn, and returns the errors of the last write.
+fn with_statuses(kind: &Kind, mut object: Value, statuses: &[Value]) -> (Value, Vec<String>) {
+    let mut errors = Vec::new();
+    for status in statuses {
+        let old = object.clone();
+        object["status"] = status.clone();
+        (kind.default)(&mut object, Some(&old));
+        errors = kind.messages(&object, Some(&old));
+    }
+    (object, errors)
+}
+
 /// The parts of an object that `stored` has.
 fn shown(object: &Value, stored: &Value) -> Value {
     let of = |name: &String| match name.as_str() {
@@ -55,8 +68,10 @@ fn answers_are_those_of_kube_apiserver() {
         let (name, changes) = (row.text("kind"), &row["set"]);
         let base = &answers["bases"][name];
         let kind = by_kind(base.text("apiVersion"), name).unwrap();
-        let old = created(kind, base, &json!({}));
-        let (new, found) = if row.flag("update") {
+        let old = created(kind, base, &row["base"]);
+        let (new, found) = if row.has("statuses") {
+            with_statuses(kind, old, row.list("statuses"))
+        } else if row.flag("update") {
             let mut new = old.clone();
             for (pointer, value) in changes.as_object().into_iter().flatten() {
                 set(&mut new, pointer, value);
@@ -77,7 +92,8 @@ fn answers_are_those_of_kube_apiserver() {
         expected.sort();
         if found != expected {
             differing.push(format!(
-                "{name} {changes}\n  expected {expected:#?}\n  found {found:#?}"
+                "{name} {changes} {}\n  expected {expected:#?}\n  found {found:#?}",
+                row["statuses"]
             ));
         }
         let stored = &row["stored"];
@@ -92,4 +108,29 @@ fn answers_are_those_of_kube_apiserver() {
         differing.len(),
         differing.join("\n")
     );
+}
+
+#[test]
+fn an_invalid_object_of_an_earlier_release_can_be_updated_but_not_made_worse() {
+    let answers: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
+    let kind = by_kind("batch/v1", "Job").unwrap();
+    let invalid = json!({
+        "/metadata/finalizers": ["a.test/held"],
+        "/spec/completionMode": "Indexed",
+        "/spec/completions": 5,
+        "/spec/successPolicy": {"rules": [{}]},
+        "/spec/template/spec/securityContext": {"sysctls": [{"name": "net..x-", "value": "1"}]},
+    });
+    let old = created(kind, &answers["bases"]["Job"], &invalid);
+    assert_eq!(kind.messages(&old, None).len(), 2);
+
+    let errors_after = |pointer: &str, value: Value| {
+        let mut new = old.clone();
+        set(&mut new, pointer, &value);
+        kind.messages(&new, Some(&old)).len()
+    };
+    assert_eq!(errors_after("/metadata/finalizers", Value::Null), 0);
+    assert_eq!(errors_after("/status/active", json!(1)), 0);
+    assert_eq!(errors_after("/spec/suspend", json!(true)), 0);
+    assert_eq!(errors_after("/spec/parallelism", json!(200_000)), 1);
 }

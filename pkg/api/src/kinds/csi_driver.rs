@@ -1,5 +1,7 @@
 //! CSIDriver: how kubelets use a storage driver. Defaults and messages are those of kube-apiserver (pkg/apis/storage).
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use crate::columns::{AGE, NAME, column};
@@ -100,13 +102,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = Vec::new();
     errors.extend(spec.get("fsGroupPolicy").check_supported(&FS_GROUP_POLICIES));
-    let mut audiences: Vec<&str> = Vec::new();
+    let mut audiences = HashSet::new();
     for request in spec.get("tokenRequests").items() {
         let audience = request.get("audience");
-        if audiences.contains(&audience.text()) {
+        if !audiences.insert(audience.text()) {
             errors.push(audience.duplicate());
         }
-        audiences.push(audience.text());
     }
     let modes = spec.get("volumeLifecycleModes");
     errors.extend(

@@ -1,6 +1,8 @@
 //! CSINode: the storage drivers of a node. Kubelets create it when they start, and exit if they cannot. Messages are those of
 //! kube-apiserver (pkg/apis/storage/validation).
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Value, json};
 
 use crate::columns::{AGE, NAME, column};
@@ -41,21 +43,22 @@ fn default(new: &mut Value, _old: Option<&Value>) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<&str> = Vec::new();
+    let mut known = HashSet::new();
+    let stored = old.map_or(&[][..], |old| old["spec"].list("drivers")).iter();
+    let stored: HashMap<&str, _> = stored
+        .map(|driver| (driver.text("name"), identity(driver)))
+        .collect();
     for driver in Field::of(new, "spec").get("drivers").items() {
         let name = driver.get("name");
         errors.extend(name.check_required(|name| names::dns_subdomain(&name.to_lowercase())));
-        if !name.is_empty() && known.contains(&name.text()) {
+        if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
         let id = driver.get("nodeID");
         errors.extend(id.is_empty().then(|| id.required("")));
-        let previous = old.map_or(&[][..], |old| old["spec"].list("drivers"));
-        let previous = previous
-            .iter()
-            .find(|previous| previous.text("name") == name.text());
-        let is_changed = previous.is_some_and(|previous| identity(previous) != identity(driver.value));
+        let is_changed = stored
+            .get(name.text())
+            .is_some_and(|stored| *stored != identity(driver.value));
         errors.extend(is_changed.then(|| driver.invalid("field is immutable")));
     }
     errors

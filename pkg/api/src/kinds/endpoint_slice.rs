@@ -1,5 +1,6 @@
 //! EndpointSlice: some of the endpoints of a Service, of one address family.
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 
 use serde_json::Value;
@@ -32,15 +33,16 @@ pub(crate) const KIND: Kind = Kind {
 
 fn default(new: &mut Value, old: Option<&Value>) {
     let stored = old.map_or(&[][..], |old| old.list("endpoints"));
+    let topologies: HashSet<&Value> = stored
+        .iter()
+        .filter_map(|endpoint| endpoint.get("deprecatedTopology"))
+        .collect();
     for endpoint in new.objects_mut("endpoints") {
         // A field of v1beta1, which v1 does not write (`dropTopologyOnV1`).
         let Some(topology) = endpoint.get("deprecatedTopology") else {
             continue;
         };
-        if !stored
-            .iter()
-            .any(|endpoint| endpoint["deprecatedTopology"] == *topology)
-        {
+        if !topologies.contains(topology) {
             endpoint.remove("deprecatedTopology");
         }
     }
@@ -72,11 +74,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 .flat_map(|endpoint| validate_endpoint(&endpoint, type_.text())),
         );
         // Earlier versions stored any hints. Their slices can still be changed.
-        let is_stored = |endpoint: &Value| old.is_some_and(|old| old.list("endpoints").contains(endpoint));
+        let stored = LazyCell::new(|| -> HashSet<&Value> {
+            old.into_iter().flat_map(|old| old.list("endpoints")).collect()
+        });
         let hints = endpoints
             .items()
             .map(|endpoint| (endpoint.value, validate_hints(&endpoint.get("hints"))));
-        let wrong = hints.filter(|(endpoint, wrong)| !wrong.is_empty() && !is_stored(endpoint));
+        let wrong = hints.filter(|(endpoint, wrong)| !wrong.is_empty() && !stored.contains(endpoint));
         errors.extend(wrong.flat_map(|(_, wrong)| wrong));
     }
     errors.extend(validate_ports(&Field::of(new, "ports")));

@@ -1,5 +1,7 @@
 //! IPAddressPool (MetalLB): addresses for Services of type LoadBalancer.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::l2_advertisement::{as_json, mark, selectors};
@@ -64,16 +66,17 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     if addresses.is_empty() {
         errors.push(addresses.required("pool has no prefixes defined"));
     }
-    let mut known: Vec<(&str, AddressRange)> = Vec::new();
+    // Disjoint ranges by their first address: only the nearest one can overlap a new range.
+    let mut known: BTreeMap<_, (&str, AddressRange)> = BTreeMap::new();
     for address in addresses.items() {
         match address.text().parse::<AddressRange>() {
             Err(error) => errors.push(address.invalid(error.to_string())),
-            Ok(range) => {
-                if let Some((other, _)) = known.iter().find(|(_, other)| other.overlaps(range)) {
-                    errors.push(address.invalid(format!("overlaps with already defined \"{other}\"")));
+            Ok(range) => match known.range(..=range.last()).next_back() {
+                Some((_, (text, other))) if other.overlaps(range) => {
+                    errors.push(address.invalid(format!("overlaps with already defined \"{text}\"")));
                 }
-                known.push((address.text(), range));
-            }
+                _ => _ = known.insert(range.first(), (address.text(), range)),
+            },
         }
     }
     for list in ["namespaceSelectors", "serviceSelectors"] {

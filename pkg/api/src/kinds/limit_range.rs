@@ -1,6 +1,8 @@
 //! LimitRange: limits for single containers, pods and claims of a namespace. Messages are those of kube-apiserver
 //! (pkg/apis/core/validation, ValidateLimitRange).
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value};
 
 use crate::columns::{CREATED_AT, NAME};
@@ -57,7 +59,7 @@ fn fill(limit: &mut Map<String, Value>, field: &str, from: &str) {
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<&str> = Vec::new();
+    let mut known = HashSet::new();
     for limit in Field::of(new, "spec").get("limits").items() {
         let type_ = limit.get("type");
         let mut wrong = type_.check(names::qualified_name);
@@ -65,10 +67,9 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
             wrong.push(type_.invalid("must be a standard limit type or fully qualified"));
         }
         errors.extend(wrong);
-        if known.contains(&type_.text()) {
+        if !known.insert(type_.text()) {
             errors.push(type_.duplicate());
         }
-        known.push(type_.text());
         errors.extend(validate_limit(&limit));
     }
     errors

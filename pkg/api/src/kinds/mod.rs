@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod answers_tests;
+pub(crate) mod conditions;
 pub(crate) mod config_map;
 pub(crate) mod csi_driver;
 pub(crate) mod csi_node;
@@ -18,6 +19,8 @@ pub(crate) mod ip_address_pool;
 pub(crate) mod l2_advertisement;
 pub(crate) mod lease;
 pub(crate) mod limit_range;
+#[cfg(test)]
+mod long_lists_tests;
 pub(crate) mod namespace;
 pub(crate) mod network_policy;
 pub(crate) mod node;

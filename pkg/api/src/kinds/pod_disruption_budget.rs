@@ -2,11 +2,19 @@
 
 use serde_json::{Value, json};
 
+use super::conditions;
 use super::workloads::{validate_at_most_all, validate_share};
 use crate::columns::{AGE, NAME, column, integer};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::rules::{Field, Fields, object_in, set_default};
+
+const COUNTS: [&str; 4] = [
+    "disruptionsAllowed",
+    "currentHealthy",
+    "desiredHealthy",
+    "expectedPods",
+];
 
 pub(crate) const KIND: Kind = Kind {
     group: "policy",
@@ -54,12 +62,7 @@ fn share(share: &Value) -> Value {
 fn default(new: &mut Value, _old: Option<&Value>) {
     object_in(new, "spec");
     let status = object_in(new, "status");
-    for count in [
-        "disruptionsAllowed",
-        "currentHealthy",
-        "desiredHealthy",
-        "expectedPods",
-    ] {
+    for count in COUNTS {
         set_default(status, count, 0);
     }
 }
@@ -78,5 +81,13 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(spec.get("selector").check_label_selector());
     let policy = spec.get("unhealthyPodEvictionPolicy");
     errors.extend(policy.check_supported(&["AlwaysAllow", "IfHealthyBudget"]));
+
+    let status = Field::of(new, "status");
+    errors.extend(conditions::validate(&status.get("conditions")));
+    errors.extend(
+        COUNTS
+            .iter()
+            .filter_map(|count| status.get(count).check_not_negative()),
+    );
     errors
 }

@@ -1,11 +1,14 @@
 //! RuntimeClass: a configuration of the container runtime that pods choose by name. Messages are those of kube-apiserver
 //! (pkg/apis/node/validation).
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
+use crate::kinds::pod::template;
 use crate::names;
 use crate::rules::{Field, Fields};
 
@@ -33,10 +36,29 @@ const COLUMNS: [Column; 3] = [
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let handler = Field::of(new, "handler");
-    match old {
+    let mut errors = match old {
         Some(old) => handler.check_unchanged(&old["handler"]).into_iter().collect(),
         None => handler.check(names::dns_label),
+    };
+
+    let (overhead, scheduling) = (Field::of(new, "overhead"), Field::of(new, "scheduling"));
+    errors.extend(template::validate_overhead(
+        &overhead,
+        &overhead.value["podFixed"],
+    ));
+    errors.extend(scheduling.get("nodeSelector").check_labels());
+
+    let mut seen = HashSet::new();
+    let tolerations = scheduling.get("tolerations");
+    for (index, toleration) in tolerations.items().enumerate() {
+        // kube-apiserver repeats the name of the list in this path.
+        let path = tolerations.path.child("tolerations").index(index);
+        errors.extend(template::validate_toleration(&Field { path, ..toleration }));
+        if !seen.insert(["key", "operator", "value", "effect"].map(|name| toleration.value.text(name))) {
+            errors.push(toleration.duplicate());
+        }
     }
+    errors
 }
 
 #[cfg(test)]

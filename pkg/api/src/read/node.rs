@@ -1,5 +1,7 @@
 //! Fields of Nodes.
 
+use std::collections::BTreeSet;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -35,10 +37,10 @@ fn addresses_of_type(node: &Node, fits: impl Fn(&str) -> bool) -> impl Iterator<
 pub fn pod_cidrs(node: &Node) -> Vec<PodCidr> {
     let spec = node.spec.iter();
     let texts = spec.flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
-    let mut cidrs = Vec::new();
+    let (mut cidrs, mut seen) = (Vec::new(), BTreeSet::new());
     for net in texts.filter_map(|text| legacy::network(text)) {
         if let Ok(cidr) = PodCidr::try_from(net.trunc())
-            && !cidrs.contains(&cidr)
+            && seen.insert(net.trunc())
         {
             cidrs.push(cidr);
         }
@@ -61,7 +63,9 @@ pub fn is_ready(node: &Node) -> bool {
 }
 
 pub fn system_info(node: &Node) -> Option<&NodeSystemInfo> {
-    node.status.as_ref()?.node_info.as_ref()
+    // API servers fill in empty strings for a node that has not reported yet.
+    let info = node.status.as_ref()?.node_info.as_ref();
+    info.filter(|info| **info != NodeSystemInfo::default())
 }
 
 /// Whether a kubelet has registered the node. It then starts containers, and owns the labels and the status.

@@ -1,5 +1,7 @@
 //! Fields of Pods.
 
+use std::collections::BTreeSet;
+
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{PodCondition, Toleration};
@@ -32,9 +34,9 @@ pub fn addresses(pod: &Pod) -> Vec<IpAddr> {
         let all = status.pod_ips.iter().flatten().map(|ip| &ip.ip);
         all.chain(&status.pod_ip)
     });
-    let mut addresses = Vec::new();
+    let (mut addresses, mut seen) = (Vec::new(), BTreeSet::new());
     for address in texts.filter_map(|text| legacy::address(text)) {
-        if !addresses.contains(&address) {
+        if seen.insert(address) {
             addresses.push(address);
         }
     }

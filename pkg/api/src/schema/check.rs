@@ -8,6 +8,9 @@ use super::model::{SchemaNode, Type};
 use crate::kind::Kind;
 use crate::types::{QuantityError, canonical_quantity};
 
+/// 0000-01-01T00:00:00Z, the earliest time that RFC 3339 can express in UTC.
+const YEAR_ZERO_SECONDS: i64 = -62_167_219_200;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Check {
     /// Paths of unknown fields, as in `spec.ports[0].foo`.
@@ -98,7 +101,7 @@ fn quantity(value: &Value) -> Result<String, QuantityError> {
 }
 
 /// Go's zero value.
-fn zero(type_: Type) -> Value {
+pub(super) fn zero(type_: Type) -> Value {
     match type_ {
         Type::Object | Type::Map => Value::Object(Map::new()),
         Type::List => Value::Array(Vec::new()),
@@ -108,6 +111,30 @@ fn zero(type_: Type) -> Value {
         Type::Quantity => Value::from("0"),
         Type::Time | Type::Any => Value::Null,
     }
+}
+
+/// Whether Go can decode a time. jiff alone also accepts other forms of ISO 8601, and one such time would fail every list of a Go client.
+fn is_rfc_3339(text: &str) -> bool {
+    let has_shape = |text: &str, shape: &str| {
+        let fits = |(given, wanted): (u8, u8)| given == wanted || wanted == b'0' && given.is_ascii_digit();
+        text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(fits)
+    };
+    let Some((civil, rest)) = text.split_at_checked(19) else {
+        return false;
+    };
+    let zone = match rest.strip_prefix(['.', ',']) {
+        Some(fraction) => fraction.trim_start_matches(|c: char| c.is_ascii_digit()),
+        None => rest,
+    };
+
+    has_shape(civil, "0000-00-00T00:00:00")
+        && !civil.ends_with("60")
+        && ["Z", "+00:00", "-00:00"]
+            .iter()
+            .any(|shape| has_shape(zone, shape))
+        && text
+            .parse::<jiff::Timestamp>()
+            .is_ok_and(|time| time.as_second() >= YEAR_ZERO_SECONDS)
 }
 
 struct SchemaChecker {
@@ -216,7 +243,7 @@ impl SchemaChecker {
     }
 
     fn time(&mut self, text: &str) {
-        if text.parse::<jiff::Timestamp>().is_err() {
+        if !is_rfc_3339(text) {
             let layout = "2006-01-02T15:04:05Z07:00";
             self.fail(format!(
                 "parsing time \"{text}\" as \"{layout}\": cannot parse \"{text}\" as \"2006\""

@@ -1,6 +1,6 @@
 //! Parses JSON and reports duplicate keys, which serde_json ignores.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
@@ -8,12 +8,16 @@ use serde_json::{Map, Number, Value};
 use crate::error::ApiError;
 use crate::kind::Kind;
 
+/// Limits of the messages about duplicate keys. Go reports no more than 100 either.
+const DUPLICATES_MAX: usize = 100;
+const PATH_CHARS_MAX: usize = 1024;
+
 /// Also returns a strict decoder's messages, as in `duplicate field "spec.type"`. The last value counts, as in Go.
 pub fn decode(body: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(body);
     let seed = ValueAtPath {
-        path: String::new(),
+        path: &mut String::new(),
         duplicates: &mut duplicates,
     };
     let value = seed.deserialize(&mut deserializer)?;
@@ -30,7 +34,8 @@ pub fn encode_error(kind: &Kind, why: &str) -> ApiError {
 }
 
 struct ValueAtPath<'a> {
-    path: String,
+    /// One buffer for all levels: a copy for each value would cost the length of its parents' keys.
+    path: &'a mut String,
     duplicates: &'a mut Vec<String>,
 }
 
@@ -79,12 +84,16 @@ impl<'de> Visitor<'de> for ValueAtPath<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
+        let length = self.path.len();
         loop {
-            let path = format!("{}[{}]", self.path, items.len());
-            match access.next_element_seed(ValueAtPath {
-                path,
+            _ = write!(self.path, "[{}]", items.len());
+            let item = access.next_element_seed(ValueAtPath {
+                path: self.path,
                 duplicates: self.duplicates,
-            })? {
+            })?;
+            self.path.truncate(length);
+
+            match item {
                 Some(item) => items.push(item),
                 None => return Ok(Value::Array(items)),
             }
@@ -93,22 +102,24 @@ impl<'de> Visitor<'de> for ValueAtPath<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
+        let length = self.path.len();
         while let Some(key) = access.next_key::<String>()? {
-            let path = if self.path.is_empty() {
-                key.clone()
-            } else {
-                format!("{}.{key}", self.path)
-            };
+            if length > 0 {
+                self.path.push('.');
+            }
+            self.path.push_str(&key);
             let value = access.next_value_seed(ValueAtPath {
-                path: path.clone(),
+                path: self.path,
                 duplicates: self.duplicates,
             })?;
-            if fields.insert(key, value).is_some() {
-                let message = format!("duplicate field \"{path}\"");
+
+            if fields.insert(key, value).is_some() && self.duplicates.len() < DUPLICATES_MAX {
+                let message = format!("duplicate field \"{:.PATH_CHARS_MAX$}\"", self.path);
                 if !self.duplicates.contains(&message) {
                     self.duplicates.push(message);
                 }
             }
+            self.path.truncate(length);
         }
         Ok(Value::Object(fields))
     }

@@ -5,12 +5,14 @@
 //! inflates them on first use.
 
 mod check;
+mod complete;
 mod custom;
 mod decode;
 mod model;
 mod openapi;
 
 pub use check::{Check, check, prune};
+pub use complete::complete;
 pub use custom::custom_schema;
 pub use decode::{decode, encode_error};
 pub use model::{SchemaNode, Type};

@@ -48,6 +48,7 @@ struct SchemaUse {
     list_type: Option<Box<str>>,
     list_map_keys: Vec<String>,
     atomic_map: bool,
+    is_required: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
@@ -82,6 +83,14 @@ impl SchemaNode {
         let at = properties.binary_search_by(|(own, _)| (**own).cmp(name)).ok()?;
         let (_, slot) = properties.get(at)?;
         Some(Self { slot, ..self })
+    }
+
+    /// The names of the required fields.
+    pub(super) fn required(self) -> impl Iterator<Item = &'static str> {
+        let properties = self.node().into_iter().flat_map(|node| &node.properties);
+        properties
+            .filter(|(_, slot)| slot.is_required)
+            .map(|(name, _)| &**name)
     }
 
     /// The items of a list.
@@ -211,6 +220,7 @@ struct Raw {
     type_: Option<String>,
     format: Option<String>,
     properties: BTreeMap<String, Raw>,
+    required: Vec<String>,
     items: Option<Box<Raw>>,
     #[serde(rename = "additionalProperties")]
     additional: Option<Box<Raw>>,
@@ -290,7 +300,13 @@ impl Builder {
         let properties = raw
             .properties
             .into_iter()
-            .map(|(name, raw)| (name.into(), self.slot(raw)))
+            .map(|(name, field)| {
+                let slot = SchemaUse {
+                    is_required: raw.required.contains(&name),
+                    ..self.slot(field)
+                };
+                (name.into(), slot)
+            })
             .collect();
         let inner = raw.items.or(raw.additional).map(|raw| self.slot(*raw));
         Node {
@@ -313,6 +329,7 @@ impl Builder {
             list_type: raw.list_type.take(),
             list_map_keys: std::mem::take(&mut raw.list_map_keys),
             atomic_map: raw.map_type.as_deref() == Some("atomic"),
+            is_required: false,
         };
         slot.node = match reference.as_deref().and_then(|r| r.rsplit('/').next()) {
             Some(name) => self.named(name),

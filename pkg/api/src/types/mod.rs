@@ -13,6 +13,7 @@ pub mod pod;
 mod port;
 mod protocol;
 mod quantity;
+mod time_zone;
 
 pub use cidr::{CidrList, PodCidr, ServiceCidr, nth_host};
 pub use cron::{CronError, CronSchedule};
@@ -27,6 +28,7 @@ pub use port::{NodePort, NodePortRange};
 pub use protocol::Protocol;
 pub(crate) use quantity::nano_quantity;
 pub use quantity::{QuantityError, Total, Usage, canonical_quantity};
+pub use time_zone::time_zone;
 
 use std::fmt;
 

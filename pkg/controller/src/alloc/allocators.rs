@@ -1,5 +1,6 @@
 //! All allocators of a cluster, and the allocation for one Service.
 
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -36,9 +37,10 @@ impl Allocations {
 
     pub(super) fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
-        rest.addresses
-            .retain(|address| !other.addresses.contains(address));
-        rest.ports.retain(|port| !other.ports.contains(port));
+        let addresses: HashSet<&IpAddr> = other.addresses.iter().collect();
+        let ports: HashSet<&i64> = other.ports.iter().collect();
+        rest.addresses.retain(|address| !addresses.contains(address));
+        rest.ports.retain(|port| !ports.contains(port));
         rest
     }
 
@@ -179,22 +181,22 @@ impl Allocators {
         taken: &mut Allocations,
     ) -> Result<(), Failure> {
         let is_new = old.is_none();
-        let before = old.map(ServiceFields::held_node_ports).unwrap_or_default();
+        let before: HashSet<i64> = old.into_iter().flat_map(ServiceFields::held_node_ports).collect();
+        let mut added: HashSet<i64> = taken.ports.iter().copied().collect();
         // In a new Service, TCP and UDP of the same port share a node port.
-        let mut shared: Vec<(i64, i64)> = Vec::new();
+        let mut shared: HashMap<i64, i64> = HashMap::new();
+        // Reversed, so that the first request for a port number wins.
+        let requests = new.ports.iter().rev().filter(|port| port.node_port != 0);
+        let requests: HashMap<i64, i64> = requests.map(|port| (port.port, port.node_port)).collect();
         let allocates = new.allocates_node_ports();
         for index in 0..new.ports.len() {
             let Some(port) = new.ports.get(index).cloned() else {
                 continue;
             };
-            let requested_for = |number: i64| new.ports.iter().find(|p| p.port == number && p.node_port != 0);
-            let sibling = shared
-                .iter()
-                .find(|(number, _)| *number == port.port)
-                .map(|(_, node_port)| *node_port);
+            let sibling = shared.get(&port.port).copied();
             let requested = match port.node_port {
                 0 if !allocates => continue,
-                0 if is_new => sibling.or_else(|| requested_for(port.port).map(|p| p.node_port)),
+                0 if is_new => sibling.or_else(|| requests.get(&port.port).copied()),
                 0 => None,
                 requested => Some(requested),
             };
@@ -206,7 +208,7 @@ impl Allocators {
                 }
                 Some(requested) => {
                     let is_held = before.contains(&requested) || sibling == Some(requested);
-                    if !is_held && (is_new || !taken.ports.contains(&requested)) {
+                    if !is_held && (is_new || !added.contains(&requested)) {
                         self.ports
                             .take(requested)
                             .map_err(|refusal| self.port_refused(index, requested, refusal))?;
@@ -215,7 +217,8 @@ impl Allocators {
                     requested
                 }
             };
-            shared.push((port.port, given));
+            added.insert(given);
+            shared.entry(port.port).or_insert(given);
             if let Some(port) = new.ports.get_mut(index) {
                 port.node_port = given;
             }

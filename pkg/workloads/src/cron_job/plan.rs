@@ -164,13 +164,8 @@ fn start(
 
 fn schedule(cron: &CronJob, outcome: &mut Outcome) -> Option<(CronSchedule, TimeZone)> {
     let name = cron.spec.time_zone.as_deref().unwrap_or("UTC");
-    let zone = if name == "UTC" {
-        Ok(TimeZone::UTC)
-    } else {
-        TimeZone::get(name)
-    };
-    let zone = zone.map_err(|error| {
-        let message = format!("invalid timeZone: {name:?}: {error}");
+    let zone = svcnet_api::types::time_zone(name).ok_or_else(|| {
+        let message = format!("invalid timeZone: {name:?}: unknown time zone {name}");
         outcome.add(Operation::warning("UnknownTimeZone", message));
     });
     let schedule = cron.spec.schedule.parse().map_err(|error| {

@@ -102,7 +102,8 @@ impl<'a> PodCounts<'a> {
     }
 
     fn add_index(&mut self, job: &Job, pod: &PodView, index: i32, failure: Option<&Failure>) {
-        if pod.phase == Phase::Succeeded {
+        // The first outcome of an index is final: the API refuses an index that is both completed and failed.
+        if pod.phase == Phase::Succeeded && !self.failed_indexes.contains(index) {
             self.succeeded_indexes.insert(index);
         }
         let count = if failure == Some(&Failure::Ignored) {
@@ -114,6 +115,7 @@ impl<'a> PodCounts<'a> {
         *most = (*most).max(count);
         if let Some(limit) = job.spec.backoff_limit_per_index
             && (*most > limit || failure == Some(&Failure::FailsIndex))
+            && !self.succeeded_indexes.contains(index)
         {
             self.failed_indexes.insert(index);
         }

@@ -137,6 +137,24 @@ fn an_index_may_fail_alone() {
 }
 
 #[test]
+fn a_failed_index_stays_failed_when_its_pod_reports_success_later() {
+    let mut cluster = cluster(json!({
+        "parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 0}));
+    let pod = running(&cluster)
+        .into_iter()
+        .find(|pod| pod.starts_with("job-0-"))
+        .unwrap();
+    for exit_code in [1, 0] {
+        cluster.end_pod(&pod, exit_code);
+        cluster.run();
+    }
+
+    let status = &cluster.get(JOBS, "job")["status"];
+    assert_eq!(status["failedIndexes"], "0");
+    assert_eq!(status["completedIndexes"].as_str().unwrap_or_default(), "");
+}
+
+#[test]
 fn policies_decide_about_failures() {
     let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
     let policy = json!({"rules": [rule("Ignore", 7), rule("FailJob", 42)]});

@@ -1,6 +1,6 @@
 //! Gateway: addresses and listeners that routes attach to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use serde_json::{Value, json};
 
@@ -140,10 +140,11 @@ pub(super) fn check_listeners(spec: &Field<'_>) -> Vec<FieldError> {
                 .map(|name| listener[*name].clone())
                 .collect::<Vec<_>>()
         };
-        let keys: Vec<_> = spec.value.list("listeners").iter().map(key).collect();
-        keys.iter()
-            .enumerate()
-            .any(|(index, key)| keys.iter().take(index).any(|earlier| earlier == key))
+        let mut seen = HashSet::new();
+        spec.value
+            .list("listeners")
+            .iter()
+            .any(|listener| !seen.insert(key(listener)))
     };
     if repeats(&["name"]) {
         errors.push(broken(

@@ -8,7 +8,7 @@ use super::{Default, broken, check_count, check_hostnames, filters, references, 
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::Field;
+use crate::rules::{Field, Fields};
 
 const METHODS: [&str; 9] = [
     "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH",
@@ -72,6 +72,7 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
         errors.extend(timeouts.get(name).check_if_set(duration));
     }
     errors.extend(check_retry(&rule.get("retry")));
+    let has_one_prefix = matches!(rule.value.list("matches"), [only] if only["path"]["type"] == "PathPrefix");
     for filter in rule.get("filters").items() {
         if filter.get("requestRedirect").is_set() && !rule.get("backendRefs").is_empty() {
             errors.push(broken(
@@ -82,8 +83,7 @@ fn check_rule(rule: &Field<'_>) -> Vec<FieldError> {
         let replaces_prefix = ["requestRedirect", "urlRewrite"]
             .iter()
             .any(|name| filter.get(name).get("path").get("replacePrefixMatch").is_set());
-        let is_prefix = |one: Field<'_>| one.get("path").get("type").text() == "PathPrefix";
-        if replaces_prefix && (matches.items().count() != 1 || !matches.items().all(is_prefix)) {
+        if replaces_prefix && !has_one_prefix {
             let text = "replacePrefixMatch needs exactly one match in the rule, of type PathPrefix";
             errors.push(broken(rule, text));
         }

@@ -77,9 +77,7 @@ pub(super) fn check_hostnames(spec: &Field<'_>) -> Vec<FieldError> {
 }
 
 pub(super) fn check_count(list: &Field<'_>, max: usize) -> Vec<FieldError> {
-    let count = list.items().count();
-    let too_many = (count > max).then(|| FieldError::too_many(list.path.clone(), count, max));
-    too_many.into_iter().collect()
+    list.check_count(max).into_iter().collect()
 }
 
 /// The error of a rule about several fields of an object, as kube-apiserver words it.

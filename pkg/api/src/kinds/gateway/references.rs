@@ -1,5 +1,7 @@
 //! References to Gateways and Services, which all routes have, and conditions.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::{Default, broken, check_count, is_gateway};
@@ -40,8 +42,8 @@ pub(super) fn check_parents(spec: &Field<'_>) -> Vec<FieldError> {
     let key = |parent: &Field<'_>| {
         ["namespace", "name", "sectionName", "port"].map(|name| parent.value[name].clone())
     };
-    let mut keys = gateways.iter().map(key).enumerate();
-    if keys.any(|(index, found)| gateways.iter().take(index).any(|earlier| key(earlier) == found)) {
+    let mut seen = HashSet::new();
+    if gateways.iter().any(|parent| !seen.insert(key(parent))) {
         let rule = "sectionName or port must be unique when parentRefs includes 2 or more references to the same parent";
         errors.push(broken(&parents, rule));
     }

@@ -4,7 +4,9 @@ use serde_json::Value;
 
 use super::default::default_spec;
 use super::validate::validate_spec;
-pub(crate) use super::validate::{validate_host_path, validate_node_selector};
+pub(crate) use super::validate::{
+    validate_host_path, validate_node_selector, validate_overhead, validate_toleration,
+};
 use crate::field::FieldError;
 use crate::metadata;
 use crate::rules::{Field, is_unset, object_in};

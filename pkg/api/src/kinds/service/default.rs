@@ -1,6 +1,8 @@
 //! Defaults of a Service, and the removal of fields when its type changes. The steps and their order are those of kube-apiserver
 //! (SetDefaults_Service, patchAllocatedValues, normalizeClusterIPs, dropTypeDependentFields).
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Map, Value, json};
 
 use super::{externally_accessible, needs_cluster_ip, needs_health_check, needs_node_port};
@@ -113,23 +115,17 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
         }
     }
     if allocates_node_ports(old) && allocates_node_ports(spec) {
-        let numbers = |spec: &Value| -> Vec<i64> {
-            spec.list("ports")
-                .iter()
-                .map(|p| p.number("nodePort"))
-                .filter(|n| *n != 0)
-                .collect()
-        };
-        let given = numbers(spec);
-        let used: Vec<i64> = numbers(old).into_iter().filter(|n| given.contains(n)).collect();
+        let used = node_ports(spec);
+        let previous = old
+            .list("ports")
+            .iter()
+            .map(|port| (port.text("name"), port.number("nodePort")));
+        let previous: HashMap<&str, i64> = previous.collect();
         let ports = spec.objects_mut("ports");
         for port in ports.filter(|port| !port.contains_key("nodePort")) {
             // Ports are matched by name, since everything else may have changed.
             let name = port.get("name").and_then(Value::as_str).unwrap_or_default();
-            let mut previous = old.list("ports").iter().rev();
-            let number = previous
-                .find(|previous| previous.text("name") == name)
-                .map_or(0, |previous| previous.number("nodePort"));
+            let number = previous.get(name).copied().unwrap_or_default();
             if number != 0 && !used.contains(&number) {
                 port.insert("nodePort".to_string(), number.into());
             }
@@ -197,15 +193,16 @@ fn remove_unused(spec: &mut Value, old: &Value) {
             remove(spec, field);
         }
     }
-    if needs_node_port(old) && !needs_node_port(spec) {
-        let known: Vec<i64> = old.list("ports").iter().map(|p| p.number("nodePort")).collect();
-        let mut numbers = spec.list("ports").iter().map(|p| p.number("nodePort"));
-        if numbers.all(|number| number == 0 || known.contains(&number)) {
-            for port in spec.objects_mut("ports") {
-                port.remove("nodePort");
-            }
+    if needs_node_port(old) && !needs_node_port(spec) && node_ports(spec).is_subset(&node_ports(old)) {
+        for port in spec.objects_mut("ports") {
+            port.remove("nodePort");
         }
     }
+}
+
+fn node_ports(spec: &Value) -> HashSet<i64> {
+    let numbers = spec.list("ports").iter().map(|port| port.number("nodePort"));
+    numbers.filter(|number| *number != 0).collect()
 }
 
 fn remove(value: &mut Value, field: &str) {

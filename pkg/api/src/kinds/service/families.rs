@@ -1,5 +1,7 @@
 //! Validates `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` of a Service, which depend on each other.
 
+use std::collections::HashSet;
+
 use std::net::IpAddr;
 
 use serde_json::Value;
@@ -28,10 +30,10 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         _ => {}
     }
     let families = spec.get("ipFamilies");
-    let duplicates = families.duplicates();
+    let mut known = HashSet::new();
     for family in families.items() {
         errors.extend(family.check_supported(&["IPv4", "IPv6"]));
-        errors.extend(duplicates.iter().find(|error| error.path == family.path).cloned());
+        errors.extend((!known.insert(family.text())).then(|| family.duplicate()));
     }
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
     errors.extend(spec.get("ipFamilyPolicy").check_supported(&policies));

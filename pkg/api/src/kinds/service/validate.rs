@@ -1,6 +1,8 @@
 //! Validates Services (pkg/apis/core/validation, ValidateService). [`families`] covers addresses and their families. The allocators
 //! check ranges and conflicts with other Services.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{externally_accessible, families, is_headless, needs_health_check};
@@ -107,17 +109,16 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
 
 fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<&str> = Vec::new();
+    let mut known = HashSet::new();
     let several = ports.items().count() > 1;
     for port in ports.items() {
         let name = port.get("name");
         if several || !name.is_empty() {
             errors.extend(name.check_required(names::dns_label));
         }
-        if !name.is_empty() && known.contains(&name.text()) {
+        if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
         errors.extend(port.get("port").check_port());
         errors.extend(port.get("protocol").check_known(&PROTOCOLS));
         let target = port.get("targetPort");
@@ -133,21 +134,17 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
 
 fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<&Value> = Vec::new();
+    let (mut numbers, mut node_ports) = (HashSet::new(), HashSet::new());
     for port in ports.items() {
         let (number, protocol) = (port.value.number("port"), port.value.text("protocol"));
         let node_port = port.get("nodePort");
-        let conflicts = |name: &str, number: i64| {
-            let mut same_protocol = known.iter().filter(|other| other.text("protocol") == protocol);
-            same_protocol.any(|other| other.number(name) == number)
-        };
         if node_port.number() != 0 && type_ == "ClusterIP" {
             errors.push(node_port.forbidden("may not be used when `type` is 'ClusterIP'"));
         }
-        if node_port.number() != 0 && conflicts("nodePort", node_port.number()) {
+        if node_port.number() != 0 && !node_ports.insert((protocol, node_port.number())) {
             errors.push(node_port.duplicate());
         }
-        if conflicts("port", number) {
+        if !numbers.insert((protocol, number)) {
             errors.push(FieldError {
                 path: port.path,
                 problem: Problem::DuplicateStruct(format!(
@@ -157,7 +154,6 @@ fn validate_conflicting_ports(ports: &Field<'_>, type_: &str) -> Vec<FieldError>
                 detail: String::new(),
             });
         }
-        known.push(port.value);
     }
     errors
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
-use crate::kind::{Column, Kind};
+use crate::kind::{ClassRule, Column, Kind};
 use crate::rules::{Field, Fields, set_default};
 use crate::types::{Total, Usage};
 
@@ -26,6 +26,12 @@ pub(crate) const KIND: Kind = Kind {
     },
     validate,
     usage: Some(usage),
+    class: Some(ClassRule {
+        class: ("storage.k8s.io/v1", "StorageClass"),
+        marked_by: super::class::DEFAULT_CLASS,
+        field: "storageClassName",
+        annotation: "volume.beta.kubernetes.io/storage-class",
+    }),
     ..Kind::BASE
 };
 

@@ -8,7 +8,7 @@ use crate::kind::{Column, Kind};
 use crate::names;
 use crate::rules::{Field, Fields, check_text, set_default};
 
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+pub(super) const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 pub(crate) const KIND: Kind = Kind {
     group: "storage.k8s.io",

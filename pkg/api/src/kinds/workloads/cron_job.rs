@@ -1,15 +1,14 @@
 //! CronJob: creates Jobs by the clock.
 
-use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use super::{CONTAINERS, IMAGES, SELECTOR, job_spec, validate_not_negative};
+use super::{CONTAINERS, IMAGES, SELECTOR, job_policies, job_spec, validate_not_negative};
 use crate::columns::{AGE, NAME, age_since, column, integer, or_none};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::rules::{Field, Fields, object_in, set_default};
-use crate::types::CronSchedule;
+use crate::types::{CronSchedule, time_zone};
 
 /// The names of its Jobs have eleven characters more, and fit into a label.
 const NAME_LENGTH_MAX: usize = 52;
@@ -80,6 +79,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     object_in(&mut job["jobTemplate"], "metadata");
     object_in(&mut job["jobTemplate"], "spec");
     template::default(&mut job["jobTemplate"]["spec"]);
+    job_policies::default(&mut job["jobTemplate"]["spec"]);
     object_in(new, "status");
 }
 
@@ -124,17 +124,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Names are case-sensitive, as those of files.
 fn validate_time_zone(zone: &Field<'_>) -> Option<FieldError> {
     let name = zone.text();
-    let is_known = || TimeZone::get(name).is_ok_and(|found| found.iana_name() == Some(name));
     let detail = match name {
         _ if !zone.is_set() => return None,
         "" => "timeZone must be nil or non-empty string".to_string(),
         _ if name.eq_ignore_ascii_case("local") => {
             "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_string()
         }
-        _ if is_known() => return None,
+        _ if time_zone(name).is_some() => return None,
         _ => format!("unknown time zone {name}"),
     };
     Some(zone.invalid(detail))

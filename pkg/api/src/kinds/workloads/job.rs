@@ -2,12 +2,14 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{CONTAINERS, IMAGES, SELECTOR, job_spec, validate_template_labels};
+use super::{CONTAINERS, IMAGES, SELECTOR, job_policies, job_spec, job_status, validate_template_labels};
 use crate::columns::{AGE, NAME, age_since, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
+use crate::names;
 use crate::rules::{Field, Fields, object_in, set_default};
+use crate::selector::LabelSelector;
 
 const LABEL_UID: &str = "batch.kubernetes.io/controller-uid";
 const LABEL_NAME: &str = "batch.kubernetes.io/job-name";
@@ -121,6 +123,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
     };
     set_default(spec, "podReplacementPolicy", replacement);
     template::default(&mut new["spec"]);
+    job_policies::default(&mut new["spec"]);
     object_in(new, "status");
     if old.is_none() && !new["spec"].flag("manualSelector") {
         generate_selector(new);
@@ -166,14 +169,33 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(selector.required(""));
     }
     errors.extend(validate_template_labels(&spec));
+    errors.extend(validate_hostnames(new));
     if let Some(old) = old {
         errors.extend(validate_change(
             &spec,
             &old["spec"],
             old["status"].has("startTime"),
         ));
+        errors.extend(job_status::validate(new, old));
     }
     errors
+}
+
+/// The pods of an Indexed Job have the hostname `NAME-INDEX`.
+fn validate_hostnames(job: &Value) -> Option<FieldError> {
+    let completions = job["spec"].number("completions");
+    if job["spec"].text("completionMode") != "Indexed" || completions <= 0 {
+        return None;
+    }
+
+    let name = Field::of(job, "metadata").get("name");
+    let longest = format!("{}-{}", name.text(), completions - 1);
+    let is_invalid = !names::dns_label(&longest).is_empty();
+    is_invalid.then(|| {
+        name.invalid(format!(
+            "will not able to create pod with invalid DNS label: {longest}"
+        ))
+    })
 }
 
 /// `ValidateGeneratedSelector`
@@ -200,15 +222,11 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
             ));
         }
     }
-    let mut required = selector.value.entries("matchLabels");
-    let is_own = required.all(|(key, value)| {
-        let field = expected
-            .iter()
-            .find(|(label, _)| label == key)
-            .map(|(_, field)| field);
-        field.is_some_and(|field| metadata.text(field) == value)
-    });
-    if !is_own {
+    let generated = |key: &str| {
+        let (_, field) = expected.iter().find(|(label, _)| *label == key)?;
+        Some(metadata.text(field))
+    };
+    if LabelSelector::from_json(selector.value).is_ok_and(|parsed| !parsed.matches(generated)) {
         errors.push(selector.invalid("`selector` not auto-generated"));
     }
     errors
@@ -216,11 +234,6 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
 
 /// `ValidateJobSpecUpdate`
 fn validate_change(spec: &Field<'_>, old: &Value, has_started: bool) -> Vec<FieldError> {
-    let is_indexed = spec.value.text("completionMode") == "Indexed";
-    // The number of indexes can change together with `parallelism`.
-    let is_elastic = is_indexed
-        && spec.value["completions"] == spec.value["parallelism"]
-        && old["completions"] == old["parallelism"];
     let fixed = [
         "selector",
         "completionMode",
@@ -229,11 +242,20 @@ fn validate_change(spec: &Field<'_>, old: &Value, has_started: bool) -> Vec<Fiel
         "managedBy",
         "successPolicy",
     ];
-    let completions = (!is_elastic).then_some("completions");
-    let fixed = completions.into_iter().chain(fixed);
-    let mut errors: Vec<FieldError> = fixed
-        .filter_map(|name| spec.get(name).check_unchanged(&old[name]))
-        .collect();
+    let changed = fixed
+        .into_iter()
+        .filter_map(|name| spec.get(name).check_unchanged(&old[name]));
+    let mut errors: Vec<FieldError> = changed.collect();
+
+    let completions = spec.get("completions");
+    if spec.value.text("completionMode") != "Indexed" {
+        errors.extend(completions.check_unchanged(&old["completions"]));
+    } else if completions.is_set()
+        && ![&old["completions"], &spec.value["parallelism"]].contains(&completions.value)
+    {
+        errors.push(completions.invalid("can only be modified in tandem with spec.parallelism"));
+    }
+
     // Queues choose the nodes of a Job before it starts.
     let is_waiting = old.flag("suspend") && !has_started;
     let template = spec.get("template");
@@ -248,14 +270,12 @@ fn without_placement(template: &Value) -> Value {
     let mut template = template.clone();
     for (part, fields) in [
         ("metadata", &["labels", "annotations"][..]),
-        (
-            "spec",
-            &["affinity", "nodeSelector", "schedulingGates", "tolerations"],
-        ),
+        ("spec", &["nodeSelector", "schedulingGates", "tolerations"]),
     ] {
         let part = object_in(&mut template, part);
         fields.iter().for_each(|field| _ = part.remove(*field));
     }
+    object_in(&mut template["spec"], "affinity").remove("nodeAffinity");
     template
 }
 

@@ -1,12 +1,10 @@
 //! The spec of a Job, which a CronJob contains as a template.
 
-use serde_json::Value;
-
-use super::validate_not_negative;
+use super::{job_policies, validate_not_negative};
 use crate::field::FieldError;
 use crate::kinds::pod::template;
 use crate::names;
-use crate::rules::Field;
+use crate::rules::{Field, Fields, check_text};
 
 const COUNTS: [&str; 7] = [
     "parallelism",
@@ -17,49 +15,72 @@ const COUNTS: [&str; 7] = [
     "backoffLimitPerIndex",
     "maxFailedIndexes",
 ];
-/// `validatePodFailurePolicyRuleOnExitCodes`
-const EXIT_CODES_MAX: usize = 255;
+const MANAGER_BYTES_MAX: usize = 63;
+/// kube-apiserver's limits on Indexed Jobs, which bound the size of the index lists in the status.
+const INDEXES_MAX: i64 = 100_000;
+/// The same for a Job that tracks failures per index and has more than [`INDEXES_MAX`] completions.
+const INDEXES_MAX_OF_LARGE_JOB: i64 = 10_000;
 
 /// `validateJobSpec`
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_not_negative(spec, &COUNTS);
-    errors.extend(validate_indexes(spec));
-    errors.extend(
-        spec.get("podReplacementPolicy")
-            .check_supported(&["Failed", "TerminatingOrFailed"]),
-    );
-    let manager = spec.get("managedBy");
-    if manager.is_set() && !manager.text().contains('/') {
-        errors.push(manager.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")"));
-    }
-    errors.extend(validate_failure_policy(
-        &spec.get("podFailurePolicy").get("rules"),
-    ));
+    errors.extend(validate_mode(spec));
+    errors.extend(validate_manager(&spec.get("managedBy")));
+    errors.extend(job_policies::validate_failure_policy(spec));
+
+    // A failure policy needs the final state of a pod before it is replaced.
+    let has_failure_policy = spec.value.has("podFailurePolicy");
+    let replacements: &[&str] = if has_failure_policy {
+        &["Failed"]
+    } else {
+        &["Failed", "TerminatingOrFailed"]
+    };
+    errors.extend(spec.get("podReplacementPolicy").check_supported(replacements));
+
     let pod = spec.get("template");
     errors.extend(template::validate(&pod));
     let restarts = pod.get("spec").get("restartPolicy");
-    if !["OnFailure", "Never"].contains(&restarts.text()) {
-        errors.push(restarts.required("valid values: \"OnFailure\", \"Never\""));
+    errors.extend(match restarts.text() {
+        "" | "Always" => Some(restarts.required("valid values: \"OnFailure\", \"Never\"")),
+        "OnFailure" if has_failure_policy => {
+            Some(restarts.invalid("only \"Never\" is supported when podFailurePolicy is specified"))
+        }
+        _ => restarts.check_supported(&["OnFailure", "Never"]),
+    });
+    errors
+}
+
+/// `IsDomainPrefixedPath`
+fn validate_manager(manager: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = match manager.text().split_once('/') {
+        _ if !manager.is_set() => return Vec::new(),
+        _ if manager.is_empty() => vec![manager.required("")],
+        None | Some(("", _) | (_, "")) => {
+            vec![manager.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")")]
+        }
+        Some((domain, path)) => {
+            let mut errors = check_text(&manager.path, domain, names::dns_subdomain);
+            errors.extend(check_text(&manager.path, path, names::http_path));
+            errors
+        }
+    };
+
+    if manager.text().len() > MANAGER_BYTES_MAX {
+        errors.push(FieldError::too_long(manager.path.clone(), MANAGER_BYTES_MAX));
     }
     errors
 }
 
-/// What only Jobs with indexes have.
-fn validate_indexes(spec: &Field<'_>) -> Vec<FieldError> {
+fn validate_mode(spec: &Field<'_>) -> Vec<FieldError> {
     let mode = spec.get("completionMode");
-    let mut errors: Vec<FieldError> = mode
-        .check_supported(&["NonIndexed", "Indexed"])
-        .into_iter()
-        .collect();
+    let mut errors = Vec::from_iter(mode.check_supported(&["NonIndexed", "Indexed"]));
     let (per_index, failed) = (spec.get("backoffLimitPerIndex"), spec.get("maxFailedIndexes"));
     if failed.is_set() && !per_index.is_set() {
         errors.push(per_index.required("when maxFailedIndexes is specified"));
     }
-    let completions = spec.get("completions");
+
     if mode.text() == "Indexed" {
-        if !completions.is_set() {
-            errors.push(completions.required("when completion mode is Indexed"));
-        }
+        errors.extend(validate_indexed(spec));
     } else {
         let fields = [per_index, failed, spec.get("successPolicy")].into_iter();
         let set = fields.filter(Field::is_set);
@@ -68,53 +89,44 @@ fn validate_indexes(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-fn validate_failure_policy(rules: &Field<'_>) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for rule in rules.items() {
-        errors.extend(
-            rule.get("action")
-                .check_known(&["Count", "FailIndex", "FailJob", "Ignore"]),
-        );
-        let (codes, conditions) = (rule.get("onExitCodes"), rule.get("onPodConditions"));
-        match (codes.is_set(), conditions.is_empty()) {
-            // kube-apiserver leaves out the value.
-            (false, true) => errors.push(FieldError::invalid_struct(
-                rule.path.clone(),
-                "specifying one of OnExitCodes and OnPodConditions is required",
-                "",
-            )),
-            (true, false) => errors.push(FieldError::invalid_struct(
-                rule.path.clone(),
-                "specifying both OnExitCodes and OnPodConditions is not supported",
-                "",
-            )),
-            _ => {}
-        }
-        if codes.is_set() {
-            errors.extend(validate_exit_codes(&codes));
-        }
-        for condition in conditions.items() {
-            errors.extend(condition.get("type").check(names::qualified_name));
-            errors.extend(condition.get("status").check_known(&["False", "True", "Unknown"]));
-        }
-    }
-    errors
-}
+fn validate_indexed(spec: &Field<'_>) -> Vec<FieldError> {
+    let [completions, parallelism, failed] =
+        ["completions", "parallelism", "maxFailedIndexes"].map(|name| spec.get(name));
+    let at_most = |field: &Field<'_>, max: i64, when: &str| {
+        (field.number() > max).then(|| field.invalid(format!("must be less than or equal to {max}{when}")))
+    };
 
-fn validate_exit_codes(codes: &Field<'_>) -> Vec<FieldError> {
-    let (operator, values) = (codes.get("operator"), codes.get("values"));
-    let mut errors: Vec<FieldError> = operator.check_known(&["In", "NotIn"]).into_iter().collect();
-    if values.is_empty() {
-        errors.push(values.invalid("at least one value is required"));
+    let mut errors = Vec::from_iter(at_most(
+        &parallelism,
+        INDEXES_MAX,
+        " when completion mode is Indexed",
+    ));
+    errors.extend(at_most(&failed, INDEXES_MAX, ""));
+    if !completions.is_set() {
+        errors.push(completions.required("when completion mode is Indexed"));
+        return errors;
     }
-    let count = values.items().count();
-    if count > EXIT_CODES_MAX {
-        errors.push(FieldError::too_many(values.path.clone(), count, EXIT_CODES_MAX));
+    if failed.is_set() && failed.number() > completions.number() {
+        errors.push(failed.invalid("must be less than or equal to completions"));
     }
-    if operator.text() == "In" {
-        let zero = values.items().filter(|value| value.value == &Value::from(0));
-        errors.extend(zero.map(|value| value.invalid("must not be 0 for the In operator")));
+
+    if completions.number() > INDEXES_MAX && spec.value.has("backoffLimitPerIndex") {
+        if !failed.is_set() {
+            errors.push(failed.required(&format!(
+                "must be specified when completions is above {INDEXES_MAX}"
+            )));
+        }
+        let when = format!(" when completions are above {INDEXES_MAX} and used with backoff limit per index");
+        errors.extend(at_most(&parallelism, INDEXES_MAX_OF_LARGE_JOB, &when));
+        errors.extend(at_most(&failed, INDEXES_MAX_OF_LARGE_JOB, &when));
     }
-    errors.extend(values.duplicates());
+
+    let policy = spec.get("successPolicy");
+    if policy.is_set() {
+        errors.extend(job_policies::validate_success_policy(
+            &policy,
+            completions.number(),
+        ));
+    }
     errors
 }

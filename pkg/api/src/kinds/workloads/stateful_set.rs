@@ -1,5 +1,7 @@
 //! StatefulSet: pods with names and volumes of their own.
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json};
 
 use super::{
@@ -116,13 +118,20 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// The template with a volume for each claim, which its containers may mount.
 fn with_claims(spec: &Field<'_>) -> Value {
     let mut template = spec.value["template"].clone();
-    let own = template["spec"].list("volumes").iter();
-    let mut volumes: Vec<Value> = own.cloned().collect();
-    for claim in spec.value.list("volumeClaimTemplates") {
-        let name = claim["metadata"].text("name");
-        volumes.retain(|volume| volume["name"] != name);
-        volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
-    }
+    let claims = spec.value.list("volumeClaimTemplates").iter();
+    let mut names = HashSet::new();
+    let claims = claims
+        .map(|claim| claim["metadata"].text("name"))
+        .filter(|name| names.insert(*name));
+    let claims: Vec<Value> = claims
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
+        .collect();
+
+    let own = template["spec"]
+        .list("volumes")
+        .iter()
+        .filter(|volume| !names.contains(volume.text("name")));
+    let volumes: Vec<Value> = own.cloned().chain(claims).collect();
     if !volumes.is_empty() {
         object_in(&mut template, "spec").insert("volumes".to_string(), volumes.into());
     }

@@ -1,5 +1,9 @@
 //! Containers: names, images, ports, mounts and resources.
 
+use std::collections::HashSet;
+
+use serde_json::{Value, json};
+
 use super::{environment, probes, security, volumes};
 use crate::field::{FieldError, FieldPath};
 use crate::names;
@@ -9,21 +13,21 @@ use crate::types::nano_quantity;
 /// One unit in the billionths of [`nano_quantity`].
 const UNIT: i128 = 1_000_000_000;
 
-pub(super) fn validate(spec: &Field<'_>, volumes: &Field<'_>) -> Vec<FieldError> {
+pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
+    let volumes = volumes::names(spec);
     let (main, init) = (spec.get("containers"), spec.get("initContainers"));
     let mut errors = Vec::new();
     if main.is_empty() {
         errors.push(main.required(""));
     }
-    let mut known: Vec<&str> = Vec::new();
+    let mut known = HashSet::new();
     for container in [&init, &main].into_iter().flat_map(Field::items) {
         let name = container.get("name");
         errors.extend(name.check_required(names::dns_label));
-        if !name.is_empty() && known.contains(&name.text()) {
+        if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
-        errors.extend(validate_container(&container, volumes));
+        errors.extend(validate_container(&container, &volumes));
     }
     errors.extend(
         init.items()
@@ -33,7 +37,7 @@ pub(super) fn validate(spec: &Field<'_>, volumes: &Field<'_>) -> Vec<FieldError>
     errors
 }
 
-pub(super) fn validate_container(container: &Field<'_>, volumes: &Field<'_>) -> Vec<FieldError> {
+pub(super) fn validate_container(container: &Field<'_>, volumes: &HashSet<&str>) -> Vec<FieldError> {
     let image = container.get("image");
     let mut errors = match image.text().trim() {
         "" => vec![image.required("")],
@@ -63,14 +67,13 @@ pub(super) fn validate_container(container: &Field<'_>, volumes: &Field<'_>) -> 
 
 fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<&str> = Vec::new();
+    let mut known = HashSet::new();
     for port in ports.items() {
         let name = port.get("name");
         errors.extend(name.check_optional(names::port_name));
-        if !name.is_empty() && known.contains(&name.text()) {
+        if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
         let number = port.get("containerPort");
         if number.number() == 0 {
             errors.push(number.required(""));
@@ -87,7 +90,7 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
 /// Two containers cannot have one port of the host.
 fn validate_host_ports(containers: &Field<'_>, has_host_network: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<String> = Vec::new();
+    let mut known = HashSet::new();
     let ports = containers
         .items()
         .flat_map(|container| container.get("ports").items().collect::<Vec<_>>());
@@ -101,13 +104,19 @@ fn validate_host_ports(containers: &Field<'_>, has_host_network: bool) -> Vec<Fi
         }
         let (protocol, ip) = (port.value.text("protocol"), port.value.text("hostIP"));
         let text = format!("{protocol}/{ip}/{}", host_port.number());
-        if known.contains(&text) {
+        if !known.insert(text.clone()) {
             errors.push(FieldError::duplicate(host_port.path, text));
-        } else {
-            known.push(text);
         }
     }
     errors
+}
+
+/// kube-apiserver validates the overhead of a pod or a RuntimeClass as the limits of a container.
+pub(crate) fn validate_overhead(overhead: &Field<'_>, amounts: &Value) -> Vec<FieldError> {
+    validate_resources(&Field {
+        path: overhead.path.clone(),
+        value: &json!({"limits": amounts}),
+    })
 }
 
 /// `ValidateContainerResourceRequirements`

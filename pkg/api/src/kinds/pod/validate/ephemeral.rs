@@ -1,8 +1,11 @@
 //! Ephemeral containers, which `kubectl debug` adds to a running pod. They stay with the pod.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Map, Value};
 
 use super::containers::validate_container;
+use super::volumes;
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
@@ -25,42 +28,41 @@ pub(super) fn validate(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
         return Vec::new();
     }
     let mut errors = Vec::new();
+    let current = spec.value.list("ephemeralContainers").iter().rev();
+    let current: HashMap<&str, &Value> = current
+        .map(|container| (container.text("name"), container))
+        .collect();
     for container in before {
         let name = container.text("name");
-        let now = list.items().find(|now| now.value.text("name") == name);
-        let change = match now {
+        let change = match current.get(name) {
             None => "removed",
-            Some(now) if now.value != container => "changed",
+            Some(now) if *now != container => "changed",
             Some(_) => continue,
         };
         errors.push(list.forbidden(&format!(
             "existing ephemeral containers \"{name}\" may not be {change}\n"
         )));
     }
-    let others = ["containers", "initContainers"].map(|list| spec.value.list(list));
-    let mut known: Vec<&str> = others
-        .iter()
-        .copied()
-        .flatten()
-        .map(|other| other.text("name"))
-        .collect();
+    let names = |list: &str| spec.value.list(list).iter().map(|other| other.text("name"));
+    let targets: HashSet<&str> = names("containers").collect();
+    let mut known: HashSet<&str> = names("containers").chain(names("initContainers")).collect();
+    let volumes = volumes::names(spec);
     for container in list.items() {
         let target = container.get("targetContainerName");
-        if !target.is_empty() && !others[0].iter().any(|other| other.text("name") == target.text()) {
+        if !target.is_empty() && !targets.contains(target.text()) {
             errors.push(FieldError::not_found(target.path.clone(), target.text()));
         }
         let name = container.get("name");
         errors.extend(name.check_required(names::dns_label));
-        if !name.is_empty() && known.contains(&name.text()) {
+        if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
         let set = NOT_ALLOWED
             .into_iter()
             .map(|field| container.get(field))
             .filter(|field| !field.is_empty() && !field.value.as_object().is_some_and(Map::is_empty));
         errors.extend(set.map(|field| field.forbidden("cannot be set for an Ephemeral Container")));
-        errors.extend(validate_container(&container, &spec.get("volumes")));
+        errors.extend(validate_container(&container, &volumes));
     }
     errors
 }

@@ -6,12 +6,14 @@ mod containers;
 mod environment;
 mod ephemeral;
 mod network;
+mod os;
 mod probes;
 mod scheduling;
 mod security;
 mod volumes;
 
-pub(crate) use self::scheduling::validate_node_selector;
+pub(crate) use self::containers::validate_overhead;
+pub(crate) use self::scheduling::{validate_node_selector, validate_toleration};
 pub(crate) use self::volumes::validate_host_path;
 
 use serde_json::Value;
@@ -19,7 +21,7 @@ use serde_json::Value;
 use super::default::default;
 use crate::field::FieldError;
 use crate::names;
-use crate::rules::{Field, Fields, check_text};
+use crate::rules::{Field, Fields, check_text, without_known};
 
 pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
@@ -34,29 +36,38 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             // Earlier versions set fewer defaults.
             let mut filled = old.clone();
             default(&mut filled, Some(old));
-            let known = validate_spec(&Field::of(&filled, "spec"));
-            let found = validate_spec(&spec).into_iter();
-            errors.extend(found.filter(|error| !known.contains(error)));
+            let known = || validate_spec(&Field::of(&filled, "spec"));
+            errors.extend(without_known(validate_spec(&spec), known));
             errors.extend(validate_change(&spec, &filled["spec"]));
             errors.extend(ephemeral::validate(&spec, &filled["spec"]));
         }
         Some(_) => {}
     }
-    errors.extend(validate_addresses(&Field::of(new, "status")));
+    if let Some(old) = old {
+        errors.extend(security::validate_app_armor_change(new, old));
+    }
+    let status = Field::of(new, "status");
+    errors.extend(validate_addresses(&status));
+    errors.extend(validate_conditions(&status.get("conditions")));
     errors
 }
 
 pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
-    let volumes = spec.get("volumes");
-    let mut errors = volumes::validate(&volumes);
-    errors.extend(containers::validate(spec, &volumes));
+    let mut errors = volumes::validate(&spec.get("volumes"));
+    errors.extend(containers::validate(spec));
     errors.extend(
         spec.get("restartPolicy")
             .check_known(&["Always", "Never", "OnFailure"]),
     );
     errors.extend(spec.get("nodeSelector").check_labels());
     errors.extend(security::validate_pod(spec));
+    errors.extend(os::validate(spec));
     errors.extend(scheduling::validate(spec));
+    errors.extend(spec.get("runtimeClassName").check_if_set(names::dns_subdomain));
+    errors.extend(validate_overhead(
+        &spec.get("overhead"),
+        spec.get("overhead").value,
+    ));
     errors.extend(network::validate(spec));
     errors.extend(
         spec.get("serviceAccountName")
@@ -66,6 +77,25 @@ pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     let deadline = spec.get("activeDeadlineSeconds");
     if deadline.is_set() && !(1..=i64::from(i32::MAX)).contains(&deadline.number()) {
         errors.push(deadline.invalid("must be between 1 and 2147483647, inclusive"));
+    }
+    errors
+}
+
+/// `validatePodConditions`
+fn validate_conditions(conditions: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for condition in conditions.items() {
+        let generation = condition.get("observedGeneration");
+        if generation.number() < 0 {
+            errors.push(generation.invalid("must be a non-negative integer"));
+        }
+        // kube-apiserver capitalises this path.
+        let path = condition.path.child("Type");
+        errors.extend(check_text(
+            &path,
+            condition.value.text("type"),
+            names::qualified_name,
+        ));
     }
     errors
 }

@@ -71,7 +71,7 @@ pub(crate) fn validate_node_selector(required: &Field<'_>) -> Vec<FieldError> {
 }
 
 /// `ValidateTolerations`
-fn validate_toleration(toleration: &Field<'_>) -> Vec<FieldError> {
+pub(crate) fn validate_toleration(toleration: &Field<'_>) -> Vec<FieldError> {
     let (key, value) = (toleration.get("key"), toleration.get("value"));
     let (operator, effect) = (toleration.get("operator"), toleration.get("effect"));
     let mut errors = key.check_optional(names::qualified_name);

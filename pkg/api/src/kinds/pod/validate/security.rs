@@ -1,7 +1,27 @@
 //! Security contexts of pods and containers.
 
+use std::collections::HashSet;
+
+use serde_json::Value;
+
 use crate::field::FieldError;
+use crate::names;
 use crate::rules::{Field, Fields};
+
+const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// The sysctls below `kernel` that belong to the IPC namespace.
+const IPC_PARAMETERS: [&str; 10] = [
+    "msg",
+    "msgmax",
+    "msgmnb",
+    "msgmni",
+    "sem",
+    "shm",
+    "shm_rmid_forced",
+    "shmall",
+    "shmmax",
+    "shmmni",
+];
 
 pub(super) fn validate_pod(spec: &Field<'_>) -> Vec<FieldError> {
     let context = spec.get("securityContext");
@@ -11,17 +31,59 @@ pub(super) fn validate_pod(spec: &Field<'_>) -> Vec<FieldError> {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errors.push(FieldError::invalid(shared, true, detail));
     }
-    let mut known: Vec<&str> = Vec::new();
-    for name in context.get("sysctls").items().map(|sysctl| sysctl.get("name")) {
-        if name.is_empty() {
-            errors.push(name.required(""));
-        } else if known.contains(&name.text()) {
-            errors.push(name.duplicate());
-        }
-        known.push(name.text());
-    }
+    errors.extend(validate_sysctls(spec));
     errors.extend(validate_seccomp(&context.get("seccompProfile")));
     errors
+}
+
+fn validate_sysctls(spec: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut known = HashSet::new();
+    for sysctl in spec.get("securityContext").get("sysctls").items() {
+        let name = sysctl.get("name");
+        let malformed = name.check_required(names::sysctl);
+        if !known.insert(name.text()) && malformed.is_empty() {
+            errors.push(name.duplicate());
+        }
+        errors.extend(malformed);
+
+        if let Some(field) = host_namespace_field(name.text()).filter(|field| spec.value.flag(field)) {
+            errors.push(name.invalid(format!("may not be specified when '{field}' is true")));
+        }
+    }
+    errors
+}
+
+/// The field of a pod with which this sysctl would change the host.
+fn host_namespace_field(sysctl: &str) -> Option<&'static str> {
+    let parts: Vec<&str> = sysctl.splitn(3, ['.', '/']).collect();
+    match parts[..] {
+        ["net", _, ..] => Some("hostNetwork"),
+        ["fs", "mqueue", _] => Some("hostIPC"),
+        ["kernel", name] if IPC_PARAMETERS.contains(&name) => Some("hostIPC"),
+        _ => None,
+    }
+}
+
+/// Kubelets still honour these annotations, and Pod Security does not check updates of annotations.
+pub(super) fn validate_app_armor_change(new: &Value, old: &Value) -> Vec<FieldError> {
+    let annotations = Field::of(new, "metadata").get("annotations");
+    let old = &old["metadata"];
+    let changed = old
+        .entries("annotations")
+        .filter(|(key, value)| annotations.value[*key] != *value);
+    let changed = changed.map(|(key, _)| (key, "may not remove or update AppArmor annotations"));
+    let added = new["metadata"]
+        .entries("annotations")
+        .filter(|(key, _)| !old["annotations"].has(key));
+    let added = added.map(|(key, _)| (key, "may not add AppArmor annotations"));
+
+    let refused = changed
+        .chain(added)
+        .filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
+    refused
+        .map(|(key, detail)| FieldError::forbidden(annotations.path.key(key), detail))
+        .collect()
 }
 
 pub(super) fn validate_container(context: &Field<'_>) -> Vec<FieldError> {

@@ -1,5 +1,7 @@
 //! Volumes, and their mounts in containers.
 
+use std::collections::HashSet;
+
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
@@ -32,17 +34,21 @@ const TOKEN_LIFETIME_MIN: i64 = 600;
 
 pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut known: Vec<&str> = Vec::new();
+    let mut known = HashSet::new();
     for volume in volumes.items() {
         errors.extend(validate_source(&volume));
         let name = volume.get("name");
         errors.extend(name.check_required(names::dns_label));
-        if !name.is_empty() && known.contains(&name.text()) {
+        if !name.is_empty() && !known.insert(name.text()) {
             errors.push(name.duplicate());
         }
-        known.push(name.text());
     }
     errors
+}
+
+pub(super) fn names<'a>(spec: &Field<'a>) -> HashSet<&'a str> {
+    let volumes = spec.value.list("volumes").iter();
+    volumes.map(|volume| volume.text("name")).collect()
 }
 
 fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
@@ -139,29 +145,25 @@ fn validate_projected(source: &Field<'_>) -> Vec<FieldError> {
 }
 
 /// `ValidateVolumeMounts`, `ValidateVolumeDevices`
-pub(super) fn validate_mounts(container: &Field<'_>, volumes: &Field<'_>) -> Vec<FieldError> {
+pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) -> Vec<FieldError> {
     let (mounts, devices) = (container.get("volumeMounts"), container.get("volumeDevices"));
     let mut errors = Vec::new();
     for (list, path) in [(&mounts, "mountPath"), (&devices, "devicePath")] {
-        let mut known: Vec<&str> = Vec::new();
+        let mut known = HashSet::new();
         for mount in list.items() {
             let (name, path) = (mount.get("name"), mount.get(path));
             if name.is_empty() {
                 errors.push(name.required(""));
             }
-            if !volumes
-                .items()
-                .any(|volume| volume.value.text("name") == name.text())
-            {
+            if !volumes.contains(name.text()) {
                 errors.push(FieldError::not_found(name.path.clone(), name.text()));
             }
             if path.is_empty() {
                 errors.push(path.required(""));
             }
-            if known.contains(&path.text()) {
+            if !known.insert(path.text()) {
                 errors.push(path.invalid("must be unique"));
             }
-            known.push(path.text());
         }
     }
     for mount in mounts.items() {

@@ -1,0 +1,228 @@
+//! Validates updates of a Job's status (pkg/apis/batch/validation, ValidateJobStatusUpdate). Queues and other external controllers
+//! rely on these rules: a finished Job stays finished, and its counters never decrease.
+
+use std::collections::HashSet;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::{job_indexes, validate_not_negative};
+use crate::field::FieldError;
+use crate::rules::{Field, Fields, without_known};
+
+const COMPLETE: &str = "Complete";
+const FAILED: &str = "Failed";
+const FAILURE_TARGET: &str = "FailureTarget";
+const CRITERIA_MET: &str = "SuccessCriteriaMet";
+
+pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
+    let (spec, status, old) = (&new["spec"], Field::of(new, "status"), Field::of(old, "status"));
+    if status.value == old.value {
+        return Vec::new();
+    }
+
+    // A change of the spec can invalidate the stored status, and the controller corrects it field by field.
+    let mut errors = without_known(validate_state(spec, &status), || validate_state(spec, &old));
+    errors.extend(validate_transition(spec, &status, &old));
+    errors
+}
+
+fn has_condition(status: &Field<'_>, type_: &str, value: &str) -> bool {
+    let mut conditions = status.value.list("conditions").iter();
+    conditions.any(|condition| condition["type"] == type_ && condition["status"] == value)
+}
+
+fn is_true(status: &Field<'_>, type_: &str) -> bool {
+    has_condition(status, type_, "True")
+}
+
+fn invalid_conditions(status: &Field<'_>, detail: &str) -> FieldError {
+    // kube-apiserver omits the value.
+    FieldError::invalid_struct(status.path.child("conditions"), detail, "")
+}
+
+fn validate_state(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
+    let mut errors =
+        validate_not_negative(status, &["active", "succeeded", "failed", "ready", "terminating"]);
+    errors.extend(validate_uncounted(&status.get("uncountedTerminatedPods")));
+    errors.extend(validate_conditions(spec, status));
+    errors.extend(validate_completion_time(status));
+    if is_true(status, COMPLETE) || is_true(status, FAILED) {
+        errors.extend(validate_finished(spec, status));
+    }
+    errors.extend(validate_indexes(spec, status));
+
+    let ready = status.get("ready");
+    if ready.is_set() && ready.number() > status.value.number("active") {
+        errors.push(ready.invalid("cannot set more ready pods than active"));
+    }
+    errors
+}
+
+fn validate_uncounted(uncounted: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut seen = HashSet::new();
+    for list in ["succeeded", "failed"] {
+        for uid in uncounted.get(list).items() {
+            if uid.is_empty() {
+                errors.push(uid.invalid("must not be empty"));
+            } else if !seen.insert(uid.text()) {
+                errors.push(uid.duplicate());
+            }
+        }
+    }
+    errors
+}
+
+fn validate_conditions(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
+    let [complete, failed, target, met] =
+        [COMPLETE, FAILED, FAILURE_TARGET, CRITERIA_MET].map(|type_| is_true(status, type_));
+    let rules = [
+        (
+            complete && failed,
+            "cannot set Complete=True and Failed=true conditions",
+        ),
+        (
+            complete && target,
+            "cannot set Complete=True and FailureTarget=true conditions",
+        ),
+        (
+            failed && !target,
+            "cannot set Failed=True condition without the FailureTarget=true condition",
+        ),
+        (
+            complete && !met,
+            "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
+        ),
+        (
+            met && failed,
+            "cannot set SuccessCriteriaMet=True and Failed=true conditions",
+        ),
+        (
+            met && target,
+            "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions",
+        ),
+        (
+            complete && !met && spec.has("successPolicy"),
+            "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True",
+        ),
+    ];
+
+    let broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
+    broken
+        .map(|(_, detail)| invalid_conditions(status, detail))
+        .collect()
+}
+
+fn validate_completion_time(status: &Field<'_>) -> Vec<FieldError> {
+    let completion = status.get("completionTime");
+    let mut errors = match (completion.is_set(), is_true(status, COMPLETE)) {
+        (true, false) => {
+            vec![completion.invalid("cannot set completionTime when there is no Complete=True condition")]
+        }
+        (false, true) => vec![completion.required("completionTime is required for Complete jobs")],
+        _ => Vec::new(),
+    };
+
+    let times = ["startTime", "completionTime"].map(|name| status.value.text(name).parse::<Timestamp>());
+    if matches!(times, [Ok(start), Ok(end)] if end < start) {
+        errors.push(completion.invalid("must be equal to or after `startTime`"));
+    }
+    errors
+}
+
+fn validate_finished(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for name in ["active", "terminating"] {
+        let count = status.get(name);
+        if count.number() > 0 {
+            errors.push(count.invalid(format!("{name}>0 is invalid for finished job")));
+        }
+    }
+
+    let start = status.get("startTime");
+    let never_starts = spec.flag("suspend") && spec["completions"] == 0;
+    if !start.is_set() && !never_starts {
+        errors.push(start.required("startTime is required for finished job"));
+    }
+
+    let uncounted = status.get("uncountedTerminatedPods");
+    if !uncounted.get("succeeded").is_empty() || !uncounted.get("failed").is_empty() {
+        errors.push(uncounted.invalid("must be empty for finished job"));
+    }
+    errors
+}
+
+fn validate_indexes(spec: &Value, status: &Field<'_>) -> Vec<FieldError> {
+    let (completed, failed) = (status.get("completedIndexes"), status.get("failedIndexes"));
+    let is_per_index = spec.has("backoffLimitPerIndex");
+    let mut errors = Vec::new();
+    if !completed.is_empty() && spec.text("completionMode") != "Indexed" {
+        errors.push(
+            completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode"),
+        );
+    }
+    if failed.is_set() && !is_per_index {
+        errors.push(failed.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null"));
+    }
+
+    let Some(completions) = spec["completions"].as_i64() else {
+        return errors;
+    };
+    let parsed = [&completed, &failed].map(|list| job_indexes::parse(list.text(), completions));
+    if let Err(why) = &parsed[0] {
+        errors.push(completed.invalid(format!("error parsing completedIndexes: {why}")));
+    }
+    if is_per_index && let Err(why) = &parsed[1] {
+        errors.push(failed.invalid(format!("error parsing failedIndexes: {why}")));
+    }
+    if let [Ok(a), Ok(b)] = &parsed
+        && let Some(index) = job_indexes::first_common(a, b)
+    {
+        errors.push(failed.invalid(format!(
+            "failedIndexes and completedIndexes overlap at index: {index}"
+        )));
+    }
+    errors
+}
+
+fn validate_transition(spec: &Value, status: &Field<'_>, old: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for type_ in [FAILED, COMPLETE, FAILURE_TARGET, CRITERIA_MET] {
+        if is_true(old, type_) && !is_true(status, type_) {
+            let terminal = if type_ == CRITERIA_MET { "" } else { "terminal " };
+            errors.push(invalid_conditions(
+                status,
+                &format!("cannot disable the {terminal}{type_}=True condition"),
+            ));
+        }
+    }
+    if is_true(old, COMPLETE) && !is_true(old, CRITERIA_MET) && is_true(status, CRITERIA_MET) {
+        let detail = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
+        errors.push(invalid_conditions(status, detail));
+    }
+
+    // Scaling down an elastic Job removes indexes that have succeeded.
+    let is_elastic = spec.text("completionMode") == "Indexed" && spec["completions"] == spec["parallelism"];
+    for (name, may_decrease) in [("failed", false), ("succeeded", is_elastic)] {
+        let count = status.value.number(name);
+        if count < old.value.number(name) && !may_decrease {
+            let detail = format!("cannot decrease the {name} counter");
+            errors.push(FieldError::invalid(status.path.child(name), count, detail));
+        }
+    }
+
+    let completion = status.get("completionTime");
+    if completion.is_set() && old.value.has("completionTime") {
+        errors.extend(completion.check_unchanged(&old.value["completionTime"]));
+    }
+
+    let start = status.get("startTime");
+    let is_resumed = is_true(old, "Suspended") && has_condition(status, "Suspended", "False");
+    let is_fixed = old.value.has("startTime") && !spec.flag("suspend") && !is_resumed;
+    if is_fixed && *start.value != old.value["startTime"] {
+        // Kubernetes 1.34 has this message for a changed time too.
+        errors.push(start.required("startTime cannot be removed for unsuspended job"));
+    }
+    errors
+}
