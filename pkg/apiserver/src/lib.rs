@@ -180,6 +180,7 @@ impl ApiServer {
                 "the stored object {resource} {path} is damaged; restore the data directory from a backup"
             )
         })?;
+        server.registry.complete_stored().await;
         server.tokens.share().await.context(NOT_WRITTEN)?;
         let tls = connections::tls_config(&server.authority, server.serving.clone());
         let tls = tls.context("cannot serve with the certificate")?;

@@ -28,7 +28,9 @@ use crate::object::binding::Binding;
 use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, managed, patch, warnings};
-use crate::registry::{DeleteOptions, Outcome, WriteRequest, WriteResult, no_revision, no_uid};
+use crate::registry::{
+    AdmissionNotes, DeleteOptions, Outcome, WriteRequest, WriteResult, no_revision, no_uid,
+};
 use crate::server::Server;
 
 /// Attempts of an apply whose object is created or deleted meanwhile.
@@ -47,6 +49,7 @@ pub(super) struct Call {
     /// Present over HTTP/1.1.
     upgrade: Option<OnUpgrade>,
     permit: Option<Arc<Permit>>,
+    admission: AdmissionNotes,
 }
 
 impl FromRequestParts<Arc<Server>> for Call {
@@ -73,6 +76,7 @@ impl FromRequestParts<Arc<Server>> for Call {
             form: negotiate::form(&parts.headers),
             upgrade: parts.extensions.remove(),
             permit: parts.extensions.remove(),
+            admission: AdmissionNotes::default(),
         })
     }
 }
@@ -191,6 +195,7 @@ impl Call {
                 Ok(response) => (response.status().as_u16(), None),
                 Err(error) => (error.reason.code(), Some(error.clone())),
             };
+            self.trail.set_admission(self.admission.take_annotations());
             self.trail.end(code, refusal.as_ref()).await;
             written
         });
@@ -244,6 +249,7 @@ impl Call {
             subresource: info.subresource.clone(),
             dry_run: options.dry_run,
             manager: options.manager.clone(),
+            notes: self.admission.clone(),
             ..WriteRequest::internal(info.verb, info.kind.stored(), &info.namespace, &info.name)
         }
     }
@@ -270,6 +276,7 @@ impl Call {
             let (kind, before) = (info.kind.stored(), done.before.as_ref());
             warnings.extend(warnings::of(kind, &info.subresource, before, &done.object));
         }
+        warnings.extend(self.admission.take_warnings());
         let code = if creates { 201 } else { 200 };
         let mut response = read::shown(info.kind, code, &done.object, &self.query, self.form)?;
         notes(&mut response).warnings = warnings;

@@ -6,6 +6,7 @@ pub(crate) mod eviction;
 pub(crate) mod managed;
 pub(crate) mod owner_references;
 pub(crate) mod patch;
+pub(crate) mod pod_security;
 pub(crate) mod protobuf;
 pub(crate) mod scale;
 pub(crate) mod warnings;

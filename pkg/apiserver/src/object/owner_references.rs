@@ -1,6 +1,8 @@
 //! Removes duplicate owner references and warns the client (kube-apiserver, `endpoints/handlers/rest.go`,
 //! `dedupOwnerReferencesAndAddWarning`).
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 /// Where duplicates were found, which the warning says: kube-apiserver checks patches only after admission.
@@ -14,15 +16,14 @@ pub(crate) enum DuplicateSource {
 pub(crate) fn dedup(object: &mut Value, found: DuplicateSource) -> Option<String> {
     let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?;
     let owners = owners.as_array_mut()?;
-    let (mut kept, mut twice): (Vec<Value>, Vec<String>) = (Vec::new(), Vec::new());
-    for owner in owners.drain(..) {
-        if kept.contains(&owner) {
+    let (mut seen, mut twice) = (HashSet::new(), Vec::new());
+    owners.retain(|owner| {
+        let is_new = seen.insert(owner.clone());
+        if !is_new {
             twice.push(owner["uid"].as_str().unwrap_or_default().to_string());
-        } else {
-            kept.push(owner);
         }
-    }
-    *owners = kept;
+        is_new
+    });
     let moment = match found {
         DuplicateSource::InRequest => "",
         DuplicateSource::InPatched => " after mutating admission happens",

@@ -6,12 +6,15 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::Deserialize as _;
 use serde_json::Value;
-use svcnet_api::metallb::{IPAddressPool, NamespaceEffect, Neighbours, Rank};
+use svcnet_api::metallb::{AddressRange, IPAddressPool, NamespaceEffect, Neighbours, Rank};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{FieldError, FieldPath};
 
 use super::Registry;
 use crate::object;
+
+/// Conflicts that one response reports.
+const CONFLICTS_MAX: usize = 100;
 
 /// The ranges of a pool that are not free, with their users. A pool whose addresses do not change is not checked again, so that
 /// its labels can be changed.
@@ -25,19 +28,56 @@ pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -
         return Vec::new();
     }
     let neighbours = neighbours(registry, &pool);
+    // Searching all pools for each range is quadratic, so only ranges that overlap one search for it.
+    let pooled = Coverage::of(neighbours.pools.iter().flat_map(|(_, ranges)| ranges));
+    let others = Neighbours {
+        pools: Vec::new(),
+        ..neighbours.clone()
+    };
     let name = pool.metadata.name.as_deref().unwrap_or_default();
     let path = FieldPath::new("spec").child("addresses");
     let texts = pool.spec.addresses.iter().enumerate();
     texts
         .filter_map(|(index, text)| {
-            let conflict = neighbours.conflict(name, text.parse().ok()?)?;
+            let range = text.parse().ok()?;
+            let searched = if pooled.overlaps(range) {
+                &neighbours
+            } else {
+                &others
+            };
+            let conflict = searched.conflict(name, range)?;
             Some(FieldError::invalid(
                 path.index(index),
                 text.as_str(),
                 conflict.to_string(),
             ))
         })
+        .take(CONFLICTS_MAX)
         .collect()
+}
+
+/// The first address of each range in ascending order, with the highest last address up to that range.
+struct Coverage(Vec<(IpAddr, IpAddr)>);
+
+impl Coverage {
+    fn of<'a>(ranges: impl Iterator<Item = &'a AddressRange>) -> Self {
+        let mut bounds: Vec<_> = ranges.map(|range| (range.first(), range.last())).collect();
+        bounds.sort_unstable();
+
+        let mut highest = IpAddr::from([0; 4]);
+        for (_, last) in &mut bounds {
+            highest = highest.max(*last);
+            *last = highest;
+        }
+        Self(bounds)
+    }
+
+    fn overlaps(&self, range: AddressRange) -> bool {
+        let end = self.0.partition_point(|(first, _)| *first <= range.last());
+        self.0[..end]
+            .last()
+            .is_some_and(|(_, last)| *last >= range.first())
+    }
 }
 
 fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {

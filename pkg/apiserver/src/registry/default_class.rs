@@ -1,5 +1,5 @@
-//! The default class of new objects, which an annotation of the class marks (kube-apiserver's admission plugin
-//! `DefaultIngressClass`).
+//! The default class of new objects, which an annotation of the class marks (kube-apiserver's admission plugins
+//! `DefaultIngressClass` and `DefaultStorageClass`).
 
 use std::cmp::Reverse;
 
@@ -20,7 +20,14 @@ pub(super) fn set(registry: &Registry, kind: &Kind, new: &mut Value) {
         return;
     }
     let classes = registry.objects(by_kind(rule.class.0, rule.class.1), None);
-    if let Some(name) = newest(classes.filter(|c| annotation(c, rule.marked_by) == Some("true"))) {
+    // StorageClasses may still have the annotation's beta name.
+    let beta = rule.marked_by.replace("storageclass.", "storageclass.beta.");
+    let is_default = |class: &Value| {
+        [rule.marked_by, &beta]
+            .iter()
+            .any(|name| annotation(class, name) == Some("true"))
+    };
+    if let Some(name) = newest(classes.filter(is_default)) {
         new["spec"][rule.field] = name.into();
     }
 }

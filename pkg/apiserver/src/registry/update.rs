@@ -71,9 +71,6 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
     for field in ["apiVersion", "kind"] {
         new[field] = old[field].clone();
     }
-    if counts(request, old, &new) && metadata_generation(old).is_some() {
-        bump_generation(&mut new);
-    }
     Ok(new)
 }
 
@@ -134,10 +131,11 @@ fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError>
 }
 
 /// Whether a change counts in `metadata.generation`.
-fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
+pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
     // A scheduler completes the spec, and does not change it.
-    relabelled || request.subresource != "binding" && object::spec_differs(old, new)
+    let is_changed = relabelled || request.subresource != "binding" && object::spec_differs(old, new);
+    is_changed && metadata_generation(old).is_some()
 }
 
 /// Moves a field to another object, which loses its own if there is none to move.

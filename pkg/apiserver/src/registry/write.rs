@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
-use svcnet_api::{ApiError, Kind, Operation, Reason, Request, Reservation};
+use svcnet_api::{ApiError, Kind, Operation, Reason, Request, Reservation, schema};
 use svcnet_store::{Change, CommitError, Entry, Key, SyncError, Write};
 
-use super::update::{name_mismatch, prepare, set_namespace};
-use super::{Registry, address_pools, default_class, delete, namespace, service_account};
+use super::update::{bump_generation, counts, name_mismatch, prepare, set_namespace};
+use super::{
+    AdmissionNotes, Registry, address_pools, default_class, delete, namespace, pod_security, runtime_class,
+    service_account,
+};
 use crate::auth::{Attributes, User};
 use crate::object::{self, managed};
 
@@ -41,6 +44,7 @@ pub(crate) struct WriteRequest {
     pub(crate) manager: String,
     /// Whether the object comes from a server-side apply, which has set its managed fields.
     pub(crate) applies: bool,
+    pub(crate) notes: AdmissionNotes,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +85,7 @@ impl WriteRequest {
             dry_run: false,
             manager: MANAGER.to_string(),
             applies: false,
+            notes: AdmissionNotes::default(),
         }
     }
 
@@ -241,7 +246,9 @@ impl Registry {
     pub(super) fn stored(&self, request: &WriteRequest, key: &Key) -> Result<Stored, ApiError> {
         let entry = self.store.get(key);
         let entry = entry.ok_or_else(|| ApiError::not_found(request.kind, &request.name))?;
-        let object = object::parse(&entry)?;
+        let mut object = object::parse(&entry)?;
+        // A server of an earlier release may have written it since this one started.
+        schema::complete(request.kind, &mut object);
         Ok(Stored { entry, object })
     }
 
@@ -262,15 +269,25 @@ impl Registry {
             Some(_) => (Operation::Update, Outcome::Updated, Value::Null),
             None => (Operation::Create, Outcome::Created, new.clone()),
         };
+
+        // Omitting a default is not a change, and neither is a default that an earlier release did not set.
+        let is_edited = old.is_some_and(|old| counts(request, old, &new));
         (request.kind.default)(&mut new, old);
+        schema::complete(request.kind, &mut new);
+        if is_edited && old.is_some_and(|old| counts(request, old, &new)) {
+            bump_generation(&mut new);
+        }
+
         request.track_fields(old, &given, &mut new);
         object::check_depth(&new)?;
         if old.is_none() {
             default_class::set(self, request.kind, &mut new);
             service_account::set(self, request, &mut new)?;
+            runtime_class::set(self, request, &mut new)?;
         }
         let reservations = self.admit(&request.admission(operation, old), Some(&mut new))?;
         self.validate(request, old, &new)?;
+        pod_security::admit(self, request, old, &new).await?;
         let charge = self.within_quota(request, old, &new).await?;
         let before = stored.as_ref().map(|s| s.entry.value.clone());
         if let Some(stored) = &stored

@@ -9,10 +9,12 @@
 mod access;
 mod actor;
 mod agents;
+mod admission;
 mod apply_every_kind;
 mod certificates;
 mod client;
 mod collect;
+mod encoding;
 mod encryption;
 #[path = "../../../store/tests/etcd/mod.rs"]
 mod etcd;

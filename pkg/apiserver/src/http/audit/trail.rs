@@ -60,6 +60,8 @@ struct AuditDetails {
     impersonator: Option<User>,
     object: Option<ObjectRef>,
     reason: Option<String>,
+    /// Annotations of admission, which runs after authorization.
+    admission: Vec<(String, String)>,
     /// Whether to log failures only.
     quiet: bool,
     /// Whether the request acts although it is a GET.
@@ -102,6 +104,10 @@ impl AuditTrail {
 
     pub(crate) fn set_reason(&self, reason: &str) {
         self.with(|seen| seen.reason = Some(reason.to_string()));
+    }
+
+    pub(crate) fn set_admission(&self, annotations: Vec<(String, String)>) {
+        self.with(|seen| seen.admission = annotations);
     }
 
     pub(crate) fn set_object(&self, verb: &str, object: ObjectRef, quiet: bool) {
@@ -184,9 +190,13 @@ impl Record {
         if let Some(object) = &seen.object {
             event["objectRef"] = object.to_value(refusal);
         }
+        let is_forbidden = matches!(code, 401 | 403) && seen.admission.is_empty();
         let mut annotations = json!({
-            "authorization.k8s.io/decision": if matches!(code, 401 | 403) { "forbid" } else { "allow" },
+            "authorization.k8s.io/decision": if is_forbidden { "forbid" } else { "allow" },
         });
+        for (key, value) in &seen.admission {
+            annotations[key] = value.as_str().into();
+        }
         if let Some(reason) = &seen.reason {
             annotations["svcnet.io/reason"] = reason.as_str().into();
         }

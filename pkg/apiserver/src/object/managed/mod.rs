@@ -24,8 +24,10 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
-use svcnet_api::schema::SchemaNode;
+use svcnet_api::schema::{self, SchemaNode};
 use svcnet_api::{ApiError, Kind, Reason};
 
 use self::owners::{Conflict, ManagedFieldsEntry, Manager, Operation, Owners};
@@ -83,6 +85,7 @@ pub(crate) fn empty(kind: &Kind) -> Value {
         "NetworkPolicy" => object["spec"]["podSelector"] = json!({}),
         _ => {}
     }
+    schema::complete(kind, &mut object);
     object
 }
 
@@ -294,18 +297,14 @@ fn forget_ancient(owners: &mut Owners) {
     let mut count = updaters.len();
     // RFC 3339 timestamps in UTC sort as text.
     updaters.sort();
-    let mut firsts: Vec<Manager> = Vec::new();
+    let mut firsts: BTreeMap<String, Manager> = BTreeMap::new();
     for (time, manager) in updaters {
         if count <= UPDATERS_MAX {
             return;
         }
         let bucket = Manager::new(ANCIENT, Operation::Update, &manager.api_version, "");
-        let Some(first) = firsts
-            .iter()
-            .find(|f| f.api_version == manager.api_version)
-            .cloned()
-        else {
-            firsts.push(manager);
+        let Some(first) = firsts.get(&manager.api_version).cloned() else {
+            firsts.insert(manager.api_version.clone(), manager);
             continue;
         };
         if !owners.0.contains_key(&bucket)
@@ -314,7 +313,7 @@ fn forget_ancient(owners: &mut Owners) {
             owners.0.insert(bucket.clone(), owned);
         }
         if let (Some(old), Some(all)) = (owners.0.remove(&manager), owners.0.get_mut(&bucket)) {
-            all.fields = all.fields.union(&old.fields);
+            all.fields.add_all(&old.fields);
             all.time = time;
             count -= 1;
         }

@@ -142,8 +142,11 @@ impl Owners {
 
     /// All fields that have an owner.
     pub(crate) fn fields(&self) -> Set {
-        let all = self.0.values();
-        all.fold(Set::default(), |fields, owned| fields.union(&owned.fields))
+        let mut all = Set::default();
+        for owned in self.0.values() {
+            all.add_all(&owned.fields);
+        }
+        all
     }
 
     /// Takes fields from all managers but one, and drops managers without fields.

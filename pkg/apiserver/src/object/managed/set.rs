@@ -75,12 +75,16 @@ impl Set {
     #[must_use]
     pub(crate) fn union(&self, other: &Self) -> Self {
         let mut all = self.clone();
-        for (step, theirs) in &other.0 {
-            let node = all.0.entry(step.clone()).or_default();
-            node.member |= theirs.member;
-            node.below = node.below.union(&theirs.below);
-        }
+        all.add_all(other);
         all
+    }
+
+    pub(crate) fn add_all(&mut self, other: &Self) {
+        for (step, theirs) in &other.0 {
+            let node = self.0.entry(step.clone()).or_default();
+            node.member |= theirs.member;
+            node.below.add_all(&theirs.below);
+        }
     }
 
     #[must_use]

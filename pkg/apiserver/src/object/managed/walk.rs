@@ -1,7 +1,7 @@
 //! Finds the fields of a value: scalars, the items of lists with keys, and atomic values, which are owned as a whole
 //! (structured-merge-diff, typed/tofieldset.go, validate.go).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 use svcnet_api::schema::{SchemaNode, Type};
@@ -141,7 +141,7 @@ fn check(value: &Value, schema: Option<SchemaNode>, at: &mut Path, errors: &mut 
 
 fn check_list(items: &[Value], schema: SchemaNode, at: &mut Path, errors: &mut Vec<String>) {
     let associative = matches!(schema.list_type(), Some("set" | "map"));
-    let mut seen = Vec::new();
+    let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let step = if associative {
             match step_to(Some(schema), item) {
@@ -154,12 +154,11 @@ fn check_list(items: &[Value], schema: SchemaNode, at: &mut Path, errors: &mut V
         } else {
             PathElement::Index(i64::try_from(index).unwrap_or_default())
         };
-        if seen.contains(&step) {
+        if !seen.insert(step.clone()) {
             errors.push(format!("{at}: duplicate entries for key {step}"));
             continue;
         }
-        at.within(step.clone(), |at| check(item, schema.items(), at, errors));
-        seen.push(step);
+        at.within(step, |at| check(item, schema.items(), at, errors));
     }
 }
 

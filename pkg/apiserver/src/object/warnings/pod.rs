@@ -29,6 +29,9 @@ const NODE_LABELS: [(&str, &str, &str); 5] = [
     ),
 ];
 
+/// A port is compared with this many earlier ones of the same number. More warnings would not fit into a response.
+const COMPARED_PORTS_MAX: usize = 16;
+
 pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
     let (spec, path) = (&pod["spec"], FieldPath::new("spec"));
     let mut warnings = Vec::new();
@@ -121,7 +124,7 @@ fn ports(containers: &[(FieldPath, &Value)]) -> Vec<String> {
                 ));
             }
             let same = seen.entry((own, protocol)).or_default();
-            for (other_at, other) in same.iter() {
+            for (other_at, other) in same.iter().take(COMPARED_PORTS_MAX) {
                 let (other_ip, other_host) = (text(other, "hostIP"), number(other, "hostPort"));
                 let how = if ip == other_ip && host == other_host {
                     "duplicate"

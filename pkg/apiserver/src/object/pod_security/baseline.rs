@@ -1,0 +1,246 @@
+//! The checks of the level `baseline`, which prevents known privilege escalations.
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+use super::pod::{Pod, Violation, named, plural, quoted, sorted, users};
+
+const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+const SECCOMP_CONTAINER_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
+
+/// The capabilities that container runtimes grant by default, except `NET_RAW`.
+const CAPABILITIES: [&str; 13] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+
+/// Allowed SELinux types, each with the first minor version that allows it.
+const SE_LINUX_TYPES: [(&str, u64); 5] = [
+    ("", 0),
+    ("container_t", 0),
+    ("container_init_t", 0),
+    ("container_kvm_t", 0),
+    ("container_engine_t", 31),
+];
+
+/// Allowed sysctls, each with the first minor version that allows it.
+const SYSCTLS: [(&str, u64); 12] = [
+    ("kernel.shm_rmid_forced", 0),
+    ("net.ipv4.ip_local_port_range", 0),
+    ("net.ipv4.ip_unprivileged_port_start", 0),
+    ("net.ipv4.ping_group_range", 0),
+    ("net.ipv4.tcp_syncookies", 0),
+    ("net.ipv4.ip_local_reserved_ports", 27),
+    ("net.ipv4.tcp_fin_timeout", 29),
+    ("net.ipv4.tcp_keepalive_intvl", 29),
+    ("net.ipv4.tcp_keepalive_probes", 29),
+    ("net.ipv4.tcp_keepalive_time", 29),
+    ("net.ipv4.tcp_rmem", 32),
+    ("net.ipv4.tcp_wmem", 32),
+];
+
+fn allows(table: &[(&str, u64)], value: &str, minor: u64) -> bool {
+    table
+        .iter()
+        .any(|(name, since)| *name == value && minor >= *since)
+}
+
+/// The type of a seccomp or AppArmor profile that is set and does not confine.
+fn unconfined(profile: &Value) -> Option<&str> {
+    let type_ = profile.text("type");
+    (!profile.is_null() && !matches!(type_, "Localhost" | "RuntimeDefault")).then_some(type_)
+}
+
+pub(super) fn app_armor(pod: Pod<'_>) -> Option<Violation> {
+    let owners = pod.owners_with(|context| unconfined(&context["appArmorProfile"]).is_some());
+    let mut owners: Vec<String> = owners.into_iter().collect();
+    let mut values = sorted(
+        pod.contexts()
+            .filter_map(|context| unconfined(&context["appArmorProfile"])),
+    );
+
+    let is_allowed = |value: &str| matches!(value, "" | "runtime/default") || value.starts_with("localhost/");
+    let annotations = pod.metadata.entries("annotations");
+    let annotations =
+        annotations.filter(|(key, value)| key.starts_with(APP_ARMOR_PREFIX) && !is_allowed(value));
+    let annotations = sorted(annotations.map(|(key, value)| format!("{key}={value:?}")));
+    if !annotations.is_empty() {
+        owners.push(plural("annotation", annotations.len()));
+        values.extend(annotations.iter().map(String::as_str));
+    }
+
+    let reason = match values.len() {
+        0 => return None,
+        1 => "forbidden AppArmor profile",
+        _ => "forbidden AppArmor profiles",
+    };
+    let (owners, values) = (owners.join(" and "), quoted(&values));
+    let detail = format!("{owners} must not set AppArmor profile type to {values}");
+    Some(Violation::new(reason, detail))
+}
+
+pub(super) fn capabilities(pod: Pod<'_>) -> Option<Violation> {
+    let detail = pod.forbidden_capabilities(&CAPABILITIES)?;
+    Some(Violation::new("non-default capabilities", detail))
+}
+
+pub(super) fn host_namespaces(pod: Pod<'_>) -> Option<Violation> {
+    let fields = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
+    let set = fields.filter(|field| pod.spec.flag(field));
+    let set: Vec<String> = set.map(|field| format!("{field}=true")).collect();
+    (!set.is_empty()).then(|| Violation::new("host namespaces", set.join(", ")))
+}
+
+pub(super) fn host_path_volumes(pod: Pod<'_>) -> Option<Violation> {
+    let volumes = pod
+        .spec
+        .list("volumes")
+        .iter()
+        .filter(|volume| volume.has("hostPath"));
+    let names: Vec<&str> = volumes.map(|volume| volume.text("name")).collect();
+    (!names.is_empty()).then(|| Violation::new("hostPath volumes", named("volume", &names)))
+}
+
+pub(super) fn host_ports(pod: Pod<'_>) -> Option<Violation> {
+    fn ports_of(container: &Value) -> impl Iterator<Item = i64> {
+        let ports = container.list("ports").iter().map(|port| port.number("hostPort"));
+        ports.filter(|port| *port != 0)
+    }
+
+    let names = pod.container_names(|container| ports_of(container).next().is_some());
+    if names.is_empty() {
+        return None;
+    }
+
+    // Kubernetes sorts them as strings.
+    let ports = sorted(pod.containers().flat_map(ports_of).map(|port| port.to_string()));
+    let (users, noun) = (users("container", &names), plural("hostPort", ports.len()));
+    Some(Violation::new(
+        "hostPort",
+        format!("{users} {noun} {}", ports.join(", ")),
+    ))
+}
+
+/// With `host`, the kubelet would connect to any address on the pod's behalf.
+pub(super) fn probe_hosts(pod: Pod<'_>) -> Option<Violation> {
+    fn hosts_of(container: &Value) -> impl Iterator<Item = &str> {
+        let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|name| &container[name]);
+        let hooks = ["postStart", "preStop"].map(|name| &container["lifecycle"][name]);
+        let handlers = probes.into_iter().chain(hooks);
+        let hosts =
+            handlers.flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| handler[action].text("host")));
+        hosts.filter(|host| !host.is_empty())
+    }
+
+    let names = sorted(pod.container_names(|container| hosts_of(container).next().is_some()));
+    if names.is_empty() {
+        return None;
+    }
+
+    let reason = "probe or lifecycle host";
+    let hosts = named(reason, &sorted(pod.containers().flat_map(hosts_of)));
+    Some(Violation::new(
+        reason,
+        format!("{} {hosts}", users("container", &names)),
+    ))
+}
+
+pub(super) fn privileged(pod: Pod<'_>) -> Option<Violation> {
+    let containers = pod.containers_with(|context| context.flag("privileged"))?;
+    let detail = format!("{containers} must not set securityContext.privileged=true");
+    Some(Violation::new("privileged", detail))
+}
+
+pub(super) fn proc_mount(pod: Pod<'_>) -> Option<Violation> {
+    fn forbidden(context: &Value) -> Option<&str> {
+        context["procMount"].as_str().filter(|mount| *mount != "Default")
+    }
+
+    let containers = pod.containers_with(|context| forbidden(context).is_some())?;
+    let values = quoted(&sorted(pod.contexts().filter_map(forbidden)));
+    let detail = format!("{containers} must not set securityContext.procMount to {values}");
+    Some(Violation::new("procMount", detail))
+}
+
+pub(super) fn se_linux(pod: Pod<'_>, minor: u64) -> Option<Violation> {
+    let is_forbidden = |type_: &str| !allows(&SE_LINUX_TYPES, type_, minor);
+    let sets = |context: &Value, field: &str| !context["seLinuxOptions"].text(field).is_empty();
+    let owners = pod.owners_with(|context| {
+        is_forbidden(context["seLinuxOptions"].text("type")) || sets(context, "user") || sets(context, "role")
+    })?;
+
+    let mut problems = Vec::new();
+    let types = pod
+        .contexts()
+        .map(|context| context["seLinuxOptions"].text("type"));
+    let types = sorted(types.filter(|type_| is_forbidden(type_)));
+    if !types.is_empty() {
+        problems.push(named("type", &types));
+    }
+    for field in ["user", "role"] {
+        if pod.contexts().any(|context| sets(context, field)) {
+            problems.push(format!("{field} may not be set"));
+        }
+    }
+
+    let problems = problems.join("; ");
+    let detail = format!("{owners} set forbidden securityContext.seLinuxOptions: {problems}");
+    Some(Violation::new("seLinuxOptions", detail))
+}
+
+/// Before v1.19, annotations selected seccomp profiles.
+pub(super) fn seccomp_annotations(pod: Pod<'_>) -> Option<Violation> {
+    let of_containers = pod
+        .containers()
+        .map(|container| format!("{SECCOMP_CONTAINER_PREFIX}{}", container.text("name")));
+    let forbidden = of_containers.chain([SECCOMP_POD.to_string()]).filter_map(|key| {
+        let value = pod.metadata["annotations"][&key].as_str()?;
+        let is_allowed =
+            matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/");
+        (!is_allowed).then(|| format!("{key}={value:?}"))
+    });
+
+    let forbidden = sorted(forbidden);
+    let noun = plural("annotation", forbidden.len());
+    (!forbidden.is_empty()).then(|| {
+        Violation::new(
+            "seccompProfile",
+            format!("forbidden {noun} {}", forbidden.join(", ")),
+        )
+    })
+}
+
+pub(super) fn seccomp(pod: Pod<'_>) -> Option<Violation> {
+    let owners = pod.owners_with(|context| unconfined(&context["seccompProfile"]).is_some())?;
+    let types = pod
+        .contexts()
+        .filter_map(|context| unconfined(&context["seccompProfile"]));
+    let types = quoted(&sorted(types));
+    let detail = format!("{owners} must not set securityContext.seccompProfile.type to {types}");
+    Some(Violation::new("seccompProfile", detail))
+}
+
+pub(super) fn sysctls(pod: Pod<'_>, minor: u64) -> Option<Violation> {
+    let sysctls = pod.spec["securityContext"].list("sysctls").iter();
+    let names = sysctls.map(|sysctl| sysctl.text("name"));
+    let forbidden: Vec<&str> = names.filter(|name| !allows(&SYSCTLS, name, minor)).collect();
+    (!forbidden.is_empty()).then(|| Violation::new("forbidden sysctls", forbidden.join(", ")))
+}
+
+pub(super) fn host_process(pod: Pod<'_>) -> Option<Violation> {
+    let owners = pod.owners_with(|context| context["windowsOptions"].flag("hostProcess"))?;
+    let detail = format!("{owners} must not set securityContext.windowsOptions.hostProcess=true");
+    Some(Violation::new("hostProcess", detail))
+}

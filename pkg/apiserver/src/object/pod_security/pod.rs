@@ -1,0 +1,116 @@
+//! The parts of a pod that the checks read, and the phrases that their messages share.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+/// A Pod or a pod template.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pod<'a> {
+    pub(super) metadata: &'a Value,
+    pub(super) spec: &'a Value,
+}
+
+/// A failed check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Violation {
+    pub(super) reason: &'static str,
+    detail: String,
+}
+
+impl<'a> Pod<'a> {
+    pub(super) fn new(object: &'a Value) -> Self {
+        Self {
+            metadata: &object["metadata"],
+            spec: &object["spec"],
+        }
+    }
+
+    pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
+        let lists = ["initContainers", "containers", "ephemeralContainers"];
+        lists.into_iter().flat_map(move |list| self.spec.list(list))
+    }
+
+    /// The security contexts of the pod and of its containers.
+    pub(super) fn contexts(self) -> impl Iterator<Item = &'a Value> {
+        let owners = std::iter::once(self.spec).chain(self.containers());
+        owners.map(|owner| &owner["securityContext"])
+    }
+
+    pub(super) fn container_names(self, is_wrong: impl Fn(&'a Value) -> bool) -> Vec<&'a str> {
+        let wrong = self.containers().filter(|container| is_wrong(container));
+        wrong.map(|container| container.text("name")).collect()
+    }
+
+    /// `containers "a", "b"`: those whose security context is wrong, if there are any.
+    pub(super) fn containers_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
+        let names = self.container_names(|container| is_wrong(&container["securityContext"]));
+        (!names.is_empty()).then(|| named("container", &names))
+    }
+
+    /// `pod and container "a"`: the owners of the wrong security contexts, if there are any.
+    pub(super) fn owners_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
+        let is_pod_wrong = is_wrong(&self.spec["securityContext"]);
+        match (is_pod_wrong, self.containers_with(is_wrong)) {
+            (true, Some(containers)) => Some(format!("pod and {containers}")),
+            (true, None) => Some("pod".to_string()),
+            (false, containers) => containers,
+        }
+    }
+
+    /// `container "a" must not include …`, if a container adds a capability that is not allowed.
+    pub(super) fn forbidden_capabilities(self, allowed: &[&str]) -> Option<String> {
+        let forbidden = |context: &'a Value| {
+            let added = context["capabilities"]
+                .list("add")
+                .iter()
+                .filter_map(Value::as_str);
+            added.filter(|capability| !allowed.contains(capability))
+        };
+
+        let containers = self.containers_with(|context| forbidden(context).next().is_some())?;
+        let capabilities = quoted(&sorted(self.contexts().flat_map(forbidden)));
+        Some(format!(
+            "{containers} must not include {capabilities} in securityContext.capabilities.add"
+        ))
+    }
+}
+
+impl Violation {
+    pub(super) fn new(reason: &'static str, detail: String) -> Self {
+        Self { reason, detail }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.reason, self.detail)
+    }
+}
+
+/// Sorts and removes duplicates.
+pub(super) fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    BTreeSet::from_iter(items).into_iter().collect()
+}
+
+/// `"a", "b"`
+pub(super) fn quoted(names: &[&str]) -> String {
+    format!("\"{}\"", names.join("\", \""))
+}
+
+pub(super) fn plural(noun: &str, count: usize) -> String {
+    format!("{noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// `volume "a"` or `volumes "a", "b"`
+pub(super) fn named(noun: &str, names: &[&str]) -> String {
+    format!("{} {}", plural(noun, names.len()), quoted(names))
+}
+
+/// `volume "a" uses` or `volumes "a", "b" use`
+pub(super) fn users(noun: &str, names: &[&str]) -> String {
+    let verb = if names.len() == 1 { "uses" } else { "use" };
+    format!("{} {verb}", named(noun, names))
+}

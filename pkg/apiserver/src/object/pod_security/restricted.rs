@@ -1,0 +1,101 @@
+//! The checks that the level `restricted` adds to `baseline`.
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+use super::baseline;
+use super::pod::{Pod, Violation, named, sorted, users};
+
+const VOLUME_TYPES: [&str; 9] = [
+    "configMap",
+    "csi",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
+];
+
+pub(super) fn privilege_escalation(pod: Pod<'_>) -> Option<Violation> {
+    let containers = pod.containers_with(|context| context["allowPrivilegeEscalation"] != false)?;
+    let detail = format!("{containers} must set securityContext.allowPrivilegeEscalation=false");
+    Some(Violation::new("allowPrivilegeEscalation != false", detail))
+}
+
+pub(super) fn capabilities(pod: Pod<'_>) -> Option<Violation> {
+    let drops_all = |context: &Value| {
+        context["capabilities"]
+            .list("drop")
+            .iter()
+            .any(|name| name == "ALL")
+    };
+    let mut details = Vec::new();
+    if let Some(containers) = pod.containers_with(|context| !drops_all(context)) {
+        details.push(format!(
+            "{containers} must set securityContext.capabilities.drop=[\"ALL\"]"
+        ));
+    }
+    details.extend(pod.forbidden_capabilities(&["NET_BIND_SERVICE"]));
+
+    (!details.is_empty()).then(|| Violation::new("unrestricted capabilities", details.join("; ")))
+}
+
+pub(super) fn volume_types(pod: Pod<'_>) -> Option<Violation> {
+    let (mut names, mut types) = (Vec::new(), Vec::new());
+    for volume in pod.spec.list("volumes") {
+        let fields = volume
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(field, _)| field.as_str());
+        let mut sources = fields.filter(|field| *field != "name" && volume.has(field));
+        if let Some(type_) = sources.find(|source| !VOLUME_TYPES.contains(source)) {
+            names.push(volume.text("name"));
+            types.push(type_);
+        }
+    }
+    if names.is_empty() {
+        return None;
+    }
+
+    let types = named("restricted volume type", &sorted(types));
+    let detail = format!("{} {types}", users("volume", &names));
+    Some(Violation::new("restricted volume types", detail))
+}
+
+pub(super) fn run_as_non_root(pod: Pod<'_>) -> Option<Violation> {
+    let detail = match pod.owners_with(|context| context["runAsNonRoot"] == false) {
+        Some(owners) => format!("{owners} must not set securityContext.runAsNonRoot=false"),
+        None => {
+            let containers = containers_without(pod, "runAsNonRoot")?;
+            format!("pod or {containers} must set securityContext.runAsNonRoot=true")
+        }
+    };
+    Some(Violation::new("runAsNonRoot != true", detail))
+}
+
+pub(super) fn run_as_user(pod: Pod<'_>) -> Option<Violation> {
+    let owners = pod.owners_with(|context| context["runAsUser"] == 0)?;
+    Some(Violation::new(
+        "runAsUser=0",
+        format!("{owners} must not set runAsUser=0"),
+    ))
+}
+
+pub(super) fn seccomp(pod: Pod<'_>) -> Option<Violation> {
+    baseline::seccomp(pod).or_else(|| {
+        let containers = containers_without(pod, "seccompProfile")?;
+        let detail = format!(
+            "pod or {containers} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
+        );
+        Some(Violation::new("seccompProfile", detail))
+    })
+}
+
+/// The containers that neither set a field of the security context nor inherit it from the pod.
+fn containers_without(pod: Pod<'_>, field: &str) -> Option<String> {
+    let is_inherited = pod.spec["securityContext"].has(field);
+    pod.containers_with(|context| !is_inherited && !context.has(field))
+}

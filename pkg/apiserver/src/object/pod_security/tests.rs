@@ -1,0 +1,111 @@
+use serde_json::json;
+
+use super::*;
+
+fn policy(labels: &[(&str, &str)]) -> Policy {
+    let labels = labels
+        .iter()
+        .map(|(key, value)| (format!("{PREFIX}{key}"), *value));
+    Policy::of(&json!({"metadata": {"labels": Value::from_iter(labels)}}))
+}
+
+fn modes(labels: &[(&str, &str)]) -> String {
+    let Policy {
+        enforce,
+        audit,
+        warn,
+        errors,
+    } = policy(labels);
+    format!("{enforce} {audit} {warn} {}", errors.len())
+}
+
+/// `answers.json` has the answers of kube-apiserver 1.34.3 to each pod, by enforced standard.
+#[test]
+fn denials_are_those_of_kube_apiserver() {
+    let answers: BTreeMap<String, Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
+    for (name, case) in answers {
+        for (standard, denial) in case["denials"].as_object().unwrap() {
+            let (level, version) = standard.split_once(':').unwrap();
+            let policy = policy(&[("enforce", level), ("enforce-version", version)]);
+            let verdict = admit_pod(&policy, &case["pod"]);
+            assert_eq!(
+                verdict.denial.as_deref(),
+                denial.as_str(),
+                "{name} under {standard}"
+            );
+        }
+    }
+}
+
+#[test]
+fn warn_follows_enforce_unless_it_has_a_label() {
+    assert_eq!(
+        modes(&[]),
+        "privileged:latest privileged:latest privileged:latest 0"
+    );
+    let mut labels = vec![("enforce", "baseline"), ("enforce-version", "v1.30")];
+    assert_eq!(
+        modes(&labels),
+        "baseline:v1.30 privileged:latest baseline:v1.30 0"
+    );
+    labels.push(("warn", "privileged"));
+    assert_eq!(
+        modes(&labels),
+        "baseline:v1.30 privileged:latest privileged:latest 0"
+    );
+}
+
+#[test]
+fn invalid_labels_fail_closed_for_enforcement_only() {
+    let labels = [("enforce", "Baseline"), ("audit", "x"), ("warn", "")];
+    assert_eq!(
+        modes(&labels),
+        "restricted:latest privileged:latest privileged:latest 3"
+    );
+    for version in [
+        "",
+        "1.30",
+        "v1.030",
+        "v1.+3",
+        "v1.-1",
+        "v2.0",
+        "v1.30.1",
+        "v1.9999999999999999999",
+    ] {
+        let labels = [("enforce", "baseline"), ("enforce-version", version)];
+        assert_eq!(
+            modes(&labels),
+            "baseline:latest privileged:latest baseline:latest 1",
+            "{version}"
+        );
+    }
+
+    let verdict = admit_pod(
+        &policy(&labels),
+        &json!({"spec": {"containers": [{"name": "c"}]}}),
+    );
+    assert!(verdict.denial.is_some());
+    assert_eq!(verdict.annotations[0].0, "error");
+}
+
+#[test]
+fn a_survey_groups_pods_and_reports_that_it_is_incomplete() {
+    let mut survey = Survey::new(policy(&[("enforce", "baseline")]).enforce);
+    for (name, field) in [
+        ("c", "hostPID"),
+        ("a", "hostIPC"),
+        ("fine", "other"),
+        ("b", "hostPID"),
+    ] {
+        survey.add(&json!({"metadata": {"name": name}, "spec": {field: true}}));
+    }
+
+    assert_eq!(
+        survey.warnings("team", 9),
+        [
+            "new PodSecurity enforce level only checked against the first 4 of 9 existing pods",
+            "existing pods in namespace \"team\" violate the new PodSecurity enforce level \"baseline:latest\"",
+            "a (and 2 other pods): host namespaces",
+        ]
+    );
+}

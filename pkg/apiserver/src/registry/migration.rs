@@ -1,0 +1,62 @@
+//! Adds the fields that Go never omits to objects that earlier releases stored. Reads return the stored bytes, so the server rewrites
+//! such objects once, when it starts. Defaults, generations and templates do not change.
+
+use svcnet_api::registry::stored_kinds;
+use svcnet_api::schema;
+use svcnet_store::{Change, CommitError, Write};
+use tokio::task::JoinSet;
+
+use super::Registry;
+use crate::object;
+
+/// Concurrent writes, which the store syncs together.
+const IN_FLIGHT_MAX: usize = 64;
+
+impl Registry {
+    /// A failure is logged: the remaining objects are completed by their next write, or at the next start.
+    pub(crate) async fn complete_stored(&self) {
+        if let Err(error) = self.rewrite_incomplete().await {
+            tracing::warn!(%error, "cannot migrate the objects of an earlier release");
+        }
+    }
+
+    async fn rewrite_incomplete(&self) -> anyhow::Result<()> {
+        let mut in_flight = JoinSet::new();
+        // Volatile objects are soon rewritten or expire.
+        for kind in stored_kinds().filter(|kind| !kind.volatile) {
+            for entry in self.entries(kind, None) {
+                let mut stored = object::parse(&entry)?;
+                if !schema::complete(kind, &mut stored) {
+                    continue;
+                }
+
+                let [namespace, name] = ["namespace", "name"].map(|field| object::meta_text(&stored, field));
+                let write = Write {
+                    key: self.key(kind, namespace, name),
+                    change: Change::Put(object::template(&stored)),
+                    expect: Some(entry.revision),
+                    guards: Vec::new(),
+                };
+                let store = self.store.clone();
+                in_flight.spawn(async move {
+                    match store.commit_all(vec![write]).await {
+                        // Another server has written the object meanwhile.
+                        Ok(_) | Err(CommitError::Conflict { .. }) => Ok(()),
+                        Err(error) => Err(error),
+                    }
+                });
+
+                if in_flight.len() >= IN_FLIGHT_MAX
+                    && let Some(done) = in_flight.join_next().await
+                {
+                    done??;
+                }
+            }
+        }
+
+        while let Some(done) = in_flight.join_next().await {
+            done??;
+        }
+        Ok(())
+    }
+}

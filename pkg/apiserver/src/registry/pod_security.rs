@@ -1,0 +1,96 @@
+//! Applies Pod Security admission to writes of pods, workloads and namespaces.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use svcnet_api::ApiError;
+use svcnet_api::registry::by_resource;
+
+use super::{Registry, WriteRequest};
+use crate::object;
+use crate::object::pod_security::{self, PREFIX, Policy, Standard, Survey};
+
+/// Limits of the check of existing pods, as in kube-apiserver.
+const SURVEY_PODS_MAX: usize = 3000;
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Admits a valid object. Warnings and audit annotations go to the request's notes, also when the object is denied.
+pub(super) async fn admit(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let kind = request.kind;
+    if (kind.group, kind.plural) == ("", "namespaces") {
+        return admit_namespace(registry, request, old, new).await;
+    }
+
+    let template = pod_security::template_pointer(kind).and_then(|pointer| new.pointer(pointer));
+    let verdict = if kind.binds && old.is_none_or(|old| pod_security::starts_containers(old, new)) {
+        pod_security::admit_pod(&policy(registry, &request.namespace)?, new)
+    } else if let Some(template) = template.filter(|_| request.subresource.is_empty()) {
+        // Templates are never denied, so a workload stays writable if its namespace is missing.
+        let Ok(policy) = policy(registry, &request.namespace) else {
+            return Ok(());
+        };
+        pod_security::admit_template(&policy, template)
+    } else {
+        return Ok(());
+    };
+
+    let annotations = verdict.annotations.into_iter();
+    let annotations = annotations.map(|(key, value)| (format!("{PREFIX}{key}"), value));
+    request
+        .notes
+        .set(verdict.warning.into_iter().collect(), annotations.collect());
+    match verdict.denial {
+        Some(why) => Err(ApiError::forbidden(kind, &request.name, &why)),
+        None => Ok(()),
+    }
+}
+
+fn policy(registry: &Registry, namespace: &str) -> Result<Policy, ApiError> {
+    let entry = by_resource("", "v1", "namespaces").and_then(|kind| registry.get(kind, "", namespace));
+    let entry =
+        entry.ok_or_else(|| ApiError::internal(format!("failed to lookup namespace {namespace:?}")))?;
+    Ok(Policy::of(&object::parse(&entry)?))
+}
+
+async fn admit_namespace(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let (old, new) = (old.map(Policy::of), Policy::of(new));
+    // An update may keep the invalid labels of the stored namespace.
+    if !new.errors.is_empty() && old.as_ref().is_none_or(|old| old.errors != new.errors) {
+        return Err(ApiError::invalid(request.kind, &request.name, &new.errors));
+    }
+
+    if old.is_some_and(|old| new.enforce.may_be_stricter_than(old.enforce)) {
+        let warnings = survey(registry, &request.name, new.enforce).await;
+        request.notes.set(warnings, Vec::new());
+    }
+    Ok(())
+}
+
+/// Warnings about the existing pods that violate a standard. They keep running.
+async fn survey(registry: &Registry, namespace: &str, standard: Standard) -> Vec<String> {
+    let pods = by_resource("", "v1", "pods").map(|kind| registry.entries(kind, Some(namespace)));
+    let pods: Vec<_> = pods.into_iter().flatten().collect();
+
+    let deadline = Instant::now() + SURVEY_TIMEOUT;
+    let mut survey = Survey::new(standard);
+    for entry in pods.iter().take(SURVEY_PODS_MAX) {
+        if let Ok(pod) = object::parse(entry) {
+            survey.add(&pod);
+        }
+        if Instant::now() >= deadline {
+            break;
+        }
+        tokio::task::consume_budget().await;
+    }
+    survey.warnings(namespace, pods.len())
+}

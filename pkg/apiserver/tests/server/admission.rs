@@ -1,0 +1,234 @@
+//! The built-in admission plugins: Pod Security, RuntimeClass and DefaultStorageClass.
+
+use std::sync::Arc;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::harness::{Running, auditing};
+
+const NAMESPACES: &str = "/api/v1/namespaces";
+const TEAM: &str = "/api/v1/namespaces/team";
+const PODS: &str = "/api/v1/namespaces/team/pods";
+
+struct Answer {
+    code: u16,
+    body: Value,
+    warnings: Vec<String>,
+}
+
+async fn send(server: &Running, method: Method, path: &str, body: Value) -> Answer {
+    let media = match method {
+        Method::PATCH => "application/strategic-merge-patch+json",
+        _ => "application/json",
+    };
+    let (code, headers, body) = server
+        .http_full(method, path, &[("content-type", media)], body.to_string())
+        .await;
+
+    let warnings = headers.get_all("warning").iter();
+    let warnings = warnings
+        .map(|header| serde_json::from_slice::<String>(&header.as_bytes()["299 - ".len()..]).unwrap());
+    Answer {
+        code,
+        body: serde_json::from_slice(&body).unwrap(),
+        // Without those about the missing kubelet.
+        warnings: warnings.filter(|warning| !warning.contains("kubelet")).collect(),
+    }
+}
+
+fn team(labels: &[(&str, &str)]) -> Value {
+    let labels = labels
+        .iter()
+        .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), *value));
+    json!({"metadata": {"name": "team", "labels": Value::from_iter(labels)}})
+}
+
+fn pod(name: &str, mut spec: Value) -> Value {
+    spec["containers"] = json!([{"name": "c", "image": "i"}]);
+    json!({"metadata": {"name": name, "labels": {"app": "a"}}, "spec": spec})
+}
+
+#[tokio::test]
+async fn pod_security_enforces_warns_and_audits() {
+    let server = Running::start_as(Arc::new(tempfile::tempdir().unwrap()), auditing).await;
+    let (code, refused) = server.post(NAMESPACES, &team(&[("enforce", "restrictd")])).await;
+    assert_eq!(code, 422, "{refused}");
+    let labels = [
+        ("enforce", "baseline"),
+        ("audit", "restricted"),
+        ("audit-version", "v1.0"),
+    ];
+    assert_eq!(server.post(NAMESPACES, &team(&labels)).await.0, 201);
+
+    let violation = "PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
+    let root = pod("root", json!({"hostPID": true}));
+    let (code, denied) = server.post(PODS, &root).await;
+    let message = format!("pods \"root\" is forbidden: violates {violation}");
+    assert_eq!((code, &denied["message"]), (403, &json!(message)));
+    assert_eq!(server.post(PODS, &pod("plain", json!({}))).await.0, 201);
+
+    for name in ["root", "plain"] {
+        let event = server
+            .audited_soon(name, |event| event["objectRef"]["name"] == name)
+            .await;
+        let annotation = |key: &str| event["annotations"][key].as_str().unwrap();
+        assert_eq!(annotation("authorization.k8s.io/decision"), "allow");
+        assert_eq!(
+            annotation("pod-security.kubernetes.io/enforce-policy"),
+            "baseline:latest"
+        );
+        let violations = annotation("pod-security.kubernetes.io/audit-violations");
+        assert!(
+            violations.starts_with("would violate PodSecurity \"restricted:v1.0\""),
+            "{violations}"
+        );
+    }
+
+    // A workload is accepted with a warning. Its controller's pods are denied.
+    let spec = json!({"selector": {"matchLabels": {"app": "a"}}, "template": root});
+    let path = "/apis/apps/v1/namespaces/team/deployments";
+    let created = send(
+        &server,
+        Method::POST,
+        path,
+        json!({"metadata": {"name": "d"}, "spec": spec}),
+    )
+    .await;
+    assert_eq!(
+        (created.code, created.warnings),
+        (201, vec![format!("would violate {violation}")])
+    );
+
+    let path = format!("{PODS}/plain/ephemeralcontainers");
+    for (privileged, code) in [(true, 403), (false, 200)] {
+        let debugger = json!({"name": "debug", "image": "i", "securityContext": {"privileged": privileged}});
+        let patch = json!({"spec": {"ephemeralContainers": [debugger]}});
+        assert_eq!(send(&server, Method::PATCH, &path, patch).await.code, code);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
+    let server = Running::start().await;
+    assert_eq!(server.post(NAMESPACES, &team(&[])).await.0, 201);
+    assert_eq!(
+        server.post(PODS, &pod("root", json!({"hostPID": true}))).await.0,
+        201
+    );
+
+    let tightened = send(&server, Method::PATCH, TEAM, team(&[("enforce", "baseline")])).await;
+    assert_eq!(
+        tightened.warnings,
+        [
+            "existing pods in namespace \"team\" violate the new PodSecurity enforce level \"baseline:latest\"",
+            "root: host namespaces",
+        ]
+    );
+    let misspelt = send(&server, Method::PATCH, TEAM, team(&[("warn-version", "1.30")])).await;
+    assert_eq!(misspelt.code, 422, "{}", misspelt.body);
+
+    for (subresource, patch, code) in [
+        ("", json!({"metadata": {"labels": {"a": "b"}}}), 200),
+        ("/status", json!({"status": {"phase": "Running"}}), 200),
+        (
+            "",
+            json!({"spec": {"containers": [{"name": "c", "image": "other"}]}}),
+            403,
+        ),
+    ] {
+        let answer = send(
+            &server,
+            Method::PATCH,
+            &format!("{PODS}/root{subresource}"),
+            patch,
+        )
+        .await;
+        assert_eq!(answer.code, code, "{}", answer.body);
+    }
+    assert_eq!(server.delete(&format!("{PODS}/root")).await.0, 200);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_runtime_class_completes_or_rejects_its_pods() {
+    let server = Running::start().await;
+    assert_eq!(server.post(NAMESPACES, &team(&[])).await.0, 201);
+    let (wide, other) = (
+        json!({"key": "box", "operator": "Exists"}),
+        json!({"key": "other", "operator": "Exists"}),
+    );
+    let class = json!({
+        "metadata": {"name": "boxed"}, "handler": "runc", "overhead": {"podFixed": {"cpu": "50m"}},
+        "scheduling": {"nodeSelector": {"box": "yes"}, "tolerations": [wide]},
+    });
+    assert_eq!(
+        server.post("/apis/node.k8s.io/v1/runtimeclasses", &class).await.0,
+        201
+    );
+
+    let narrow = json!({"key": "box", "operator": "Equal", "value": "a"});
+    let spec =
+        json!({"runtimeClassName": "boxed", "nodeSelector": {"a": "b"}, "tolerations": [narrow, other]});
+    let (_, created) = server.post(PODS, &pod("p", spec)).await;
+    assert_eq!(created["spec"]["overhead"], json!({"cpu": "50m"}), "{created}");
+    assert_eq!(created["spec"]["nodeSelector"], json!({"a": "b", "box": "yes"}));
+    assert_eq!(created["spec"]["tolerations"], json!([other, wide]));
+
+    for (spec, why) in [
+        (
+            json!({"runtimeClassName": "absent"}),
+            "RuntimeClass \"absent\" not found",
+        ),
+        (
+            json!({"overhead": {"cpu": "50m"}}),
+            "Overhead set without corresponding RuntimeClass",
+        ),
+        (
+            json!({"runtimeClassName": "boxed", "overhead": {"cpu": "1"}}),
+            "Overhead doesn't match",
+        ),
+        (
+            json!({"runtimeClassName": "boxed", "nodeSelector": {"box": "no"}}),
+            "conflict: runtimeClass",
+        ),
+    ] {
+        let (code, denied) = server.post(PODS, &pod("q", spec)).await;
+        assert!(
+            code == 403 && denied["message"].as_str().unwrap().contains(why),
+            "{denied}"
+        );
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_claim_without_a_class_gets_the_default_class() {
+    let server = Running::start().await;
+    let class_of = async |class: Value| {
+        let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        let path = "/api/v1/namespaces/default/persistentvolumeclaims?dryRun=All";
+        let (code, claim) = server
+            .post(path, &json!({"metadata": {"name": "c"}, "spec": spec}))
+            .await;
+        assert_eq!(code, 201, "{claim}");
+        claim["spec"]["storageClassName"].clone()
+    };
+    assert_eq!(class_of(Value::Null).await, Value::Null);
+
+    let classes = "/apis/storage.k8s.io/v1/storageclasses";
+    for (name, domain) in [
+        ("beta", "storageclass.beta.kubernetes.io"),
+        ("fast", "storageclass.kubernetes.io"),
+    ] {
+        let annotations = json!({format!("{domain}/is-default-class"): "true"});
+        let class =
+            json!({"metadata": {"name": name, "annotations": annotations}, "provisioner": "a.test/p"});
+        assert_eq!(server.post(classes, &class).await.0, 201);
+        assert_eq!(class_of(Value::Null).await, name);
+        assert_eq!(class_of(json!("")).await, "");
+        server.delete(&format!("{classes}/{name}")).await;
+    }
+    server.stop().await;
+}

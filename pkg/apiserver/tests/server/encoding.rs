@@ -1,0 +1,107 @@
+//! Objects have the form in which Go encodes them, also those that an earlier release stored.
+
+use std::sync::Arc;
+
+use http::Method;
+use serde_json::{Value, json};
+use svcnet_api::{Admission, ApiError, Kind, Request, Reservation};
+
+use crate::harness::Running;
+
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+const MERGE: &str = "application/merge-patch+json";
+
+/// Stores Ingresses without a status, as earlier releases did.
+struct EarlierRelease;
+
+impl Admission for EarlierRelease {
+    fn admit(
+        &self,
+        request: &Request<'_>,
+        new: Option<&mut Value>,
+    ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
+        if let Some(Value::Object(fields)) = new.filter(|_| request.kind.kind == "Ingress") {
+            fields.remove("status");
+        }
+        Ok(None)
+    }
+
+    fn restore(&self, _: &'static Kind, _: &Value) {}
+}
+
+fn ingress(name: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}}})
+}
+
+#[tokio::test]
+async fn new_and_stored_ingresses_have_a_status() {
+    let server = Running::start_with(
+        Arc::new(tempfile::tempdir().unwrap()),
+        vec![Arc::new(EarlierRelease)],
+    )
+    .await;
+    let (code, stored) = server.post(INGRESSES, &ingress("old")).await;
+    assert_eq!((code, stored.get("status")), (201, None));
+
+    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let (_, migrated) = server.get(&format!("{INGRESSES}/old")).await;
+    let mut expected = stored;
+    expected["status"] = json!({"loadBalancer": {}});
+    expected["metadata"]["resourceVersion"] = migrated["metadata"]["resourceVersion"].clone();
+    assert_eq!(migrated, expected);
+    assert_eq!(
+        server.post(INGRESSES, &ingress("new")).await.1["status"],
+        expected["status"]
+    );
+
+    // The migration writes each object once.
+    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    assert_eq!(server.get(&format!("{INGRESSES}/old")).await.1, migrated);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn omitting_what_the_server_fills_in_is_not_a_change() {
+    let server = Running::start().await;
+    let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+    let policy = json!({"metadata": {"name": "p"}});
+    let (_, created) = server.post(path, &policy).await;
+
+    assert_eq!(created["spec"]["podSelector"], json!({}), "{created}");
+    assert_eq!(server.put(&format!("{path}/p"), &policy).await.1, created);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn conditions_are_stored_and_refused_as_in_kubernetes() {
+    let server = Running::start().await;
+    let set_condition = async |path: &str, time: Value| {
+        let condition =
+            json!({"type": "Checked", "status": "True", "reason": "Test", "lastTransitionTime": time});
+        let patch = json!({"status": {"conditions": [condition]}});
+        let (code, object) = server
+            .http(Method::PATCH, &format!("{path}/status"), MERGE, patch.to_string())
+            .await;
+        (code, object["status"]["conditions"][0].clone())
+    };
+
+    let service = "/api/v1/namespaces/default/services/kubernetes";
+    let without_time = json!({"type": "Checked", "status": "True", "reason": "Test", "message": ""});
+    assert_eq!(set_condition(service, Value::Null).await, (200, without_time));
+    let (_, in_utc) = set_condition(service, json!("2026-01-01T01:00:00.5+01:00")).await;
+    assert_eq!(in_utc["lastTransitionTime"], "2026-01-01T00:00:00Z");
+    for time in [
+        "2026-01-01 00:00:00Z",
+        "20260101T000000Z",
+        "2026-01-01T00:00:00Z[UTC]",
+        "2026-01-01T00:00Z",
+    ] {
+        assert_eq!(set_condition(service, json!(time)).await.0, 422, "{time}");
+    }
+
+    let classes = "/apis/gateway.networking.k8s.io/v1/gatewayclasses";
+    let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "a.test/c"}});
+    assert_eq!(server.post(classes, &class).await.0, 201);
+    assert_eq!(set_condition(&format!("{classes}/c"), Value::Null).await.0, 422);
+    server.stop().await;
+}
