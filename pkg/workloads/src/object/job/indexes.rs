@@ -21,6 +21,11 @@ impl Indexes {
         indexes
     }
 
+    pub(crate) fn contains(&self, index: i32) -> bool {
+        let nearest = self.0.range(..=index).next_back();
+        nearest.is_some_and(|(_, end)| index < *end)
+    }
+
     pub(crate) fn insert(&mut self, index: i32) {
         self.insert_range(index..index.saturating_add(1));
     }
