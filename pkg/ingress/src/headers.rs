@@ -1,9 +1,11 @@
 //! Headers that svcnet sets and removes in requests and responses.
 
+use std::net::IpAddr;
+
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use crate::defaults::Defaults;
-use crate::request::{Request, Scheme};
+use crate::request::{Request, Scheme, append_forwarded_for, forwarded_chain};
 use crate::routing::RouteMatch;
 use crate::settings::{Cors, HeaderAction, HeaderChange};
 use crate::table::Table;
@@ -84,33 +86,46 @@ pub fn strip_body(headers: &mut HeaderMap) {
     }
 }
 
-/// Renames the forwarding headers that the client sent. Returns the value for `X-Forwarded-For` if it continues the client's.
-fn keep_originals(
-    headers: &mut HeaderMap,
-    request: &Request<'_>,
-    defaults: &Defaults,
-) -> Option<HeaderValue> {
+/// Renames the forwarding headers that the client sent.
+fn keep_originals(headers: &mut HeaderMap) {
     // Most requests have none, which saves four lookups.
-    headers.keys().find(|name| name.as_str().starts_with("x-"))?;
+    if !headers.keys().any(|name| name.as_str().starts_with("x-")) {
+        return;
+    }
+
     // Always replaced, so that clients cannot forge them.
     headers.remove(&ORIGINAL_FORWARDED_FOR);
     headers.remove(&ORIGINAL_FORWARDED_HOST);
     if let Some(original) = headers.remove(&FORWARDED_HOST) {
         headers.insert(ORIGINAL_FORWARDED_HOST, original);
     }
-    let original = headers.remove(&FORWARDED_FOR)?;
-    let continued = defaults.headers.appends_forwarded_for.then(|| {
-        let before = original.to_str().unwrap_or_default();
-        HeaderValue::try_from(format!("{before}, {}", request.client)).ok()
-    });
-    headers.insert(ORIGINAL_FORWARDED_FOR, original);
-    continued.flatten()
+    let original = HeaderValue::try_from(forwarded_chain(headers)).ok();
+    insert(headers, ORIGINAL_FORWARDED_FOR, original);
 }
 
-/// The headers for the backend.
+/// `X-Forwarded-For` under `compute-full-forwarded-for`, which in ingress-nginx has an effect only with `use-forwarded-headers`.
+/// `peer` is the other end of the connection, or the client that the PROXY protocol reports.
+pub(crate) fn full_forwarded_for(request: &Request<'_>, peer: IpAddr, defaults: &Defaults) -> Option<String> {
+    (defaults.headers.appends_forwarded_for && defaults.use_forwarded_headers)
+        .then(|| append_forwarded_for(request.headers, peer))
+}
+
+/// The headers for the backend, for a request that its client sent directly.
 pub fn to_backend(found: &RouteMatch<'_>, request: &Request<'_>, defaults: &Defaults) -> HeaderMap {
+    to_backend_via(found, request, request.client, defaults)
+}
+
+/// The headers for the backend, for a request that arrived from `peer`.
+pub(crate) fn to_backend_via(
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    peer: IpAddr,
+    defaults: &Defaults,
+) -> HeaderMap {
     let mut headers = end_to_end(request.headers, defaults);
-    let forwarded_for = keep_originals(&mut headers, request, defaults);
+    keep_originals(&mut headers);
+    let forwarded_for = full_forwarded_for(request, peer, defaults).and_then(|chain| chain.try_into().ok());
+
     // Most values are constant or already in the request: sharing them is faster than creating text.
     let (scheme, port) = match request.scheme {
         Scheme::Http => ("http", "80"),
@@ -191,7 +206,7 @@ pub fn to_client(
     if let Some(cors) = entry.and_then(|entry| entry.cors.as_ref()) {
         cors.add(headers, request);
     }
-    let tls = request.scheme == Scheme::Https && found.host.is_some_and(|host| host.tls);
+    let tls = request.scheme == Scheme::Https && found.has_tls(table, request);
     if let Some(hsts) = table.defaults.hsts.header().filter(|_| tls) {
         headers.insert(header::STRICT_TRANSPORT_SECURITY, hsts);
     }

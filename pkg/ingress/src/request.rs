@@ -117,6 +117,26 @@ impl<'a> Request<'a> {
     }
 }
 
+/// All lines of `X-Forwarded-For` as one list. Lines with other than ASCII text are not addresses, and are left out.
+pub(crate) fn forwarded_chain(headers: &HeaderMap) -> String {
+    let lines = headers
+        .get_all("x-forwarded-for")
+        .into_iter()
+        .filter_map(|line| line.to_str().ok());
+    lines
+        .filter(|line| !line.is_empty())
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// The received `X-Forwarded-For` with one more address.
+pub(crate) fn append_forwarded_for(headers: &HeaderMap, address: IpAddr) -> String {
+    match forwarded_chain(headers) {
+        chain if chain.is_empty() => address.to_string(),
+        chain => format!("{chain}, {address}"),
+    }
+}
+
 /// User and password for basic authentication.
 pub(crate) fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     let (scheme, encoded) = headers

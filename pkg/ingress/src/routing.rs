@@ -300,13 +300,21 @@ impl<'t> RouteMatch<'t> {
             .or_else(|| refuse(Scheme::Http).filter(|_| !self.route.stays_http))
     }
 
+    /// Whether an Ingress configures TLS for the host: its own, or one for the wildcard above it.
+    pub(crate) fn has_tls(&self, table: &Table, request: &Request<'_>) -> bool {
+        self.host
+            .is_some_and(|host| host.tls || table.has_wildcard_tls(request))
+    }
+
     fn https_redirect(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
         let (settings, defaults) = (&self.route.settings, &table.defaults);
-        let tls = self.host.is_some_and(|host| host.tls);
+        if request.scheme != Scheme::Http || self.route.stays_http {
+            return None;
+        }
+
         let wanted = settings.force_ssl_redirect.unwrap_or(defaults.force_ssl_redirect)
-            || tls && settings.ssl_redirect.unwrap_or(defaults.ssl_redirect);
-        let applies = wanted && request.scheme == Scheme::Http && !self.route.stays_http;
-        applies.then(|| {
+            || settings.ssl_redirect.unwrap_or(defaults.ssl_redirect) && self.has_tls(table, request);
+        wanted.then(|| {
             let location = format!("https://{}{}", without_port(request.public_host()), request.uri);
             Answer::redirect(defaults.redirect_status, location, Reason::HttpsRedirect)
         })

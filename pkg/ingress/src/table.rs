@@ -20,6 +20,7 @@ use crate::client_auth::ClientAuth;
 use crate::defaults::Defaults;
 use crate::entrance::Entrance;
 use crate::path::PathMatch;
+use crate::request::Request;
 use crate::rules::{Access, Guards};
 use crate::settings::{BackendProtocol, ExternalAuth, Settings};
 use crate::template::Template;
@@ -272,6 +273,17 @@ impl Table {
                     .filter(|_| !self.is_closer(name, &listener.hostname))
             }
         }
+    }
+
+    /// Whether an Ingress serves the wildcard above a request's host with a wildcard certificate. As in ingress-nginx, a wildcard
+    /// in a certificate alone is not enough.
+    pub(crate) fn has_wildcard_tls(&self, request: &Request<'_>) -> bool {
+        // The first check saves two allocations per request on a cluster without TLS.
+        !self.certificates.is_empty()
+            && wildcard(&request.host_name()).is_some_and(|name| {
+                self.certificates.contains_key(&name)
+                    && matches!(self.names.get(&name), Some(Name::Serves(host)) if host.tls)
+            })
     }
 
     /// Whether clients of a host are requested to send a certificate.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::regex::Captures;
-use crate::request::{Request, credentials, escape};
+use crate::request::{Request, append_forwarded_for, credentials, escape};
 use crate::table::{Backend, Route};
 use crate::template::{Variable, Variables};
 use crate::{client_auth, path};
@@ -45,10 +45,7 @@ impl Variables for Matched<'_> {
             Variable::ClientCertificate => client_auth::certificate(request).into(),
             Variable::ClientSubject => client_auth::names_of(request).0.into(),
             Variable::ClientIssuer => client_auth::names_of(request).1.into(),
-            Variable::ForwardedFor => match request.header("x-forwarded-for") {
-                Some(before) => format!("{before}, {}", request.client).into(),
-                None => request.client.to_string().into(),
-            },
+            Variable::ForwardedFor => append_forwarded_for(request.headers, request.client).into(),
             Variable::Namespace => self.of_route(|route| route.ingress.namespace.clone()),
             Variable::IngressName => self.of_route(|route| route.ingress.name.clone()),
             Variable::ServiceName => self.of_route(|route| route.backend.service.name.clone()),

@@ -1,5 +1,7 @@
 //! Authorizes clients by source address, password, or an authentication service.
 
+use std::net::IpAddr;
+
 use http::{HeaderValue, StatusCode, header};
 
 use super::Worker;
@@ -16,6 +18,7 @@ impl Worker {
         table: &Table,
         found: &RouteMatch<'_>,
         request: &Request<'_>,
+        peer: IpAddr,
     ) -> Result<AuthGrant, Answer> {
         let (route, settings) = (found.route, &found.route.settings);
         let mut refusals = AuthResponse::default();
@@ -38,7 +41,7 @@ impl Worker {
         }
         if let Some(service) = &route.auth_service {
             // Boxed, because few requests need it: keeps the future small.
-            match Box::pin(self.ask(service, found, request, &table.defaults)).await {
+            match Box::pin(self.ask(service, found, request, peer, &table.defaults)).await {
                 Ok(granted) => return Ok(granted),
                 Err(answer) => refusals.add(answer, settings)?,
             }

@@ -1,5 +1,6 @@
 //! `custom-http-errors`: the default backend responds instead of errors. Headers describe the error to it.
 
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -22,10 +23,11 @@ impl Worker {
         table: &Table,
         found: &RouteMatch<'_>,
         request: &Request<'_>,
+        peer: IpAddr,
         backend: &Backend,
         status: StatusCode,
     ) -> Option<Response<Body>> {
-        let mut headers = headers::to_backend(found, request, &table.defaults);
+        let mut headers = headers::to_backend_via(found, request, peer, &table.defaults);
         headers::strip_body(&mut headers);
         describe(&mut headers, found, request, status);
         let head = Head {

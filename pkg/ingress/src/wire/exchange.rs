@@ -55,7 +55,7 @@ impl Worker {
             .unwrap_or(table.defaults.body_max);
         let upload = Upload::new(incoming, body_max, table.defaults.client_timeouts.body);
         let progress = upload.progress().clone();
-        let mut trace = Trace::new(started);
+        let mut trace = Trace::new(started, connection.client);
         let handled = match &found {
             Ok(found) => {
                 let handled = self
@@ -68,7 +68,8 @@ impl Worker {
                 match found.error_backend(&table, status, own) {
                     // Boxed, because few requests need it: keeps the future small.
                     Some(backend) => {
-                        let page = Box::pin(self.error_page(&table, found, &request, backend, status));
+                        let page =
+                            Box::pin(self.error_page(&table, found, &request, trace.peer, backend, status));
                         page.await.map_or(handled, Ok)
                     }
                     None => handled,
@@ -123,7 +124,7 @@ impl Worker {
         trace.backend = Some(chosen.backend);
         trace.is_canary = chosen.canary.is_some();
 
-        let mut headers = headers::to_backend(found, request, defaults);
+        let mut headers = headers::to_backend_via(found, request, trace.peer, defaults);
         if chosen.stands_in {
             error_page::describe(&mut headers, found, request, StatusCode::SERVICE_UNAVAILABLE);
         }
@@ -210,7 +211,7 @@ impl Worker {
         if route.is_open() {
             return Ok(AuthGrant::default());
         }
-        Box::pin(self.authorize(table, found, request)).await
+        Box::pin(self.authorize(table, found, request, trace.peer)).await
     }
 }
 

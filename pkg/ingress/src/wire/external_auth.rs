@@ -1,5 +1,6 @@
 //! `auth-url`: another service authorizes requests.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::body::{Source, Upload};
 use super::forward::{Head, Route};
 use super::target::Target;
 use crate::defaults::Defaults;
-use crate::headers::{change, end_to_end, strip_body};
+use crate::headers::{change, end_to_end, full_forwarded_for, strip_body};
 use crate::request::{Request, escape};
 use crate::routing::{Answer, Reason, RouteMatch};
 use crate::settings::ExternalAuth;
@@ -46,13 +47,14 @@ impl Worker {
         service: &Arc<AuthService>,
         found: &RouteMatch<'_>,
         request: &Request<'_>,
+        peer: IpAddr,
         defaults: &Defaults,
     ) -> Result<AuthGrant, Answer> {
         let auth = &service.settings;
         let url = found.render(&service.url, request);
         let target = Target::of(&url);
         let call = target.and_then(|target| {
-            let head = head(&target, auth, found, request, defaults)?;
+            let head = head(&target, auth, found, request, peer, defaults)?;
             Some((target, head))
         });
         let Some((target, head)) = call else {
@@ -182,6 +184,7 @@ fn head(
     auth: &ExternalAuth,
     found: &RouteMatch<'_>,
     request: &Request<'_>,
+    peer: IpAddr,
     defaults: &Defaults,
 ) -> Option<Head> {
     let mut headers = end_to_end(request.headers, defaults);
@@ -200,7 +203,12 @@ fn head(
     add(&mut headers, "x-original-method", request.method.as_str())?;
     add(&mut headers, "x-sent-from", "nginx-ingress-controller")?;
     add(&mut headers, "x-real-ip", &client)?;
-    add(&mut headers, "x-forwarded-for", &client)?;
+    let forwarded_for = full_forwarded_for(request, peer, defaults);
+    add(
+        &mut headers,
+        "x-forwarded-for",
+        forwarded_for.as_ref().unwrap_or(&client),
+    )?;
     add(&mut headers, "x-auth-request-redirect", &redirect)?;
     add(&mut headers, "x-request-id", request.id)?;
     change(

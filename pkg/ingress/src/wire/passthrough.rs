@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::server::TlsStream;
 
 use super::balance::{self, Order};
-use super::{Worker, outbound, upgrade};
+use super::{Worker, outbound, tls, upgrade};
 use crate::entrance::Entrance;
 use crate::table::routes::pick;
 use crate::table::{Backend, Endpoints};
@@ -146,7 +146,7 @@ async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
         match acceptor.accept() {
             Ok(None) => {}
             Ok(Some(accepted)) => {
-                return Ok(accepted.client_hello().server_name().map(str::to_ascii_lowercase));
+                return Ok(tls::requested_name(&accepted.client_hello()));
             }
             // The TLS server reports the error to the client.
             Err(_) => return Ok(None),

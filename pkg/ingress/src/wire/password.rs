@@ -53,10 +53,14 @@ impl Passwords {
         if verified().contains(&pair) {
             return true;
         }
-        let Ok(_permit) = self.hashing.acquire().await else {
+        let Ok(permit) = self.hashing.clone().acquire_owned().await else {
             return false;
         };
-        let matches = tokio::task::spawn_blocking(move || matches(&password, &hash));
+        // The hash continues if its request is cancelled, so it owns the permit.
+        let matches = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            matches(&password, &hash)
+        });
         let matches = matches.await.unwrap_or(false);
         if matches {
             let mut verified = verified();
@@ -174,6 +178,34 @@ mod tests {
             assert!(!matches("", hash), "{hash}");
         }
         assert!(!matches("secret", "") && !matches("secret", "{SSHA}AAAA") && !matches("secret", "$apr1$"));
+    }
+
+    #[test]
+    fn a_cancelled_request_holds_its_permit_until_the_hash_is_done() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            // Hashes queue behind this task.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            let passwords = Passwords::new();
+            let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
+            let pair = format!("Basic {}", STANDARD.encode("u:wrong"));
+            let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, pair.parse().unwrap())]);
+
+            for _ in 0..HASHED_AT_ONCE {
+                assert_eq!(
+                    futures::FutureExt::now_or_never(passwords.verify(&headers, &users)),
+                    None
+                );
+            }
+            assert_eq!(passwords.hashing.available_permits(), 0);
+
+            drop(release);
+            assert!(!passwords.verify(&headers, &users).await);
+        });
     }
 
     #[tokio::test]

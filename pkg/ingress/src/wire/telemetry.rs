@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -79,6 +79,8 @@ pub(super) struct Line {
 /// The outcome of a request.
 pub(super) struct Trace<'t> {
     pub(super) started: Instant,
+    /// The other end of the connection. Behind a trusted proxy, it differs from the request's client.
+    pub(super) peer: IpAddr,
     pub(super) backend: Option<&'t Arc<Backend>>,
     pub(super) is_canary: bool,
     pub(super) endpoint: Option<SocketAddr>,
@@ -92,9 +94,10 @@ pub(super) struct Trace<'t> {
 pub struct AccessLog(broadcast::Sender<Arc<Entry>>);
 
 impl Trace<'_> {
-    pub(super) fn new(started: Instant) -> Self {
+    pub(super) fn new(started: Instant, peer: IpAddr) -> Self {
         Self {
             started,
+            peer,
             backend: None,
             is_canary: false,
             endpoint: None,

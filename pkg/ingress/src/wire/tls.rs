@@ -72,7 +72,7 @@ impl Worker {
         entrance: Entrance,
     ) -> io::Result<(TlsStream<TcpStream>, Handshake)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        let name = start.client_hello().server_name().map(str::to_ascii_lowercase);
+        let name = requested_name(&start.client_hello());
         let config = self
             .tls_config(entrance, name.as_deref())
             .map_err(io::Error::other)?;
@@ -115,6 +115,11 @@ impl Worker {
         }
         Ok(config)
     }
+}
+
+/// The server name in the form of hosts in the table: in lower case, and without a trailing dot.
+pub(super) fn requested_name(hello: &ClientHello<'_>) -> Option<String> {
+    Some(hello.server_name()?.trim_end_matches('.').to_ascii_lowercase())
 }
 
 /// With a verifier, clients are asked for a certificate.

@@ -44,7 +44,8 @@ fn config_maps_have_headers_for_all_ingresses() {
     for (name, wanted) in [
         ("x-in", "w.test"),
         ("x-original-uri", "/x?y"),
-        ("x-forwarded-for", "1.1.1.1, 192.0.2.7"),
+        // Without use-forwarded-headers, compute-full-forwarded-for has no effect.
+        ("x-forwarded-for", "192.0.2.7"),
         ("x-original-forwarded-for", "1.1.1.1"),
     ] {
         assert_eq!(headers[name], wanted, "{name}");
@@ -131,6 +132,29 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
         assert_lines(
             &get(443).body,
             &["a", "x-forwarded-proto: https", "x-forwarded-port: 443"],
+        );
+    });
+}
+
+#[test]
+fn the_full_forwarded_for_ends_with_the_peer() {
+    world(|w| {
+        let options = [
+            ("use-forwarded-headers", "true"),
+            ("compute-full-forwarded-for", "true"),
+        ];
+        w.cluster.config_map(CONTROLLER, &options);
+        w.serve(&[]);
+        assert_lines(&w.send("GET /", "").body, &["x-forwarded-for: 127.0.0.1"]);
+
+        let two_lines = "X-Forwarded-For: 192.0.2.9\r\nX-Forwarded-For: 192.0.2.10\r\n";
+        assert_lines(
+            &w.send("GET /", two_lines).body,
+            &[
+                "x-forwarded-for: 192.0.2.9, 192.0.2.10, 127.0.0.1",
+                "x-original-forwarded-for: 192.0.2.9, 192.0.2.10",
+                "x-real-ip: 192.0.2.9",
+            ],
         );
     });
 }

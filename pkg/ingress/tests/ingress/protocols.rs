@@ -99,6 +99,54 @@ fn certificates_are_chosen_by_name_and_renewed_at_once() {
 }
 
 #[test]
+fn a_wildcard_ingress_gives_tls_to_the_hosts_of_other_ingresses() {
+    world(|w| {
+        let (_, certificate, key) = crate::world::signed("*.shops.test");
+        w.cluster
+            .secret("shops", &[("tls.crt", &certificate), ("tls.key", &key)]);
+        let tls = json!({"tls": [{"hosts": ["*.shops.test"], "secretName": "shops"}]});
+        w.cluster
+            .ingress_with("all", &[], &["*.shops.test Prefix / a"], tls);
+        w.cluster.ingress(
+            "hats",
+            &[],
+            &["hats.shops.test Prefix / a", "a.b.shops.test Prefix / a"],
+        );
+        w.cluster.ingress(
+            "plain",
+            &[("ssl-redirect", "false")],
+            &["plain.shops.test Prefix / a"],
+        );
+        w.apply();
+
+        let urls = [
+            "http://hats.shops.test/",
+            "http://a.b.shops.test/",
+            "http://plain.shops.test/",
+        ];
+        assert_eq!(w.cluster.get(&urls), "308:https://hats.shops.test/ a a");
+        assert!(
+            w.curl(&["-i", "https://hats.shops.test/"])
+                .contains("strict-transport-security")
+        );
+
+        // curl and rustls remove a trailing dot from the server name.
+        let shown = std::process::Command::new("openssl")
+            .args([
+                "s_client",
+                "-servername",
+                "hats.shops.test.",
+                "-connect",
+                &w.https.to_string(),
+            ])
+            .stdin(std::process::Stdio::null())
+            .output();
+        let shown = String::from_utf8(shown.unwrap().stdout).unwrap();
+        assert!(shown.contains(&certificate), "{shown}");
+    });
+}
+
+#[test]
 fn http_2_needs_no_tls() {
     world(|w| {
         w.serve(&[]);
