@@ -45,7 +45,7 @@ const AGENT: [(&[Role], Permission); 30] = [
     (ALL, right("", &["nodes"], &[], WATCH)),
     // The conditions PodNetworkReady and ProxyMode.
     (ALL, right("", &["nodes/status"], &[], &["patch"])),
-    (&[Proxy, Dns, Announcer, Ingress], right("", &["services"], &[], WATCH)),
+    (&[Overlay, Proxy, Dns, Announcer, Ingress], right("", &["services"], &[], WATCH)),
     // The proxy is ready when this address leads to the API server.
     (&[Proxy], right("", &["services"], &["kubernetes"], &["get"])),
     (&[Proxy, Dns, Announcer, Ingress], right("discovery.k8s.io", &["endpointslices"], &[], WATCH)),

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context as _;
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::jiff::Timestamp;
 use svcnet_api::flannel::WireguardAnnouncement;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::VXLAN_NAME;
 use svcnet_api::wireguard::{ANNOTATION, ANNOTATION_REPLACE_KEY, Announcement, PublicKey};
 use svcnet_netlink::Rtnl;
-use svcnet_netlink::nft::{self, Ruleset};
+use svcnet_netlink::nft::{self, Batch, Family, Ruleset};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Device;
-use svcnet_runtime::{Change, Context, Index, resolve};
+use svcnet_runtime::{Change, Context, Index, Scope, resolve};
 use svcnet_wireguard::{Devices, Handle};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::desired::{Desired, States, desired, may_leave, observations};
@@ -30,6 +30,7 @@ use super::keys::Keys;
 use super::peer_state::{Carrier, PeerState};
 use super::prober::Prober;
 use super::view::{Cluster, Host, Member};
+use super::vpn_access::{Frontend, VpnAccess};
 use super::{Channel, Settings, Tunnels, apply, endpoints, plan, rules};
 use crate::desired::{Facts, routable, service_ranges};
 use crate::observe::on_link_net;
@@ -54,6 +55,11 @@ pub(crate) struct Mesh {
     name: String,
     client: kube::Client,
     members: Index<Member>,
+    service_changes: mpsc::Receiver<Change<Service>>,
+    /// The ports of each Service, which VPN clients may reach.
+    frontends: Index<Vec<Frontend>>,
+    /// What this process last wrote to the sets of its tables.
+    vpn_access: VpnAccess,
     states: States,
     keys: Keys,
     devices: Devices,
@@ -114,6 +120,9 @@ impl Mesh {
             name: ctx.node_name.clone(),
             client: ctx.client.clone(),
             members: Index::default(),
+            service_changes: ctx.informers.subscribe(Scope::default()),
+            frontends: Index::default(),
+            vpn_access: VpnAccess::default(),
             states: States::new(),
             keys: Keys::new(&ctx.data_dir),
             devices: Devices::new(&ctx.run_dir),
@@ -176,12 +185,8 @@ impl Mesh {
             &services,
             !desired.tunnels.needs_vxlan,
         );
-        for ruleset in &rulesets {
-            kernel
-                .nft
-                .ensure(ruleset)
-                .context("nftables rules of WireGuard")?;
-        }
+        self.apply_rules(&cluster, &desired, &rulesets, &mut kernel.nft)
+            .context("nftables rules of WireGuard")?;
         self.apply(&cluster, &desired, &mut kernel.rt).await?;
         for (name, state) in &mut self.states {
             state.carrier = desired.carriers.get(name).copied();
@@ -201,6 +206,38 @@ impl Mesh {
             .send_from(overlay.facts, overlay.config.verify_every);
         self.path_mtu.set_targets(self.path_mtu_targets());
         Ok(Some(tunnels))
+    }
+
+    /// Replaces the tables that differ, each with the elements of its sets, in one transaction: VPN clients are never unfiltered.
+    fn apply_rules(
+        &mut self,
+        cluster: &Cluster,
+        desired: &Desired,
+        rulesets: &[Ruleset],
+        nft: &mut nft::Socket,
+    ) -> Result<(), nft::Error> {
+        let access = if desired.tunnels.clients.is_empty() {
+            VpnAccess::default()
+        } else {
+            let frontends = self.frontends.iter().flat_map(|(_, frontends)| frontends);
+            VpnAccess::of(cluster, frontends.copied())
+        };
+        // After a restart, the elements of the previous process stay until the Services are listed.
+        let has_changed = access != self.vpn_access && self.frontends.is_synced();
+
+        let mut batch = Batch::new();
+        for (ruleset, pods) in rulesets.iter().zip(&cluster.own.pod_cidrs) {
+            if has_changed || !ruleset.holds(nft, |_| false)? {
+                batch.remove_table(ruleset.table());
+                ruleset.create(&mut batch);
+                access.add_elements(&mut batch, ruleset, Family::of(pods.gateway()));
+            }
+        }
+        if !batch.is_empty() {
+            nft.commit(batch)?;
+            self.vpn_access = access;
+        }
+        Ok(())
     }
 
     /// Reads this host, and adds a state for each new peer.

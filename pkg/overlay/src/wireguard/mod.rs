@@ -33,6 +33,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 mod view;
+mod vpn_access;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

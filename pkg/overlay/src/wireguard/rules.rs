@@ -5,7 +5,8 @@
 //! - Other nodes reach this node's ports from addresses of their pod networks, which the proxy leaves alone. If a node port leads away
 //!   from this node, replies must return through it, so such connections are translated here.
 //! - Routes end with their link, as when a process in user space is replaced. Packets for pods must then not follow the default route.
-//! - VPN clients reach pods and Services, but neither the node's own ports, nor its networks, nor each other.
+//! - VPN clients reach pods and Services, but neither the ports of nodes, nor their networks, nor each other
+//!   ([`vpn_access`](super::vpn_access)).
 
 use std::net::IpAddr;
 
@@ -14,6 +15,7 @@ use svcnet_api::types::{CidrList, PodCidr};
 use svcnet_api::wellknown::{RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, PRIORITY_SRCNAT, Rule, Ruleset, Table};
 
+use super::vpn_access::restrict_clients;
 use crate::desired::vxlan_address;
 
 pub const TABLE: &str = "svcnet-wireguard";
@@ -113,41 +115,5 @@ fn require_encryption(ruleset: Ruleset, own: IpNet, all: IpNet) -> Ruleset {
     let ruleset = ruleset
         .chain(Chain::base(LEAVING, ChainKind::Filter, Hook::Postrouting, 0))
         .chain(Chain::regular(TO_PODS));
-    rules.into_iter().fold(ruleset, Ruleset::rule)
-}
-
-fn restrict_clients(ruleset: Ruleset, pods: IpNet, services: &[IpNet]) -> Ruleset {
-    const CLIENTS: &str = "vpn";
-    let rule = || Rule::new(CLIENTS);
-    let mut rules = vec![
-        Rule::new("forward")
-            .in_link(VPN_NAME)
-            .out_link(VPN_NAME)
-            .drop()
-            .comment("between VPN clients"),
-        Rule::new("forward")
-            .in_link(VPN_NAME)
-            .daddr(pods)
-            .accept()
-            .comment("from VPN clients to pods"),
-        Rule::new("forward")
-            .in_link(VPN_NAME)
-            .goto(CLIENTS)
-            .comment("from VPN clients"),
-        Rule::new("input")
-            .in_link(VPN_NAME)
-            .goto(CLIENTS)
-            .comment("from VPN clients"),
-        rule().ct_reply().accept().comment("replies"),
-    ];
-    let services = services
-        .iter()
-        .filter(|net| net.addr().is_ipv6() == pods.addr().is_ipv6());
-    rules.extend(services.map(|net| rule().original_daddr(*net).accept().comment("Services and DNS")));
-    rules.push(rule().counter().drop().comment("outside the cluster"));
-    let ruleset = ruleset
-        .chain(Chain::base("forward", ChainKind::Filter, Hook::Forward, 0))
-        .chain(Chain::base("input", ChainKind::Filter, Hook::Input, 0))
-        .chain(Chain::regular(CLIENTS));
     rules.into_iter().fold(ruleset, Ruleset::rule)
 }

@@ -1,13 +1,20 @@
 //! wireguard-go and `wg` at the other end: as a laptop, and as a node with flannel.
 
 use std::io::Write as _;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::json;
+use svcnet_api::types::PodCidr;
 use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
 
 use crate::stream::assert_transfer;
 use crate::{SERVICE_ADDRESS, WIREGUARD, path, reaches, shell, start_pods, status, status_says, svcnet_on};
+
+/// A port on which a program of the host listens at all addresses, as sshd does.
+const HOST_PORT: u16 = 2222;
 
 /// Starts wireguard-go on the lab's client. It ends with the lab.
 fn start_device(lab: &Lab, purpose: &str) -> String {
@@ -116,11 +123,6 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
         lab.exec("client", &["curl", "-sk", "-m", "1", "--noproxy", "*", url])
             .ok
     };
-    let own_port = format!(
-        "http://{}:10256/healthz",
-        lab.pod_ip("web1").rsplit_once('.').unwrap().0.to_string() + ".1"
-    );
-    assert!(lab.curl("web1", &own_port).ok && !answers(&own_port));
 
     let policy = |from: &str| {
         lab.apply(&format!(
@@ -157,6 +159,83 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     until("the VPN's port is closed", || {
         (!shell(&lab, "n1", "ss -uln").contains(":51822")).then_some(())
     });
+}
+
+/// In userspace and IPVS mode, every ClusterIP is an address of the relay. The cluster DNS address always is.
+#[test]
+fn a_laptop_reaches_no_port_of_a_node() {
+    let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "2", "--dual-stack"]].concat());
+    start_pods(&lab, 2);
+    let config = svcnet_on(&lab, "n1", &["vpn", "add", "anna", "-o", "config"]);
+    connect(&lab, &start_device(&lab, "ports"), config.text());
+    // Created after the client, so that the relay must follow the change.
+    lab.apply(
+        "apiVersion: v1\nkind: Service\nmetadata: {name: both}\n\
+         spec: {ipFamilyPolicy: RequireDualStack, selector: {app: web}, ports: [{port: 80}]}\n",
+    );
+    let values = |object: &str, path: &str| -> Vec<String> {
+        let text = lab.value(object, path).unwrap();
+        text.split(' ').map(str::to_string).collect()
+    };
+    let cluster_ips = values("service/both", "{.spec.clusterIPs[*]}");
+
+    // Each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast address, which accepts no TCP.
+    let mut of_nodes = vec!["10.96.0.10".to_string()];
+    for cidr in values("nodes", "{.items[*].spec.podCIDRs[*]}") {
+        let cidr: PodCidr = cidr.parse().unwrap();
+        let tunnel = Some(cidr.net().network()).filter(|address| address.is_ipv4());
+        of_nodes.extend(
+            tunnel
+                .into_iter()
+                .chain([cidr.gateway()])
+                .map(|address| address.to_string()),
+        );
+    }
+    let _listeners = ["n1", "n2"].map(|node| {
+        let netns = NetNs::open(&lab.namespace(node)).unwrap();
+        netns
+            .run(|| TcpListener::bind(("::", HOST_PORT)))
+            .unwrap()
+            .unwrap()
+    });
+    for address in &of_nodes {
+        until(&format!("a pod reaches {address}"), || {
+            accepts(&lab, "web1", address).then_some(())
+        });
+    }
+
+    for mode in [None, Some("userspace")] {
+        if let Some(mode) = mode {
+            lab.set_proxy_mode(mode);
+            until("the relay has switched", || {
+                let table = shell(&lab, "n1", "ss -tln");
+                table.contains("10.96.0.80:80").then_some(())
+            });
+        }
+        for address in &cluster_ips {
+            reaches(&lab, "client", (address, 80), &["web1", "web2"]);
+        }
+        for address in values("pod/web2", "{.status.podIPs[*].ip}") {
+            reaches(&lab, "client", (&address, 80), &["web2"]);
+        }
+        assert_eq!(lab.cluster_ip_of_dns("client", "web"), SERVICE_ADDRESS.0);
+
+        std::thread::scope(|threads| {
+            for address in of_nodes.iter().chain(&cluster_ips) {
+                let lab = &lab;
+                threads
+                    .spawn(move || assert!(!accepts(lab, "client", address), "{address} in mode {mode:?}"));
+            }
+        });
+    }
+}
+
+/// Whether a member can connect to [`HOST_PORT`] of an address.
+fn accepts(lab: &Lab, member: &str, address: &str) -> bool {
+    let to = SocketAddr::new(address.parse().unwrap(), HOST_PORT);
+    let netns = NetNs::open(&lab.namespace(member)).unwrap();
+    let connected = netns.run(|| TcpStream::connect_timeout(&to, Duration::from_secs(2)));
+    connected.unwrap().is_ok()
 }
 
 /// Sets up the lab's client as flannel does in its default mode `separate`: a device for each family, from the annotations alone.

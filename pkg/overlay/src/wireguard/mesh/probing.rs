@@ -17,6 +17,7 @@ use crate::wireguard::peer_state::{Attempt, Carrier, Health, PeerState};
 use crate::wireguard::prober::Reply;
 use crate::wireguard::report::{self, seconds_since};
 use crate::wireguard::view::Cluster;
+use crate::wireguard::vpn_access::frontends;
 use crate::wireguard::{Channel, ClientStatus, Path, WireguardStatus, plan};
 
 /// Seconds between probes of a channel that answers, and the probes in a second to which a large cluster stretches that.
@@ -33,6 +34,10 @@ impl Mesh {
             reply = self.prober.receive() => reply.is_ok_and(|reply| self.take_reply(&reply)),
             finding = self.path_mtu.next() => self.take_finding(finding),
             Ok(()) = if_any(api) => true,
+            Some(change) = self.service_changes.recv() => {
+                let updates = self.frontends.take(change, |service| Some(frontends(service)));
+                !updates.is_empty() && self.handles.contains_key(&Channel::Vpn)
+            }
         }
     }
 
