@@ -61,3 +61,22 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_build_prints_its_commit_in_json() {
+        let version = Version {
+            commit: Some("abc"),
+            commit_date: Some("2026-01-01T00:00:00Z"),
+            ..VERSION
+        };
+        let printed = serde_json::to_value(version).unwrap();
+        assert_eq!(
+            [&printed["commit"], &printed["commitDate"]],
+            ["abc", "2026-01-01T00:00:00Z"]
+        );
+    }
+}

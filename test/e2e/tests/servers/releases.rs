@@ -1,5 +1,7 @@
 //! Compatibility with earlier releases, recorded in test/releases: their data opens, their snapshots can be
-//! restored, their tokens are accepted, and their command lines are understood.
+//! restored, their tokens are accepted, their command lines are understood, and their resources are served.
+
+mod running;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,7 +10,8 @@ use std::process::Command;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::Value;
-use svcnet_e2e::{svcnet, until};
+use svcnet_api::Fields as _;
+use svcnet_e2e::{Ran, svcnet, until};
 use svcnet_runtime::{Scope, last_known};
 
 use crate::process::Server;
@@ -17,7 +20,8 @@ use crate::process::Server;
 fn releases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../releases");
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let found: Vec<_> = entries.filter(|path| path.is_dir()).collect();
+    let mut found: Vec<_> = entries.filter(|path| path.is_dir()).collect();
+    found.sort();
     assert!(!found.is_empty());
     found
 }
@@ -34,14 +38,15 @@ fn unpack(archive: &Path, into: &Path) -> PathBuf {
     into.join("data")
 }
 
-/// The release's objects, without the fields that `kubectl get` omits.
+/// The release's objects, without the fields that `kubectl get` omits. The first releases have no `more.json`.
 fn objects(release: &Path) -> Vec<Value> {
-    let text = fs::read_to_string(release.join("objects.json")).unwrap();
-    let mut list: Value = serde_json::from_str(&text).unwrap();
-    let Value::Array(items) = list["items"].take() else {
-        panic!("no items")
-    };
-    items
+    let more = Some(release.join("more.json")).filter(|file| file.exists());
+    let mut objects = Vec::new();
+    for file in [release.join("objects.json")].into_iter().chain(more) {
+        let mut list: Value = serde_json::from_str(&fs::read_to_string(file).unwrap()).unwrap();
+        objects.append(list["items"].as_array_mut().unwrap());
+    }
+    objects
 }
 
 /// The object's API path.
@@ -64,16 +69,158 @@ fn path_of(object: &Value) -> String {
     }
 }
 
-/// Compares the API's objects with those of the release.
+/// Checks that the API serves every value of the release's objects. It may add fields, such as new defaults.
 async fn compare(client: &kube::Client, wanted: &[Value]) {
     for object in wanted {
         let path = path_of(object);
         let request = http::Request::get(&path).body(Vec::new()).unwrap();
         let found: Result<Value, _> = client.request(request).await;
-        let mut found = found.unwrap_or_else(|error| panic!("{path}: {error}"));
-        found["metadata"].as_object_mut().unwrap().remove("managedFields");
-        assert_eq!(found, *object, "{path}");
+        let found = found.unwrap_or_else(|error| panic!("{path}: {error}"));
+
+        if object["metadata"]["labels"]["kubernetes.io/bootstrapping"] == "rbac-defaults" {
+            // The server updates its built-in roles. They may be rearranged, but must grant what they did.
+            assert_eq!(found["metadata"]["uid"], object["metadata"]["uid"], "{path}");
+            let lost: Vec<_> = rights(object).difference(&rights(&found)).cloned().collect();
+            assert!(lost.is_empty(), "{path} no longer grants {lost:?}");
+        } else {
+            assert_contains(&found, object, &path);
+        }
     }
+}
+
+fn assert_contains(found: &Value, wanted: &Value, path: &str) {
+    match (found, wanted) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (name, field) in fields {
+                assert_contains(&found[name], field, &format!("{path} {name}"));
+            }
+        }
+        (Value::Array(found), Value::Array(wanted)) if found.len() == wanted.len() => {
+            for (at, (found, wanted)) in found.iter().zip(wanted).enumerate() {
+                assert_contains(found, wanted, &format!("{path} {at}"));
+            }
+        }
+        _ => assert_eq!(found, wanted, "{path}"),
+    }
+}
+
+/// Each combination of verb, group and resource, or of verb and URL, that a role's rules name.
+fn rights(role: &Value) -> BTreeSet<String> {
+    let mut rights = BTreeSet::new();
+    for rule in role.list("rules") {
+        for verb in rule.list("verbs") {
+            rights.extend(
+                rule.list("nonResourceURLs")
+                    .iter()
+                    .map(|url| format!("{verb} {url}")),
+            );
+            for group in rule.list("apiGroups") {
+                rights.extend(
+                    rule.list("resources")
+                        .iter()
+                        .map(|resource| format!("{verb} {group} {resource}")),
+                );
+            }
+        }
+    }
+    rights
+}
+
+/// Runs kubectl with the token in a file.
+fn kubectl_with(server: &Server, token: &Path, args: &str) -> Ran {
+    let token = fs::read_to_string(token).unwrap();
+    let mut command = Command::new("kubectl");
+    command.args([
+        "--kubeconfig",
+        "/dev/null",
+        "--server",
+        &server.url(),
+        "--token",
+        token.trim(),
+    ]);
+    command
+        .arg("--certificate-authority")
+        .arg(server.data_dir().join("pki/ca.crt"));
+    command
+        .arg("--cache-dir")
+        .arg(server.data_dir().with_file_name("kubectl"));
+    command.args(args.split(' ')).output().unwrap().into()
+}
+
+/// The release's tokens have the rights that they had, and no more.
+fn assert_tokens_work(server: &Server, release: &Path) {
+    let viewer = release.join("viewer-token");
+    let seen = kubectl_with(server, &viewer, "get services -A -o name");
+    assert!(seen.text().contains("service/web"), "{seen:?}");
+    let mut refused = vec![kubectl_with(server, &viewer, "delete service web")];
+
+    let account = release.join("account-token");
+    if account.exists() {
+        // Through a Role, and through a ClusterRole.
+        assert_eq!(
+            kubectl_with(server, &account, "-n shop get configmap settings -o name").text(),
+            "configmap/settings"
+        );
+        assert_eq!(
+            kubectl_with(server, &account, "get nodes -o name").text(),
+            "node/n1\nnode/n2"
+        );
+        refused.extend(
+            ["-n shop get secrets", "-n default get configmaps"]
+                .map(|args| kubectl_with(server, &account, args)),
+        );
+    }
+    for refused in refused {
+        assert!(!refused.ok && refused.err.contains("Forbidden"), "{refused:?}");
+    }
+}
+
+/// Every line of `resources.txt`, which is `kubectl api-resources -o wide`, is served with at least its short names, verbs and
+/// categories.
+fn assert_resources_are_served(server: &Server, release: &Path) {
+    let file = release.join("resources.txt");
+    if !file.exists() {
+        return;
+    }
+
+    let served = kubectl_with(
+        server,
+        &release.join("viewer-token"),
+        "api-resources -o wide --no-headers",
+    );
+    let words = |line: &str| -> BTreeSet<String> {
+        // Older versions of kubectl print lists in brackets.
+        line.split([' ', ',', '[', ']'])
+            .filter(|word| !word.is_empty())
+            .map(str::to_string)
+            .collect()
+    };
+    let served: Vec<_> = served.text().lines().map(words).collect();
+    for line in fs::read_to_string(file).unwrap().lines() {
+        assert!(
+            served.iter().any(|served| served.is_superset(&words(line))),
+            "no longer served: {line}"
+        );
+    }
+}
+
+/// The part of an object that the data directory has too. The pods and agents stopped after the objects and the snapshot were
+/// recorded, but before the server did.
+fn unchanged_by_shutdown(object: &Value) -> Option<Value> {
+    let mut object = object.clone();
+    match object.text("kind") {
+        "Endpoints" | "EndpointSlice" | "Pod" => return None,
+        "DaemonSet" | "Deployment" | "Node" | "ReplicaSet" | "StatefulSet" => {
+            object.as_object_mut().unwrap().remove("status");
+            let metadata = object["metadata"].as_object_mut().unwrap();
+            metadata.remove("resourceVersion");
+            if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
+                annotations.remove("svcnet.io/ingress-ports");
+            }
+        }
+        _ => {}
+    }
+    Some(object)
 }
 
 fn api(dir: &Path) -> Server {
@@ -89,41 +236,10 @@ async fn the_data_of_each_release_is_opened_whole() {
         // Without controllers, which would change the objects: the nodes are down.
         let mut server = api(dir.path());
         let client = server.start().await;
-        // The pods ended after the objects were recorded, but before the server stopped.
-        let follows_pods = |object: &&Value| {
-            let kind = object["kind"].as_str().unwrap();
-            ["Endpoints", "EndpointSlice", "Pod"].contains(&kind)
-        };
-        let lasting: Vec<_> = wanted
-            .iter()
-            .filter(|object| !follows_pods(object))
-            .cloned()
-            .collect();
+        let lasting: Vec<_> = wanted.iter().filter_map(unchanged_by_shutdown).collect();
         compare(&client, &lasting).await;
-        let token = fs::read_to_string(release.join("viewer-token")).unwrap();
-        let kubectl = |args: &[&str]| {
-            let mut command = Command::new("kubectl");
-            command.args([
-                "--kubeconfig",
-                "/dev/null",
-                "--server",
-                &server.url(),
-                "--token",
-                token.trim(),
-            ]);
-            command
-                .arg("--certificate-authority")
-                .arg(data.join("pki/ca.crt"));
-            command
-                .arg("--cache-dir")
-                .arg(dir.path().join("kubectl"))
-                .args(args);
-            svcnet_e2e::Ran::from(command.output().unwrap())
-        };
-        let seen = kubectl(&["get", "services", "-A", "-o", "name"]);
-        assert!(seen.text().contains("service/web"), "{seen:?}");
-        let refused = kubectl(&["delete", "service", "web"]);
-        assert!(!refused.ok && refused.err.contains("Forbidden"), "{refused:?}");
+        assert_tokens_work(&server, &release);
+        assert_resources_are_served(&server, &release);
         server.stop();
 
         // The same from the snapshot, with the keys of the data directory.
@@ -133,6 +249,7 @@ async fn the_data_of_each_release_is_opened_whole() {
         assert!(restored.text().contains("objects restored"), "{restored:?}");
         let client = server.start().await;
         compare(&client, &wanted).await;
+        assert_tokens_work(&server, &release);
     }
 }
 
@@ -159,7 +276,10 @@ fn with_pools_elsewhere(snapshot: &Path, into: &Path) {
 /// moved.
 #[tokio::test(flavor = "multi_thread")]
 async fn pools_of_a_release_stay_in_use_where_they_are() {
-    let release = releases().remove(0);
+    let release = releases()
+        .into_iter()
+        .find(|release| release.ends_with("b11d89b3"))
+        .unwrap();
     let dir = tempfile::tempdir().unwrap();
     let data = unpack(&release.join("data-n1.tar.gz"), dir.path());
     let snapshot = dir.path().join("snapshot");
@@ -174,7 +294,7 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
         let mut command = Command::new("kubectl");
         command.args(["--kubeconfig", &config, "--cache-dir"]);
         command.arg(dir.path().join("kubectl")).args(args.split(' '));
-        svcnet_e2e::Ran::from(command.output().unwrap())
+        Ran::from(command.output().unwrap())
     };
     let address = |service: &str| {
         let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
