@@ -1,4 +1,6 @@
 //! Deletes the content of a namespace, and then removes the namespace's finalizer.
+//!
+//! Pods go first (KEP-5080): while one exists, it keeps its NetworkPolicies, Secrets and everything else that it relies on.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
@@ -22,7 +24,11 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
             // Continue with the other kinds.
             remaining.failures.push(format!("{}: {error}", resource(&kind)));
         }
+        if is_pod(&kind) && !remaining.is_empty() {
+            break;
+        }
     }
+
     let namespaces: Api<Namespace> = Api::all(client.clone());
     let Some(namespace) = namespaces.get_opt(&plan.namespace).await? else {
         return Ok(());
@@ -64,9 +70,13 @@ async fn deletable(client: &Client) -> Result<Vec<ApiResource>, kube::Error> {
             && capabilities.supports_operation(verbs::DELETE)
     });
     let mut kinds: Vec<ApiResource> = deletable.map(|(resource, _)| resource).collect();
-    // Events last, because deleting other objects may create some.
-    kinds.sort_by_key(|kind| kind.kind == "Event");
+    // Pods first. Events last, because deleting other objects may create some.
+    kinds.sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
     Ok(kinds)
+}
+
+fn is_pod(kind: &ApiResource) -> bool {
+    kind.group.is_empty() && kind.plural == "pods"
 }
 
 /// Deletes all objects of a kind, and counts those that finalizers keep.
