@@ -1,5 +1,6 @@
-//! Deletes pods whose Node no longer exists, as Kubernetes' pod garbage collector does (pkg/controller/podgc: gcOrphaned).
-//! A Node that registers again in time keeps its pods.
+//! Force-deletes the pods that no node will ever confirm, as Kubernetes' pod garbage collector does (pkg/controller/podgc): those
+//! whose Node no longer exists, and terminating ones that have no node, or one that is out of service. A Node that registers again
+//! in time keeps its pods, and so does one that is merely unreachable: they may still be running.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -9,9 +10,10 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
-use svcnet_api::read::pod;
+use svcnet_api::read::{node, pod};
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
+use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{Index, Informers};
 use tokio::time::Instant;
 
@@ -20,37 +22,100 @@ use crate::requests::{condition, delete, patch_status, unless_gone};
 
 /// How long a Node may be missing before its pods are deleted (`quarantineTime`).
 const QUARANTINE: Duration = Duration::from_secs(40);
+/// With this taint, an administrator asserts that a node is powered off.
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct BoundPod {
+struct PodState {
     uid: String,
-    node: ObjectKey,
+    node: Option<ObjectKey>,
     finished: bool,
+    is_terminating: bool,
 }
 
-/// Deletes a pod, unless its Node exists after all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NodeState {
+    InService,
+    /// Not ready, and tainted as out of service.
+    OutOfService,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    NodeDeleted,
+    NodeOutOfService,
+    NeverScheduled,
+}
+
+/// Deletes a pod, unless the cause no longer holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     key: ObjectKey,
-    pod: BoundPod,
+    pod: PodState,
+    cause: Cause,
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "delete pod {}: its node {} no longer exists",
-            self.key, self.pod.node
-        )
+        let (key, node) = (&self.key, self.pod.node_name());
+        match self.cause {
+            Cause::NodeDeleted => write!(f, "delete pod {key}: its node {node} no longer exists"),
+            Cause::NodeOutOfService => write!(f, "delete pod {key}: its node {node} is out of service"),
+            Cause::NeverScheduled => write!(f, "delete pod {key}: it is terminating without a node"),
+        }
     }
 }
 
 #[derive(Default)]
 pub(crate) struct OrphanController {
-    nodes: Index<()>,
-    pods: Index<BoundPod>,
+    nodes: Index<NodeState>,
+    pods: Index<PodState>,
     /// Missing nodes of pods, with the time when they were first missed.
     missing: HashMap<ObjectKey, Instant>,
+}
+
+impl PodState {
+    /// `None` if only finalizers keep the pod.
+    fn of(pod: &Pod) -> Option<Self> {
+        let finished = pod::has_finished(pod);
+        if finished && pod.metadata.deletion_grace_period_seconds == Some(0) {
+            return None;
+        }
+        Some(Self {
+            uid: pod.metadata.uid.clone()?,
+            node: node_of(pod),
+            finished,
+            is_terminating: pod.metadata.deletion_timestamp.is_some(),
+        })
+    }
+
+    fn node_name(&self) -> &str {
+        self.node.as_ref().map_or("", |node| &node.name)
+    }
+}
+
+impl NodeState {
+    fn of(node: &Node) -> Self {
+        let is_tainted = node::taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
+        if is_tainted && !node::is_ready(node) {
+            Self::OutOfService
+        } else {
+            Self::InService
+        }
+    }
+}
+
+impl OrphanController {
+    fn cause(&self, pod: &PodState) -> Option<Cause> {
+        let Some(node) = &pod.node else {
+            return pod.is_terminating.then_some(Cause::NeverScheduled);
+        };
+        match self.nodes.get(node) {
+            Some(NodeState::InService) => None,
+            Some(NodeState::OutOfService) => pod.is_terminating.then_some(Cause::NodeOutOfService),
+            None => (self.missing.get(node)?.elapsed() >= QUARANTINE).then_some(Cause::NodeDeleted),
+        }
+    }
 }
 
 impl Controller for OrphanController {
@@ -66,21 +131,26 @@ impl Controller for OrphanController {
         pods::watch(informers)
     }
 
-    fn observe(&mut self, event: Event, _: Mark<'_, ObjectKey>) {
+    fn observe(&mut self, event: Event, mark: Mark<'_, ObjectKey>) {
         match event {
             Event::Node(change) => {
-                for update in self.nodes.take(change, |_| Some(())) {
+                for update in self.nodes.take(change, |node| Some(NodeState::of(node))) {
                     self.missing.remove(&update.key);
+                    if self.nodes.get(&update.key) == Some(&NodeState::OutOfService) {
+                        let pods = self
+                            .pods
+                            .iter()
+                            .filter(|(_, pod)| pod.node.as_ref() == Some(&update.key));
+                        pods.for_each(|(key, _)| mark(key.clone()));
+                    }
                 }
             }
             Event::Pod(change) => {
-                self.pods.take(change, |pod| {
-                    Some(BoundPod {
-                        uid: pod.metadata.uid.clone()?,
-                        node: node_of(pod)?,
-                        finished: pod::has_finished(pod),
-                    })
-                });
+                for update in self.pods.take(change, PodState::of) {
+                    if self.pods.get(&update.key).is_some_and(|pod| pod.is_terminating) {
+                        mark(update.key);
+                    }
+                }
             }
         }
     }
@@ -91,38 +161,44 @@ impl Controller for OrphanController {
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
         let pod = self.pods.get(key)?;
-        let since = self.missing.get(&pod.node)?;
-        (since.elapsed() >= QUARANTINE).then(|| Plan {
+        Some(Plan {
+            cause: self.cause(pod)?,
             key: key.clone(),
             pod: pod.clone(),
         })
     }
 
     /// Marks the pod as failed first, because no agent is left to report its end.
-    async fn apply(Plan { key, pod }: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-        let nodes: Api<Node> = Api::all(writer.client.clone());
+    async fn apply(Plan { key, pod, cause }: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
         // The watch may lag behind.
-        if nodes.get_opt(&pod.node.name).await?.is_some() {
-            return Ok(());
+        if let Some(node) = &pod.node {
+            let nodes: Api<Node> = Api::all(writer.client.clone());
+            let expected = (cause == Cause::NodeOutOfService).then_some(NodeState::OutOfService);
+            if nodes.get_leniently(&node.name).await?.as_ref().map(NodeState::of) != expected {
+                return Ok(());
+            }
         }
+
         let pods: Api<Pod> = Api::namespaced(writer.client.clone(), &key.namespace);
         if !pod.finished {
-            let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
-            let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
-            let patch = json!({
-                "metadata": {"uid": pod.uid},
-                "status": {"phase": "Failed", "conditions": [condition]},
-            });
+            let mut patch = json!({"metadata": {"uid": pod.uid}, "status": {"phase": "Failed"}});
+            if cause == Cause::NodeDeleted {
+                let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
+                let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
+                patch["status"]["conditions"] = json!([condition]);
+            }
             unless_gone(patch_status(&pods, &key.name, patch).await)?;
         }
+
         let now = DeleteParams::default().grace_period(0);
         delete(&pods, &key.name, &pod.uid, now).await?;
         tracing::info!(
             object.kind = "Pod",
             object.ns = key.namespace,
             object.name = key.name,
-            node = pod.node.name,
-            "deleted a pod whose node no longer exists"
+            node = pod.node_name(),
+            reason = ?cause,
+            "force-deleted a pod"
         );
         Ok(())
     }
@@ -133,11 +209,11 @@ impl Controller for OrphanController {
         }
         let mut missing = HashMap::new();
         for (key, pod) in self.pods.iter() {
-            if self.nodes.get(&pod.node).is_some() {
+            let Some(node) = pod.node.as_ref().filter(|node| self.nodes.get(node).is_none()) else {
                 continue;
-            }
-            let since = self.missing.get(&pod.node).copied().unwrap_or(now);
-            missing.insert(pod.node.clone(), since);
+            };
+            let since = self.missing.get(node).copied().unwrap_or(now);
+            missing.insert(node.clone(), since);
             if now.saturating_duration_since(since) >= QUARANTINE {
                 mark(key.clone());
             }
@@ -176,6 +252,43 @@ mod tests {
         }
         let plans = marked.iter().filter_map(|key| controller.plan(key));
         plans.map(|plan| plan.to_string()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_terminating_pod_is_force_deleted_only_if_it_cannot_be_running() {
+        let cause = async |node_name: &str, ready: &str, taint: &str, is_terminating: bool| {
+            let node = json!({
+                "metadata": {"name": "n1"}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            });
+            let mut pod = Pod::clone(&pod("one", node_name));
+            let time = is_terminating.then_some("2026-01-01T00:00:00Z");
+            pod.metadata.deletion_timestamp = serde_json::from_value(json!(time)).unwrap();
+
+            let (mut controller, mut marked) = (OrphanController::default(), Vec::new());
+            let nodes = vec![Arc::new(serde_json::from_value(node).unwrap())];
+            controller.observe(Event::Node(Change::Reset(nodes)), &mut |_| {});
+            controller.observe(Event::Pod(Change::Reset(vec![Arc::new(pod)])), &mut |key| {
+                marked.push(key)
+            });
+            assert!(after(&mut controller, 3600).await.is_empty());
+            controller.plan(marked.first()?).map(|plan| plan.cause)
+        };
+
+        assert_eq!(
+            cause("n1", "Unknown", "node.kubernetes.io/unreachable", true).await,
+            None
+        );
+        assert_eq!(cause("n1", "True", OUT_OF_SERVICE, true).await, None);
+        assert_eq!(cause("n1", "Unknown", OUT_OF_SERVICE, false).await, None);
+        assert_eq!(
+            cause("n1", "Unknown", OUT_OF_SERVICE, true).await,
+            Some(Cause::NodeOutOfService)
+        );
+        assert_eq!(
+            cause("", "True", "other", true).await,
+            Some(Cause::NeverScheduled)
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,11 +1,20 @@
-//! Determines the desired taints of a node, and how long pods tolerate a node that is down.
+//! Determines the desired taints of a node, and how long pods tolerate its NoExecute taints.
 
-use jiff::{SignedDuration, Timestamp};
+use std::time::Duration;
+
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use svcnet_api::read::node;
+use svcnet_api::selector::tolerates;
 use svcnet_api::types::Pod;
+use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 
+use super::brake::NodeHealth;
+use crate::versioned_index::Version;
+
+const LABEL_REGION: &str = "topology.kubernetes.io/region";
+const LABEL_EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
@@ -20,72 +29,119 @@ const MANAGED: [(&str, &str); 5] = [
     (UNSCHEDULABLE, NO_SCHEDULE),
 ];
 /// The default of the admission plugin DefaultTolerationSeconds, for pods without a matching toleration.
-const TOLERATED_FOR: SignedDuration = SignedDuration::from_secs(300);
+const TOLERATED_FOR: Duration = Duration::from_secs(300);
 
-fn is_managed(taint: &Taint) -> bool {
+#[derive(Debug, PartialEq)]
+pub(super) struct NodeState {
+    pub(super) version: Version,
+    pub(super) health: NodeHealth,
+    pub(super) has_kubelet: bool,
+    taints: Vec<Taint>,
+    /// The key of the taints that its condition `Ready` calls for.
+    failure: Option<&'static str>,
+    is_cordoned: bool,
+}
+
+pub(super) fn is_managed(taint: &Taint) -> bool {
     MANAGED.contains(&(taint.key.as_str(), taint.effect.as_str()))
 }
 
-/// The taints that a node should have, if they differ from the current ones (pkg/controller/nodelifecycle).
-pub(super) fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
-    let key = match node::ready(node).map(|condition| condition.status.as_str()) {
-        Some("False") => Some(NOT_READY),
-        Some("Unknown") => Some(UNREACHABLE),
-        _ => None,
+impl NodeState {
+    pub(super) fn of(node: &Node) -> Self {
+        let failure = match node::ready(node).map(|condition| condition.status.as_str()) {
+            Some("False") => Some(NOT_READY),
+            Some("Unknown") => Some(UNREACHABLE),
+            _ => None,
+        };
+        let label = |name: &str| node.metadata.labels.as_ref()?.get(name).cloned();
+        let taints = node::taints(node);
+        let health = NodeHealth {
+            zone: (
+                label(LABEL_REGION).unwrap_or_default(),
+                node::zone(node).unwrap_or_default().to_string(),
+            ),
+            is_ready: node::is_ready(node),
+            has_failed: failure.is_some(),
+            is_tainted: taints
+                .iter()
+                .any(|taint| is_managed(taint) && taint.effect == NO_EXECUTE),
+            is_counted: label(LABEL_EXCLUDE_DISRUPTION).is_none(),
+        };
+        Self {
+            version: Version::of(&node.metadata),
+            health,
+            has_kubelet: node::has_kubelet(node),
+            taints: taints.to_vec(),
+            failure,
+            is_cordoned: node::is_cordoned(node),
+        }
+    }
+
+    /// The taints that the node should have, if they differ from the current ones. `may_evict` is the verdict of the brake.
+    pub(super) fn desired_taints(&self, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
+        let is_desired = |(key, effect): &&(&str, &str)| {
+            (Some(*key) == self.failure && (may_evict || *effect != NO_EXECUTE))
+                || (self.is_cordoned && *key == UNSCHEDULABLE)
+        };
+        let present = &self.taints;
+
+        let mut desired: Vec<Taint> = present.iter().filter(|t| !is_managed(t)).cloned().collect();
+        for (key, effect) in MANAGED.iter().filter(is_desired) {
+            let kept = present.iter().find(|t| t.key == *key && t.effect == *effect);
+            desired.push(kept.cloned().unwrap_or_else(|| Taint {
+                key: (*key).to_string(),
+                effect: (*effect).to_string(),
+                time_added: Some(Time(now)),
+                value: None,
+            }));
+        }
+
+        let is_same = desired.len() == present.len() && desired.iter().all(|taint| present.contains(taint));
+        (!is_same).then_some(desired)
+    }
+
+    pub(super) fn no_execute_taints(&self) -> impl Iterator<Item = &Taint> {
+        self.taints.iter().filter(|taint| taint.effect == NO_EXECUTE)
+    }
+}
+
+/// False for a Pod that only describes something that runs regardless of it: a static pod, a process of `svcnet pod run`, or a
+/// container that a runtime started. Deleting that Pod would stop nothing.
+pub(super) fn is_evictable(pod: &Pod) -> bool {
+    let meta = &pod.metadata;
+    let is_annotated = |name: &str| {
+        meta.annotations
+            .as_ref()
+            .is_some_and(|all| all.contains_key(name))
     };
-    let is_cordoned = node::is_cordoned(node);
-    let is_desired =
-        |(managed, _): &&(&str, &str)| Some(*managed) == key || (is_cordoned && *managed == UNSCHEDULABLE);
-    let present = node::taints(node);
-    let mut desired: Vec<Taint> = present.iter().filter(|t| !is_managed(t)).cloned().collect();
-    for (key, effect) in MANAGED.iter().filter(is_desired) {
-        let kept = present.iter().find(|t| t.key == *key && t.effect == *effect);
-        desired.push(kept.cloned().unwrap_or_else(|| Taint {
-            key: (*key).to_string(),
-            effect: (*effect).to_string(),
-            time_added: Some(Time(now)),
-            value: None,
-        }));
-    }
-    let is_same = desired.len() == present.len() && desired.iter().all(|taint| present.contains(taint));
-    (!is_same).then_some(desired)
+    let creator = meta
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(LABEL_CREATED_BY));
+    let mut owners = meta.owner_references.iter().flatten();
+
+    let is_description = is_annotated(ANNOTATION_MIRROR)
+        || is_annotated(ANNOTATION_NOT_FOR_KUBELETS)
+        || creator.is_some_and(|creator| creator == "cni")
+        || owners.any(|owner| owner.controller == Some(true) && owner.kind == "Node");
+    meta.deletion_timestamp.is_none() && !is_description
 }
 
-/// Key and time of the taint that evicts pods from a node that is down.
-pub(super) fn dead_since(node: &Node) -> Option<(String, Timestamp)> {
-    let mut taints = node::taints(node).iter();
-    let taint = taints.find(|taint| is_managed(taint) && taint.effect == NO_EXECUTE)?;
-    Some((taint.key.clone(), taint.time_added.as_ref()?.0))
-}
-
-/// Whether an owner would replace the pod. The owner of a static pod is its node.
-pub(super) fn has_owner(pod: &Pod) -> bool {
-    let mut owners = pod.metadata.owner_references.iter().flatten();
-    pod.metadata.deletion_timestamp.is_none()
-        && owners.any(|owner| owner.controller == Some(true) && owner.kind != "Node")
-}
-
-/// How long a pod stays on a node with this taint; `None` for ever.
-pub(super) fn tolerated_for(tolerations: &[Toleration], taint: &str) -> Option<SignedDuration> {
-    let matching = tolerations
-        .iter()
-        .filter(|toleration| tolerates(toleration, taint));
-    let limits: Vec<Option<i64>> = matching.map(|toleration| toleration.toleration_seconds).collect();
-    if limits.is_empty() {
-        return Some(TOLERATED_FOR);
-    }
-    let seconds = limits.into_iter().flatten().min()?;
-    Some(SignedDuration::from_secs(seconds.max(0)))
-}
-
-/// The managed taints have no value.
-fn tolerates(toleration: &Toleration, taint: &str) -> bool {
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let (key, effect) = (text(&toleration.key), text(&toleration.effect));
-    let exists = toleration.operator.as_deref() == Some("Exists");
-    (effect.is_empty() || effect == NO_EXECUTE)
-        && (key.is_empty() && exists || key == taint)
-        && (exists || text(&toleration.value).is_empty())
+/// How long a pod stays on a node with these taints; `None` for ever. As in Kubernetes, the first matching toleration of each
+/// taint counts.
+pub(super) fn tolerated_for<'a>(
+    tolerations: &[Toleration],
+    taints: impl Iterator<Item = &'a Taint>,
+) -> Option<Duration> {
+    let limit = |taint: &Taint| match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
+        Some(toleration) => {
+            let seconds = toleration.toleration_seconds?;
+            Some(Duration::from_secs(seconds.try_into().unwrap_or_default()))
+        }
+        None if is_managed(taint) => Some(TOLERATED_FOR),
+        None => Some(Duration::ZERO),
+    };
+    taints.filter_map(limit).min()
 }
 
 #[cfg(test)]
@@ -97,7 +153,8 @@ mod tests {
     fn tainted(spec: Value, ready: &str) -> Option<Vec<String>> {
         let object = json!({"metadata": {}, "spec": spec,
             "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-        let taints = taints(&serde_json::from_value(object).unwrap(), Timestamp::UNIX_EPOCH)?;
+        let node = NodeState::of(&serde_json::from_value(object).unwrap());
+        let taints = node.desired_taints(true, Timestamp::UNIX_EPOCH)?;
         Some(taints.iter().map(|t| format!("{}:{}", t.key, t.effect)).collect())
     }
 
@@ -130,26 +187,37 @@ mod tests {
     }
 
     #[test]
-    fn pods_leave_a_dead_node_only_if_their_owner_replaces_them() {
-        let stays = |owner: Value, tolerations: Value| {
-            let object = json!({"metadata": {"ownerReferences": owner},
-                "spec": {"containers": [], "tolerations": tolerations}});
-            let pod: Pod = serde_json::from_value(object).unwrap();
-            let tolerations = pod.spec.as_ref().unwrap().tolerations.clone().unwrap_or_default();
-            has_owner(&pod).then_some(())?;
-            tolerated_for(&tolerations, UNREACHABLE).map(|time| time.as_secs())
+    fn the_shortest_toleration_of_all_taints_counts() {
+        let stays = |tolerations: Value, keys: &[&str]| {
+            let tolerations: Vec<Toleration> = serde_json::from_value(tolerations).unwrap();
+            let taint = |key: &&str| json!({"key": key, "value": "now", "effect": NO_EXECUTE});
+            let taints: Vec<Taint> = serde_json::from_value(keys.iter().map(taint).collect()).unwrap();
+            tolerated_for(&tolerations, taints.iter()).map(|time| time.as_secs())
         };
-        let owner = |kind: &str| json!([{"apiVersion": "apps/v1", "kind": kind, "name": "a", "uid": "u", "controller": true}]);
-        assert_eq!(stays(json!([]), json!([])), None, "a process of svcnet pod run");
-        assert_eq!(stays(owner("Node"), json!([])), None, "a static pod");
-        let set = owner("ReplicaSet");
-        assert_eq!(stays(set.clone(), json!([])), Some(300));
-        assert_eq!(stays(set.clone(), json!([{"operator": "Exists"}])), None);
-        let unreachable = |seconds: i64| {
-            json!([{"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds},
-                   {"key": NOT_READY, "operator": "Exists", "tolerationSeconds": 1}])
-        };
-        assert_eq!(stays(set.clone(), unreachable(20)), Some(20));
-        assert_eq!(stays(set, unreachable(-1)), Some(0));
+        let exists =
+            |key: &str, seconds: i64| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds});
+
+        assert_eq!(stays(json!([]), &[]), None);
+        assert_eq!(stays(json!([]), &[UNREACHABLE]), Some(300));
+        assert_eq!(stays(json!([]), &["repair"]), Some(0));
+        assert_eq!(
+            stays(json!([{"operator": "Exists"}]), &[UNREACHABLE, "repair"]),
+            None
+        );
+        assert_eq!(
+            stays(json!([{"key": "repair", "value": "now"}]), &["repair"]),
+            None
+        );
+        assert_eq!(
+            stays(json!([{"key": "repair", "value": "later"}]), &["repair"]),
+            Some(0)
+        );
+        assert_eq!(stays(json!([exists("repair", -1)]), &["repair"]), Some(0));
+        let three = json!([
+            exists(UNREACHABLE, 20),
+            exists(NOT_READY, 1),
+            exists("repair", i64::MAX)
+        ]);
+        assert_eq!(stays(three, &[UNREACHABLE, "repair"]), Some(20));
     }
 }

@@ -1,10 +1,13 @@
-//! Taints nodes that are not ready, unreachable or cordoned, and evicts pods from nodes that are down, as Kubernetes' node
-//! lifecycle and taint eviction controllers do, with one difference: only pods with an owner are evicted. Pods without one
-//! are processes or containers that were started on their node: nothing would replace them, and they work again when the
-//! node is up.
+//! Taints nodes that are not ready, unreachable or cordoned, and evicts pods that do not tolerate a NoExecute taint, as
+//! Kubernetes' node lifecycle and taint eviction controllers do.
+//!
+//! An eviction is a graceful deletion. The pod stays until its node confirms, so an unreachable node never causes a second copy of
+//! a StatefulSet's pod.
 
+mod brake;
 mod desired;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -16,9 +19,12 @@ use serde_json::json;
 use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
+use svcnet_runtime::events::reference;
 use svcnet_runtime::{Index, Informers};
 use tokio::time::Instant;
 
+use self::brake::Brake;
+use self::desired::NodeState;
 use crate::pods::{self, Event, Key, node_of};
 use crate::requests::{condition, delete, merge, patch_status, unless_gone};
 use crate::versioned_index::Version;
@@ -50,36 +56,106 @@ impl fmt::Display for Plan {
 }
 
 #[derive(Debug, PartialEq)]
-struct NodeState {
-    version: Version,
-    /// The taints that it should have, if they differ from the current ones.
-    desired: Option<Vec<Taint>>,
-    /// Key and time of the taint that evicts pods.
-    dead: Option<(String, Timestamp)>,
-}
-
-/// A pod that its owner would replace.
-#[derive(Debug, PartialEq)]
-struct OwnedPod {
+struct EvictablePod {
     uid: String,
     node: ObjectKey,
     tolerations: Vec<Toleration>,
+    has_controller: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct TaintController {
     nodes: Index<NodeState>,
-    pods: Index<OwnedPod>,
+    pods: Index<EvictablePod>,
+    brake: Brake,
+    /// By the uid of the pod. As in Kubernetes, a new leader starts them again.
+    timers: HashMap<String, Timer>,
+}
+
+/// Runs while a pod tolerates the taints of its node only for a limited time.
+#[derive(Debug, Clone, Copy)]
+struct Timer {
+    since: Instant,
+    is_due: bool,
+}
+
+impl EvictablePod {
+    fn of(pod: &Pod) -> Option<Self> {
+        desired::is_evictable(pod).then_some(())?;
+        let mut owners = pod.metadata.owner_references.iter().flatten();
+        Some(Self {
+            uid: pod.metadata.uid.clone()?,
+            node: node_of(pod)?,
+            tolerations: pod::tolerations(pod).to_vec(),
+            has_controller: owners.any(|owner| owner.controller == Some(true)),
+        })
+    }
 }
 
 impl TaintController {
-    /// Whether a pod has been on a node that is down for longer than it tolerates.
-    fn is_due(&self, pod: &OwnedPod, now: Timestamp) -> bool {
-        let dead = self.nodes.get(&pod.node).and_then(|node| node.dead.as_ref());
-        dead.is_some_and(|(taint, since)| {
-            let limit = desired::tolerated_for(&pod.tolerations, taint);
-            limit.is_some_and(|limit| now.duration_since(*since) >= limit)
-        })
+    /// How long a pod may stay on its node; `None` for ever.
+    fn tolerated_for(&self, pod: &EvictablePod) -> Option<Duration> {
+        let node = self.nodes.get(&pod.node)?;
+        // On a node without a kubelet, a pod without a controller is a process that works again when the node does.
+        let failure_evicts = node.health.has_failed
+            && self.brake.allows(&pod.node, &node.health)
+            && !self.brake.is_total_outage()
+            && (pod.has_controller || node.has_kubelet);
+
+        let taints = node.no_execute_taints();
+        let taints = taints.filter(|taint| failure_evicts || !desired::is_managed(taint));
+        desired::tolerated_for(&pod.tolerations, taints)
+    }
+
+    fn update_brake(&mut self, now: Instant, mark: Mark<'_, Key>) {
+        let was_engaged = self.brake.is_engaged();
+        let nodes = || self.nodes.iter().map(|(key, node)| (key, &node.health));
+        let before: Vec<bool> = nodes()
+            .map(|(key, health)| self.brake.allows(key, health))
+            .collect();
+        self.brake.update(nodes(), now);
+
+        match (was_engaged, self.brake.is_engaged()) {
+            (false, true) => tracing::warn!(
+                "most nodes are not ready, so their pods are not evicted: check this server's network"
+            ),
+            (true, false) => {
+                tracing::info!("enough nodes are ready again: evictions from failed nodes resume")
+            }
+            _ => {}
+        }
+
+        for ((key, node), allowed) in self.nodes.iter().zip(before) {
+            if self.brake.allows(key, &node.health) != allowed {
+                mark(Key::Node(key.clone()));
+            }
+        }
+    }
+
+    fn update_timers(&mut self, now: Instant, mark: Mark<'_, Key>) {
+        let before = std::mem::take(&mut self.timers);
+        if self
+            .nodes
+            .iter()
+            .all(|(_, node)| node.no_execute_taints().next().is_none())
+        {
+            return;
+        }
+
+        for (key, pod) in self.pods.iter() {
+            let Some(limit) = self.tolerated_for(pod) else {
+                continue;
+            };
+            let timer = before.get(&pod.uid);
+            let since = timer.map_or(now, |timer| timer.since);
+            let is_due = now.saturating_duration_since(since) >= limit;
+
+            // Only once: the queue retries a failed eviction with back-off.
+            if is_due && !timer.is_some_and(|timer| timer.is_due) {
+                mark(Key::Pod(key.clone()));
+            }
+            self.timers.insert(pod.uid.clone(), Timer { since, is_due });
+        }
     }
 }
 
@@ -89,7 +165,7 @@ impl Controller for TaintController {
     type Plan = Plan;
 
     const NAME: &'static str = "taints";
-    const PERIOD: Duration = Duration::from_secs(5);
+    const PERIOD: Duration = Duration::from_secs(1);
 
     fn watch(informers: &Informers) -> Events<Event> {
         pods::watch(informers)
@@ -98,25 +174,10 @@ impl Controller for TaintController {
     fn observe(&mut self, event: Event, mark: Mark<'_, Key>) {
         match event {
             Event::Node(change) => {
-                let updates = self.nodes.take(change, |node| {
-                    Some(NodeState {
-                        version: Version::of(&node.metadata),
-                        desired: desired::taints(node, Timestamp::now()),
-                        dead: desired::dead_since(node),
-                    })
-                });
+                let updates = self.nodes.take(change, |node| Some(NodeState::of(node)));
                 updates.into_iter().for_each(|update| mark(Key::Node(update.key)));
             }
-            Event::Pod(change) => {
-                self.pods.take(change, |pod| {
-                    desired::has_owner(pod).then_some(())?;
-                    Some(OwnedPod {
-                        uid: pod.metadata.uid.clone()?,
-                        node: node_of(pod)?,
-                        tolerations: pod::tolerations(pod).to_vec(),
-                    })
-                });
-            }
+            Event::Pod(change) => _ = self.pods.take(change, EvictablePod::of),
         }
     }
 
@@ -131,12 +192,19 @@ impl Controller for TaintController {
                 Some(Plan::Taint {
                     node: key.clone(),
                     version: node.version.clone(),
-                    taints: node.desired.clone()?,
+                    taints: node.desired_taints(self.brake.allows(key, &node.health), Timestamp::now())?,
                 })
             }
             Key::Pod(key) => {
                 let pod = self.pods.get(key)?;
-                self.is_due(pod, Timestamp::now()).then(|| Plan::Evict {
+                // The taint may have been removed since the last tick.
+                let Some(limit) = self.tolerated_for(pod) else {
+                    self.timers.remove(&pod.uid);
+                    return None;
+                };
+                let timer = self.timers.get_mut(&pod.uid)?;
+                timer.is_due = timer.since.elapsed() >= limit;
+                timer.is_due.then(|| Plan::Evict {
                     pod: key.clone(),
                     uid: pod.uid.clone(),
                     node: pod.node.clone(),
@@ -164,8 +232,10 @@ impl Controller for TaintController {
                     object.ns = pod.namespace,
                     object.name = pod.name,
                     node = node.name,
-                    "evicting a pod from a node that is down"
+                    "evicting a pod that does not tolerate a taint of its node"
                 );
+                let about = reference::<Pod>(&pod, uid.as_str());
+                let text = format!("Marking for deletion Pod {pod}");
                 let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
                 let name = pod.name;
                 let (reason, message) = (
@@ -175,17 +245,20 @@ impl Controller for TaintController {
                 let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
                 let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
                 unless_gone(patch_status(&pods, &name, patch).await)?;
-                delete(&pods, &name, &uid, DeleteParams::default()).await
+                delete(&pods, &name, &uid, DeleteParams::default()).await?;
+                writer.recorder.normal(about, "TaintManagerEviction", text);
+                Ok(())
             }
         }
     }
 
-    fn tick(&mut self, _: Instant, mark: Mark<'_, Key>) {
-        if !self.is_synced() {
-            return;
+    fn tick(&mut self, now: Instant, mark: Mark<'_, Key>) {
+        if self.is_synced() {
+            self.update_brake(now, mark);
+            self.update_timers(now, mark);
         }
-        let now = Timestamp::now();
-        let due = self.pods.iter().filter(|(_, pod)| self.is_due(pod, now));
-        due.for_each(|(key, _)| mark(Key::Pod(key.clone())));
     }
 }
+
+#[cfg(test)]
+mod tests;

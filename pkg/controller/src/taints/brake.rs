@@ -1,0 +1,208 @@
+//! Decides which failed nodes get a NoExecute taint, and when. If most nodes fail at once, the cause is more likely the server or
+//! its network, and evicting their pods would turn that into an outage.
+//!
+//! The thresholds and rates are the defaults of kube-controller-manager, and apply to each zone.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
+
+use svcnet_api::types::ObjectKey;
+use tokio::time::Instant;
+
+/// `--unhealthy-zone-threshold`, which applies from `FAILED_MIN` failed nodes on.
+const FAILED_PERCENT: usize = 55;
+const FAILED_MIN: usize = 3;
+/// `--large-cluster-size-threshold`
+const SMALL_ZONE_NODES_MAX: usize = 50;
+/// `--node-eviction-rate` and `--secondary-node-eviction-rate`, as the time between two nodes.
+const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL_DISRUPTED: Duration = Duration::from_secs(100);
+/// Leases expire and recover seconds apart. Waiting this long (`--node-monitor-period`) keeps the first node of a mass failure, and
+/// the last one to recover, from passing for a single failure.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// What the brake needs to know of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct NodeHealth {
+    /// Region and zone; empty without those labels.
+    pub(super) zone: (String, String),
+    pub(super) is_ready: bool,
+    /// Whether its condition `Ready` is `False` or `Unknown`, rather than missing.
+    pub(super) has_failed: bool,
+    /// Whether it has the NoExecute taint of a failed node.
+    pub(super) is_tainted: bool,
+    /// False with the label `node.kubernetes.io/exclude-disruption`.
+    pub(super) is_counted: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Brake {
+    /// The failed nodes that are to have a NoExecute taint.
+    evicting: HashSet<ObjectKey>,
+    /// The failed nodes that are next, and since when.
+    queued: HashMap<ObjectKey, Instant>,
+    /// When the last node of each zone was tainted.
+    last_tainted: HashMap<(String, String), Instant>,
+    is_engaged: bool,
+    is_total_outage: bool,
+    has_run: bool,
+}
+
+#[derive(Debug, Default)]
+struct Zone<'a> {
+    counted: usize,
+    not_ready: usize,
+    failed: Vec<(&'a ObjectKey, &'a NodeHealth)>,
+}
+
+impl Brake {
+    /// Whether a failed node is to have a NoExecute taint. Until the first update, it keeps what a previous leader decided.
+    pub(super) fn allows(&self, node: &ObjectKey, health: &NodeHealth) -> bool {
+        self.evicting.contains(node) || (health.is_tainted && !self.has_run)
+    }
+
+    /// Whether evictions are stopped in some zone.
+    pub(super) fn is_engaged(&self) -> bool {
+        self.is_engaged
+    }
+
+    /// Whether no node is ready. An evicted pod could not run anywhere then.
+    pub(super) fn is_total_outage(&self) -> bool {
+        self.is_total_outage
+    }
+
+    pub(super) fn update<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = (&'a ObjectKey, &'a NodeHealth)>,
+        now: Instant,
+    ) {
+        let mut zones: BTreeMap<&(String, String), Zone<'_>> = BTreeMap::new();
+        for (key, health) in nodes {
+            let zone = zones.entry(&health.zone).or_default();
+            zone.counted += usize::from(health.is_counted);
+            zone.not_ready += usize::from(health.is_counted && !health.is_ready);
+            if health.has_failed {
+                zone.failed.push((key, health));
+            }
+        }
+        let counted: usize = zones.values().map(|zone| zone.counted).sum();
+        let not_ready: usize = zones.values().map(|zone| zone.not_ready).sum();
+        self.is_total_outage = counted > 0 && not_ready == counted;
+        self.is_engaged = false;
+        self.last_tainted.retain(|zone, _| zones.contains_key(zone));
+
+        let (mut evicting, mut queued) = (HashSet::new(), HashMap::new());
+        for (name, zone) in zones {
+            let interval = zone
+                .interval()
+                .filter(|_| !self.is_total_outage || not_ready < FAILED_MIN);
+            let Some(interval) = interval else {
+                self.is_engaged = true;
+                continue;
+            };
+
+            let mut waiting = Vec::new();
+            for (key, health) in zone.failed {
+                if self.allows(key, health) {
+                    evicting.insert(key.clone());
+                } else {
+                    waiting.push((self.queued.get(key).copied().unwrap_or(now), key));
+                }
+            }
+
+            let is_turn = self
+                .last_tainted
+                .get(name)
+                .is_none_or(|last| now >= *last + interval);
+            if let Some((since, key)) = waiting.iter().min()
+                && is_turn
+                && now >= *since + SETTLE
+            {
+                evicting.insert((*key).clone());
+                self.last_tainted.insert(name.clone(), now);
+            }
+            queued.extend(waiting.into_iter().map(|(since, key)| (key.clone(), since)));
+        }
+        (self.evicting, self.queued, self.has_run) = (evicting, queued, true);
+    }
+}
+
+impl Zone<'_> {
+    /// The time between two evicted nodes; `None` to evict none.
+    fn interval(&self) -> Option<Duration> {
+        // A whole zone that fails beside working ones is a real outage.
+        let is_partly_disrupted = (FAILED_MIN..self.counted).contains(&self.not_ready)
+            && self.not_ready * 100 >= self.counted * FAILED_PERCENT;
+        if is_partly_disrupted {
+            (self.counted > SMALL_ZONE_NODES_MAX).then_some(INTERVAL_DISRUPTED)
+        } else {
+            Some(INTERVAL)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `zones` has the numbers of ready and of failed nodes. Returns how many nodes are tainted after that many seconds.
+    fn run(brake: &mut Brake, now: &mut Instant, zones: &[(usize, usize)], seconds: u64) -> usize {
+        let mut nodes = BTreeMap::new();
+        for (zone, (ready, failed)) in zones.iter().enumerate() {
+            for index in 0..ready + failed {
+                let health = NodeHealth {
+                    zone: (String::new(), zone.to_string()),
+                    is_ready: index >= *failed,
+                    has_failed: index < *failed,
+                    is_tainted: false,
+                    is_counted: true,
+                };
+                nodes.insert(ObjectKey::new("", format!("n{zone}-{index}")), health);
+            }
+        }
+
+        for _ in 0..seconds {
+            brake.update(nodes.iter(), *now);
+            *now += Duration::from_secs(1);
+        }
+        nodes
+            .iter()
+            .filter(|(key, health)| brake.allows(key, health))
+            .count()
+    }
+
+    #[test]
+    fn thresholds_and_rates_are_those_of_kubernetes() {
+        for (zones, seconds, tainted) in [
+            (&[(1, 2)][..], 60, 2),
+            (&[(1, 3)], 600, 0),
+            (&[(9, 11)], 600, 0),
+            (&[(10, 10)], 30, 3),
+            (&[(20, 30)], 600, 0),
+            (&[(20, 31)], 300, 3),
+            (&[(0, 60)], 600, 0),
+            (&[(0, 2), (0, 2)], 600, 0),
+            (&[(0, 4), (1, 0)], 60, 4),
+            (&[(1, 3), (3, 1)], 60, 1),
+        ] {
+            let found = run(&mut Brake::default(), &mut Instant::now(), zones, seconds);
+            assert_eq!(found, tainted, "{zones:?}");
+        }
+    }
+
+    #[test]
+    fn nodes_that_fail_and_recover_seconds_apart_are_never_tainted() {
+        let (mut brake, mut now) = (Brake::default(), Instant::now());
+        for (failed, seconds) in [(1, 2), (2, 2), (3, 100), (2, 2), (1, 2), (0, 10)] {
+            assert_eq!(run(&mut brake, &mut now, &[(4 - failed, failed)], seconds), 0);
+        }
+    }
+
+    #[test]
+    fn the_brake_also_stops_evictions_that_are_under_way() {
+        let (mut brake, mut now) = (Brake::default(), Instant::now());
+        assert_eq!(run(&mut brake, &mut now, &[(3, 1)], 10), 1);
+        assert_eq!(run(&mut brake, &mut now, &[(1, 3)], 1), 0);
+        assert_eq!(run(&mut brake, &mut now, &[(3, 1)], 10), 1);
+    }
+}
