@@ -9,7 +9,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR};
 use kube::api::DynamicObject;
 use svcnet_api::metallb::{IPAddressPool, L2Advertisement};
-use svcnet_api::types::Pod;
+use svcnet_api::types::{Pod, PodWithRequests};
 
 use crate::informer::{Informers, Scope, Watched};
 use crate::journal::Journal;
@@ -60,6 +60,25 @@ watched!(
         "Services have addresses of --service-cluster-ip-range alone: the API does not serve ServiceCIDRs (Kubernetes \
          before 1.33)";
 );
+
+impl Watched for PodWithRequests {
+    const ABSENCE: Option<&'static str> = None;
+
+    fn watch(senders: Box<dyn Any + Send>, scope: Scope, informers: &Informers) {
+        if let Ok(senders) = senders.downcast() {
+            informers.watch::<Self>(*senders, &scope);
+        }
+    }
+
+    fn trim(&mut self) {
+        self.pod.trim();
+    }
+
+    /// The scheduler decides by the present state only, so its informers have no journal.
+    fn replay(_: &Path) -> std::io::Result<Option<Vec<Self>>> {
+        Ok(None)
+    }
+}
 
 /// The kinds of the Gateway API. They share one type, whose fields the ingress reads itself, to keep the binary small.
 impl Watched for DynamicObject {

@@ -99,7 +99,7 @@ fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> 
 
     let name = &key.object;
     match key.kind {
-        Kind::ControllerRevision => None,
+        Kind::ControllerRevision | Kind::StorageClass => None,
         Kind::CronJob => planned(view, view.cron_jobs.get(name), cron_job::plan, now),
         Kind::DaemonSet => planned(view, view.daemon_sets.get(name), daemon_set::plan, now),
         Kind::Deployment => planned(view, view.deployments.get(name), deployment::plan, now),

@@ -19,12 +19,13 @@ pub(crate) enum Kind {
     ReplicaSet,
     ReplicationController,
     StatefulSet,
+    StorageClass,
 }
 
 pub(crate) const POD: ResourceName = resource("", "v1", "Pod", "pods");
 
 impl Kind {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::ControllerRevision,
         Self::CronJob,
         Self::DaemonSet,
@@ -37,6 +38,7 @@ impl Kind {
         Self::ReplicaSet,
         Self::ReplicationController,
         Self::StatefulSet,
+        Self::StorageClass,
     ];
 
     pub(crate) const fn resource(self) -> ResourceName {
@@ -64,6 +66,7 @@ impl Kind {
                 resource("", "v1", "ReplicationController", "replicationcontrollers")
             }
             Self::StatefulSet => resource("apps", "v1", "StatefulSet", "statefulsets"),
+            Self::StorageClass => resource("storage.k8s.io", "v1", "StorageClass", "storageclasses"),
         }
     }
 

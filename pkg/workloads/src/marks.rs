@@ -8,8 +8,8 @@ use crate::object::Entry;
 use crate::object::meta::{Labels, Meta, Owner};
 use crate::object::pod::PodView;
 use crate::object::selector::Selector;
-use crate::object::volume::Volume;
 use crate::view::{ObjectChange, View};
+use crate::volumes;
 
 pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(Key)) {
     match changed {
@@ -21,6 +21,7 @@ pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(
             }
         }
         ObjectChange::Nodes => {
+            volumes::mark_unbound_claims(view, mark);
             for (object, _) in view.daemon_sets.iter() {
                 mark(Key {
                     kind: Kind::DaemonSet,
@@ -66,23 +67,7 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
             }
         }
     }
-    match key.kind {
-        Kind::PersistentVolume => {
-            if let Some(object) = view.volumes.get(&key.object).and_then(Volume::claim) {
-                mark(Key {
-                    kind: Kind::PersistentVolumeClaim,
-                    object,
-                });
-            }
-        }
-        Kind::PersistentVolumeClaim => {
-            let is_of = |volume: &&Volume| volume.claim().as_ref() == Some(&key.object);
-            for volume in view.volumes.in_namespace("").filter(is_of) {
-                mark(key_of(Kind::PersistentVolume, &volume.meta));
-            }
-        }
-        _ => {}
-    }
+    volumes::mark_affected(view, &key, mark);
     if key.kind != Kind::ControllerRevision {
         mark(key);
     }

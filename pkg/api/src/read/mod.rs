@@ -8,6 +8,7 @@ pub mod node;
 pub mod pod;
 pub mod pod_template;
 pub mod service;
+pub mod volume;
 
 #[cfg(test)]
 mod tests;

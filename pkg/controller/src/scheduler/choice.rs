@@ -10,6 +10,7 @@ use svcnet_runtime::Index;
 
 use super::constraints::{Constraints, Labels, PodFacts, PodTerm, Spreading};
 use super::node::{Candidate, Usage};
+use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 
 /// Nodes with what their pods use, and all pods with their nodes.
 #[derive(Debug)]
@@ -24,15 +25,16 @@ pub(super) struct Cluster<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UnschedulableReason {
     NoKubelet,
+    /// The number of all nodes, and why a claim rules out all of them.
+    Claim(usize, ClaimProblem),
     /// The number of all nodes, and of those that do not fit for each reason.
     NoneFits(usize, BTreeMap<UnfitReason, usize>),
 }
 
 /// Why a pod does not fit on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum UnfitReason {
-    Cpu,
-    Memory,
+    Insufficient(String),
     Pods,
     Ports,
     Selector,
@@ -43,14 +45,13 @@ pub(super) enum UnfitReason {
     OthersAntiAffinity,
     Taint,
     Unschedulable,
-    Volume,
+    Volume(VolumeConflict),
 }
 
 impl fmt::Display for UnfitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Cpu => "Insufficient cpu",
-            Self::Memory => "Insufficient memory",
+            Self::Insufficient(resource) => return write!(f, "Insufficient {resource}"),
             Self::Pods => "Too many pods",
             Self::Ports => "node(s) didn't have free ports for the requested pod ports",
             Self::Selector => "node(s) didn't match Pod's node affinity/selector",
@@ -63,16 +64,15 @@ impl fmt::Display for UnfitReason {
             Self::OthersAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Unschedulable => "node(s) were unschedulable",
-            Self::Volume => "node(s) had volume node affinity conflict",
+            Self::Volume(conflict) => return conflict.fmt(f),
         })
     }
 }
 
-/// `data_on` has the nodes that hold the pod's volumes.
 pub(super) fn choose<'a>(
     pod: &PodFacts,
     constraints: &Constraints,
-    data_on: &[&str],
+    volumes: &PodVolumes<'_>,
     cluster: &Cluster<'a>,
 ) -> Result<&'a str, UnschedulableReason> {
     if cluster.nodes.is_empty() {
@@ -92,8 +92,9 @@ pub(super) fn choose<'a>(
         if found.is_empty() {
             found.extend(topology.misfit(node));
         }
-        if found.is_empty() && data_on.iter().any(|holder| holder != name) {
-            found.push(UnfitReason::Volume);
+        if found.is_empty() {
+            let conflict = volumes.reservations_on(name, &node.labels).err();
+            found.extend(conflict.map(UnfitReason::Volume));
         }
         if found.is_empty() {
             let rank = (
@@ -144,27 +145,18 @@ fn node_misfits(
     if ports.any(|port| usage.host_ports.iter().any(|used| used.conflicts(port))) {
         return vec![UnfitReason::Ports];
     }
-    let (asked, used) = (pod.requests, usage.requests);
-    let free = node.allocatable.map(|all| all.minus(used));
-    let lacks = [
-        (
-            UnfitReason::Pods,
-            node.pods_max.is_some_and(|max| usage.pods >= max),
-        ),
-        // A pod that requests nothing fits everywhere.
-        (
-            UnfitReason::Cpu,
-            asked.cpu_milli > 0 && free.is_some_and(|free| asked.cpu_milli > free.cpu_milli),
-        ),
-        (
-            UnfitReason::Memory,
-            asked.memory > 0 && free.is_some_and(|free| asked.memory > free.memory),
-        ),
-    ];
-    lacks
-        .into_iter()
-        .filter_map(|(misfit, is_missing)| is_missing.then_some(misfit))
-        .collect()
+
+    let mut misfits = Vec::new();
+    if !node.has("pods", usage.pods as u128 + 1) {
+        misfits.push(UnfitReason::Pods);
+    }
+    for (resource, amount) in pod.requests.iter() {
+        let used = usage.requests.get(resource).unwrap_or_default();
+        if !node.has(resource, used.saturating_add(amount)) {
+            misfits.push(UnfitReason::Insufficient(resource.to_string()));
+        }
+    }
+    misfits
 }
 
 /// A label of nodes with its value: a zone, or a single node.
@@ -296,6 +288,7 @@ impl fmt::Display for UnschedulableReason {
                  process as a pod with `svcnet pod run NAME` (in a lab: `svcnet lab pod run NAME --node n2`), or a container with \
                  containerd, CRI-O or podman: its Pod appears by itself",
             ),
+            Self::Claim(nodes, problem) => write!(f, "0/{nodes} nodes are available: {problem}."),
             Self::NoneFits(nodes, misfits) => {
                 let mut reasons: Vec<String> = misfits.iter().map(|(misfit, count)| format!("{count} {misfit}")).collect();
                 reasons.sort();
@@ -310,7 +303,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Node;
     use proptest::prelude::*;
     use serde_json::{Value, json};
-    use svcnet_api::types::Pod;
+    use svcnet_api::types::PodWithRequests;
 
     use super::*;
 
@@ -324,7 +317,9 @@ mod tests {
             "metadata": {"name": name, "labels": {"zone": zone, "host": name, "disk": "ssd"}}, "spec": more,
             "status": {"nodeInfo": info, "conditions": [{"type": "Ready", "status": "True"}]},
         });
-        node["status"]["allocatable"] = json!({"cpu": "1", "memory": "1Gi", "pods": "3"});
+        node["status"]["allocatable"] = json!({
+            "cpu": "1", "memory": "1Gi", "pods": "3", "example.com/card": "2", "hugepages-2Mi": "2", "ephemeral-storage": "2",
+        });
         Candidate::of(&serde_json::from_value::<Node>(node).unwrap()).unwrap()
     }
 
@@ -336,9 +331,9 @@ mod tests {
         if !pod["spec"]["containers"].is_array() {
             pod["spec"]["containers"] = json!([{"name": "c"}]);
         }
-        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let pod: PodWithRequests = serde_json::from_value(pod).unwrap();
         let facts = PodFacts::of(&pod);
-        let constraints = Constraints::of(&pod, &facts);
+        let constraints = Constraints::of(&pod.pod, &facts);
         (facts, constraints)
     }
 
@@ -365,7 +360,7 @@ mod tests {
             namespaces: &namespaces,
         };
         let (facts, constraints) = pod(spec);
-        match choose(&facts, &constraints, &[], &cluster) {
+        match choose(&facts, &constraints, &PodVolumes::default(), &cluster) {
             Ok(node) => node.to_string(),
             Err(why) => why.to_string(),
         }
@@ -400,6 +395,30 @@ mod tests {
             "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector."
         );
         assert!(chosen(json!({}), &[], &[]).starts_with("svcnet runs no containers, and no kubelet"));
+    }
+
+    #[test]
+    fn every_resource_is_counted() {
+        let nodes = three();
+        let asking = |name: &str, amount: &str| json!({"containers": [{"name": "c", "resources": {"limits": {name: amount}}}]});
+        for name in ["example.com/card", "hugepages-2Mi", "ephemeral-storage"] {
+            let others = [
+                ("a", asking(name, "2")),
+                ("b", asking(name, "1")),
+                ("c", asking(name, "8Ei")),
+            ];
+            assert_eq!(chosen(asking(name, "1"), &nodes, &others), "b");
+            assert_eq!(
+                chosen(asking(name, "2"), &nodes, &others),
+                format!("0/3 nodes are available: 3 Insufficient {name}.")
+            );
+        }
+
+        assert_eq!(
+            chosen(asking("example.com/absent", "1"), &nodes, &[]),
+            "0/3 nodes are available: 3 Insufficient example.com/absent."
+        );
+        assert_eq!(chosen(asking("example.com/absent", "0"), &nodes, &[]), "a");
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! The requirements of a pod, and the facts about it that matter to other pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Toleration;
 use serde_json::{Value, json};
 use svcnet_api::selector::{LabelSelector, NodeSelector};
-use svcnet_api::types::pod::{Amounts, Container, PodSpec};
-use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_api::types::pod::PodSpec;
+use svcnet_api::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
 use svcnet_runtime::Index;
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
@@ -21,7 +21,9 @@ pub(super) struct PodFacts {
     pub(super) labels: Labels,
     /// The uid of its controller. Empty without one.
     pub(super) owner: String,
-    pub(super) requests: Amounts,
+    pub(super) requests: ResourceAmounts,
+    /// Names of the PersistentVolumeClaims.
+    pub(super) claims: BTreeSet<String>,
     pub(super) host_ports: Vec<HostPort>,
     /// Which pods it keeps away from its node, zone and the like.
     pub(super) apart_from: Vec<PodTerm>,
@@ -32,8 +34,6 @@ pub(super) struct PodFacts {
 pub(super) struct Constraints {
     pub(super) selector: NodeSelector,
     pub(super) tolerations: Vec<Toleration>,
-    /// Names of the PersistentVolumeClaims.
-    pub(super) claims: Vec<String>,
     pub(super) together_with: Vec<PodTerm>,
     pub(super) spreading: Vec<Spreading>,
 }
@@ -98,7 +98,7 @@ fn selects(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
 }
 
 impl PodFacts {
-    pub(super) fn of(pod: &Pod) -> Self {
+    pub(super) fn of(PodWithRequests { pod, requests, .. }: &PodWithRequests) -> Self {
         let spec = pod.spec.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let labels = pod.metadata.labels.clone().unwrap_or_default();
@@ -107,7 +107,8 @@ impl PodFacts {
         let apart_from = terms(&spec, "podAntiAffinity", &namespace, &labels);
         Self {
             owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(),
-            requests: requests(&spec),
+            requests: requests.clone(),
+            claims: spec.claims().map(str::to_string).collect(),
             host_ports: host_ports(&spec),
             apart_from,
             namespace,
@@ -137,27 +138,10 @@ impl Constraints {
                 spec.affinity.as_ref(),
             ),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
-            claims: spec.claims().map(str::to_string).collect(),
             together_with: terms(&spec, "podAffinity", namespace, labels),
             spreading: spreading(&spec, labels),
         }
     }
-}
-
-/// The most that the containers of a pod request at any time: init containers run one after another, and sidecars go on.
-fn requests(spec: &PodSpec) -> Amounts {
-    let of = |container: &Container| container.resources.unwrap_or_default().requests;
-    let (mut sidecars, mut most) = (Amounts::default(), Amounts::default());
-    for container in spec.init_containers.iter().flatten() {
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars = sidecars.plus(of(container));
-            most = most.max(sidecars);
-        } else {
-            most = most.max(sidecars.plus(of(container)));
-        }
-    }
-    let running = spec.containers.iter().map(of).fold(sidecars, Amounts::plus);
-    running.max(most).plus(spec.overhead.unwrap_or_default())
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
@@ -249,23 +233,6 @@ mod tests {
     fn facts(spec: Value) -> PodFacts {
         let pod = json!({"metadata": {"name": "p", "namespace": "a", "labels": {"app": "web", "hash": "1"}}, "spec": spec});
         PodFacts::of(&serde_json::from_value(pod).unwrap())
-    }
-
-    #[test]
-    fn init_containers_and_sidecars_count_by_when_they_run() {
-        let container = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
-        let mut sidecar = container("300m");
-        sidecar["restartPolicy"] = json!("Always");
-        let cpu = |init: Value| {
-            let containers = json!([container("100m"), container("200m")]);
-            facts(json!({"containers": containers, "initContainers": init, "overhead": {"cpu": "1m"}}))
-                .requests
-                .cpu_milli
-        };
-        assert_eq!(cpu(json!([])), 301);
-        assert_eq!(cpu(json!([container("1")])), 1001);
-        assert_eq!(cpu(json!([sidecar, container("100m")])), 601);
-        assert_eq!(cpu(json!([sidecar, container("1")])), 1301);
     }
 
     #[test]

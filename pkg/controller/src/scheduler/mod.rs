@@ -2,57 +2,48 @@
 //!
 //! While kube-scheduler renews its Lease, it handles all pods.
 
+mod apply;
 mod choice;
 mod constraints;
 mod node;
+mod volumes;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Binding, Namespace, Node, ObjectReference};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use kube::api::{Patch, PatchParams, PostParams};
-use kube::core::Status;
-use kube::{Api, Error};
-use serde_json::json;
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use svcnet_api::read::pod;
-use svcnet_api::types::{ObjectKey, Pod};
-use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, NAMESPACE_SYSTEM};
+use svcnet_api::types::{ObjectKey, PodWithRequests};
+use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
-use svcnet_runtime::events::reference;
-use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, Update, WholeObject};
+use svcnet_runtime::{Change, Index, Informers, Scope, Update, WholeObject};
 use tokio::time::Instant;
 
 use self::choice::{Cluster, UnschedulableReason, choose};
 use self::constraints::{Constraints, Labels, PodFacts, is_schedulable};
 use self::node::{Candidate, Usage};
+use self::volumes::{CLAIMS, CLASSES, ClaimProblem, PodVolumes, Reservation, Storage, VOLUMES};
 use crate::pods::{node_key, node_of};
 
 /// How long a pod may wait for a node before that is reported.
 const GRACE: Duration = Duration::from_secs(3);
+/// The same for a pod whose volumes are being bound or provisioned.
+const GRACE_BINDING: Duration = Duration::from_secs(30);
 const KUBE_SCHEDULER: &str = "kube-scheduler";
 /// kube-scheduler renews its Lease every two seconds, and loses it after 15.
 const KUBE_SCHEDULER_ALIVE: Duration = Duration::from_secs(15);
-/// As in kube-scheduler's Events.
-const SCHEDULED: &str = "Scheduled";
-const FAILED: &str = "FailedScheduling";
 
 pub(crate) enum Event {
     Node(Change<Node>),
-    Pod(Change<Pod>),
+    Pod(Change<PodWithRequests>),
     Lease(Change<Lease>),
     Claim(Change<WholeObject>),
+    Volume(Change<WholeObject>),
+    Class(Change<WholeObject>),
     Namespace(Change<Namespace>),
 }
-
-const CLAIMS: ResourceName = ResourceName {
-    group: "",
-    version: "v1",
-    kind: "PersistentVolumeClaim",
-    plural: "persistentvolumeclaims",
-};
 
 #[derive(Debug, Clone, PartialEq)]
 struct PodState {
@@ -68,6 +59,12 @@ enum Placement {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Plan {
+    /// Ties the unbound claims of a pod to a node. The pod is bound once they are.
+    Reserve {
+        pod: ObjectKey,
+        node: String,
+        reservations: Vec<Reservation>,
+    },
     Bind {
         pod: ObjectKey,
         uid: String,
@@ -83,6 +80,7 @@ pub(crate) enum Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Reserve { pod, node, .. } => write!(f, "reserve the volumes of pod {pod} on {node}"),
             Self::Bind { pod, node, .. } => write!(f, "bind pod {pod} to {node}"),
             Self::Report { pod, why, .. } => write!(f, "record that pod {pod} has no node: {why}"),
         }
@@ -106,8 +104,9 @@ pub(crate) struct SchedulerController {
     places: HashMap<ObjectKey, ObjectKey>,
     /// What the pods on each node use.
     usage: HashMap<ObjectKey, Usage>,
-    /// The nodes that hold the data of PersistentVolumeClaims.
-    claims: Index<String>,
+    storage: Storage,
+    /// Whether the last plan gave up a pod's place, which may make room for others.
+    has_freed_room: bool,
     /// The labels of the namespaces.
     namespaces: Index<Labels>,
     /// The last renewal of kube-scheduler's Lease.
@@ -116,11 +115,12 @@ pub(crate) struct SchedulerController {
 }
 
 impl PodState {
-    fn of(pod: &Pod) -> Option<Self> {
+    fn of(watched: &PodWithRequests) -> Option<Self> {
+        let pod = &watched.pod;
         if pod::has_finished(pod) {
             return None;
         }
-        let facts = PodFacts::of(pod);
+        let facts = PodFacts::of(watched);
         let place = match node_of(pod) {
             Some(node) => Placement::On(node),
             None => Placement::Waits {
@@ -152,9 +152,10 @@ impl SchedulerController {
         true
     }
 
-    fn observe_pods(&mut self, change: Change<Pod>, mark: Mark<'_, ObjectKey>) {
+    fn observe_pods(&mut self, change: Change<PodWithRequests>, mark: Mark<'_, ObjectKey>) {
         let mut is_room = false;
         for Update { key, old } in self.pods.take(change, PodState::of) {
+            self.storage.cancel(&key);
             is_room |= self.displace(&key, old.as_ref().map(|old| &old.facts));
             match self.pods.get(&key).cloned() {
                 Some(PodState {
@@ -178,25 +179,100 @@ impl SchedulerController {
         }
     }
 
-    fn choose(&self, facts: &PodFacts, constraints: &Constraints) -> Result<String, UnschedulableReason> {
+    /// Marks the waiting pods that have a claim for which `is_affected` holds.
+    fn mark_consumers(&self, is_affected: impl Fn(&ObjectKey) -> bool, mark: Mark<'_, ObjectKey>) {
+        for key in self.waiting.keys() {
+            let mut claims = self.pods.get(key).into_iter().flat_map(|pod| &pod.facts.claims);
+            if claims.any(|claim| is_affected(&ObjectKey::new(&key.namespace, claim))) {
+                mark(key.clone());
+            }
+        }
+    }
+
+    /// Gives a pod its place, and returns the next write for it.
+    fn schedule(
+        &mut self,
+        (pod, uid): (&ObjectKey, &str),
+        facts: &PodFacts,
+        constraints: &Constraints,
+    ) -> Result<Plan, UnschedulableReason> {
+        let others = self
+            .places
+            .keys()
+            .filter(|other| *other != pod && other.namespace == pod.namespace);
+        let others = others.filter_map(|other| Some(&self.pods.get(other)?.facts));
+        let volumes = self.storage.volumes_of(pod, facts, others);
+        let volumes = volumes.map_err(|problem| UnschedulableReason::Claim(self.nodes.len(), problem));
+
+        let chosen = volumes.and_then(|volumes| self.choose(pod, facts, constraints, &volumes));
+        // While its volumes are being bound, the pod keeps its place: no other node will do afterwards.
+        let (node, reservations) = match chosen {
+            Err(why @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(why),
+            Err(why) => {
+                self.storage.cancel(pod);
+                self.has_freed_room |= self.displace(pod, Some(facts));
+                return Err(why);
+            }
+            Ok(chosen) => chosen,
+        };
+
+        self.has_freed_room |= self.places.get(pod).is_some_and(|before| before.name != node);
+        self.displace(pod, Some(facts));
+        self.place(pod, node_key(&node), facts);
+        self.storage.reserve(pod, &node, &reservations);
+
+        let (pod, uid) = (pod.clone(), uid.to_string());
+        Ok(if reservations.is_empty() {
+            Plan::Bind { pod, uid, node }
+        } else {
+            Plan::Reserve {
+                pod,
+                node,
+                reservations,
+            }
+        })
+    }
+
+    /// The node for a pod, and the writes that tie its unbound claims to that node.
+    fn choose(
+        &self,
+        pod: &ObjectKey,
+        facts: &PodFacts,
+        constraints: &Constraints,
+        volumes: &PodVolumes<'_>,
+    ) -> Result<(String, Vec<Reservation>), UnschedulableReason> {
+        // The pod may have a place from an earlier plan. It does not compete with itself.
         let unused = Usage::default();
-        let nodes = self.nodes.iter();
-        let nodes =
-            nodes.map(|(key, node)| (key.name.as_str(), node, self.usage.get(key).unwrap_or(&unused)));
-        let pods = self.places.iter();
+        let own_node = self.places.get(pod);
+        let mut beside = own_node
+            .and_then(|node| self.usage.get(node))
+            .cloned()
+            .unwrap_or_default();
+        beside.remove(facts);
+        let usage = |node| {
+            if own_node == Some(node) {
+                &beside
+            } else {
+                self.usage.get(node).unwrap_or(&unused)
+            }
+        };
+
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|(key, node)| (key.name.as_str(), node, usage(key)));
+        let pods = self.places.iter().filter(|(other, _)| *other != pod);
         let pods = pods.filter_map(|(pod, node)| Some((node.name.as_str(), &self.pods.get(pod)?.facts)));
         let cluster = Cluster {
             nodes: nodes.collect(),
             pods: pods.collect(),
             namespaces: &self.namespaces,
         };
-        let claims = constraints.claims.iter();
-        let claims = claims.map(|claim| ObjectKey::new(&facts.namespace, claim));
-        let data_on: Vec<&str> = claims
-            .filter_map(|key| self.claims.get(&key))
-            .map(String::as_str)
-            .collect();
-        choose(facts, constraints, &data_on, &cluster).map(str::to_string)
+        let name = choose(facts, constraints, volumes, &cluster)?;
+
+        let node = self.nodes.get(&node_key(name));
+        let reservations = node.and_then(|node| volumes.reservations_on(name, &node.labels).ok());
+        Ok((name.to_string(), reservations.unwrap_or_default()))
     }
 }
 
@@ -214,15 +290,17 @@ impl Controller for SchedulerController {
             fields: Some(format!("metadata.name={KUBE_SCHEDULER}")),
             ..Scope::default()
         };
-        let claims = Scope {
-            resource: Some(CLAIMS),
+        let all = |resource| Scope {
+            resource: Some(resource),
             ..Scope::default()
         };
         Events::from_iter([
             changes(informers, Scope::default(), Event::Node),
             changes(informers, Scope::default(), Event::Pod),
             changes(informers, kube_scheduler, Event::Lease),
-            changes(informers, claims, Event::Claim),
+            changes(informers, all(CLAIMS), Event::Claim),
+            changes(informers, all(VOLUMES), Event::Volume),
+            changes(informers, all(CLASSES), Event::Class),
             changes(informers, Scope::default(), Event::Namespace),
         ])
     }
@@ -235,17 +313,16 @@ impl Controller for SchedulerController {
                 }
             }
             Event::Claim(change) => {
-                let node = |claim: &WholeObject| {
-                    claim
-                        .metadata
-                        .annotations
-                        .as_ref()?
-                        .get(ANNOTATION_SELECTED_NODE)
-                        .cloned()
-                };
-                if !self.claims.take(change, node).is_empty() {
-                    self.waiting.keys().for_each(|pod| mark(pod.clone()));
-                }
+                let changed = self.storage.take_claims(change);
+                self.mark_consumers(|claim| changed.contains(claim), mark);
+            }
+            Event::Volume(change) => {
+                self.storage.take_volumes(change);
+                self.mark_consumers(|_| true, mark);
+            }
+            Event::Class(change) => {
+                self.storage.take_classes(change);
+                self.mark_consumers(|_| true, mark);
             }
             Event::Namespace(change) => {
                 let labels =
@@ -267,7 +344,7 @@ impl Controller for SchedulerController {
     fn is_synced(&self) -> bool {
         self.pods.is_synced()
             && self.nodes.is_synced()
-            && self.claims.is_synced()
+            && self.storage.is_synced()
             && self.namespaces.is_synced()
             && self.leases_listed
     }
@@ -283,42 +360,41 @@ impl Controller for SchedulerController {
         {
             return None;
         }
-        let pod = pod.clone();
-        // A binding has failed.
-        self.displace(&pod, Some(&facts));
-        match self.choose(&facts, &constraints) {
-            Ok(node) => {
-                self.place(&pod, node_key(&node), &facts);
-                Some(Plan::Bind { pod, uid, node })
-            }
-            Err(why) => {
-                let waiting = self.waiting.get_mut(&pod)?;
-                if waiting.since.elapsed() < GRACE || waiting.reported.as_ref() == Some(&why) {
-                    return None;
-                }
-                let text = why.to_string();
-                waiting.reported = Some(why);
-                Some(Plan::Report { pod, uid, why: text })
-            }
+
+        let why = match self.schedule((pod, &uid), &facts, &constraints) {
+            Ok(plan) => return Some(plan),
+            Err(why) => why,
+        };
+        let grace = match why {
+            UnschedulableReason::Claim(_, ClaimProblem::Binding(_)) => GRACE_BINDING,
+            _ => GRACE,
+        };
+        let waiting = self.waiting.get_mut(pod)?;
+        if waiting.reported.as_ref() == Some(&why) {
+            return None;
         }
+        waiting.reported = None;
+        if waiting.since.elapsed() < grace {
+            return None;
+        }
+
+        let (pod, text) = (pod.clone(), why.to_string());
+        waiting.reported = Some(why);
+        // A volume that never comes must not hold room on a node.
+        self.storage.cancel(&pod);
+        self.has_freed_room |= self.displace(&pod, Some(&facts));
+        Some(Plan::Report { pod, uid, why: text })
     }
 
-    async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), Error> {
-        match plan {
-            Plan::Bind { pod, uid, node } => {
-                if bind(&writer.client, &pod, &uid, &node).await? {
-                    let text = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
-                    writer
-                        .recorder
-                        .normal(reference::<Pod>(&pod, uid), SCHEDULED, text);
-                }
-            }
-            Plan::Report { pod, uid, why } => {
-                set_unschedulable(&writer.client, &pod, &uid, &why).await?;
-                writer.recorder.warning(reference::<Pod>(&pod, uid), FAILED, why);
-            }
+    async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
+        apply::apply(plan, writer).await
+    }
+
+    fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
+        if std::mem::take(&mut self.has_freed_room) {
+            let unplaced = self.waiting.keys().filter(|pod| !self.places.contains_key(pod));
+            unplaced.for_each(|pod| mark(pod.clone()));
         }
-        Ok(())
     }
 
     /// Pods with an Event are scheduled again when the cluster changes.
@@ -335,53 +411,6 @@ impl Controller for SchedulerController {
 fn renewed(lease: &Lease) -> Option<Instant> {
     let holder = lease.spec.as_ref()?.holder_identity.as_ref()?;
     (!holder.is_empty()).then(Instant::now)
-}
-
-/// Sets the condition that other programs, such as autoscalers, look for.
-async fn set_unschedulable(
-    client: &kube::Client,
-    pod: &ObjectKey,
-    uid: &str,
-    why: &str,
-) -> Result<(), Error> {
-    let condition = json!({
-        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": why,
-        "lastTransitionTime": Time(jiff::Timestamp::now()),
-    });
-    let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
-    let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
-    let (parameters, patch) = (PatchParams::default(), Patch::Strategic(patch));
-    match pods.patch_status(&pod.name, &parameters, &patch).await {
-        // It is deleted, perhaps replaced.
-        Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-        patched => patched.map(|_| ()),
-    }
-}
-
-/// Returns whether this has bound the pod. If it was deleted or already bound, the watch will report that.
-async fn bind(client: &kube::Client, pod: &ObjectKey, uid: &str, node: &str) -> Result<bool, Error> {
-    let binding = Binding {
-        metadata: ObjectMeta {
-            name: Some(pod.name.clone()),
-            namespace: Some(pod.namespace.clone()),
-            uid: Some(uid.to_string()),
-            ..ObjectMeta::default()
-        },
-        target: ObjectReference {
-            api_version: Some("v1".to_string()),
-            kind: Some("Node".to_string()),
-            name: Some(node.to_string()),
-            ..ObjectReference::default()
-        },
-    };
-    let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
-    let bound: Result<Status, Error> = pods
-        .create_subresource("binding", &pod.name, &PostParams::default(), &binding)
-        .await;
-    match bound {
-        Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
-        bound => bound.map(|_| true),
-    }
 }
 
 #[cfg(test)]

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Taint};
 use svcnet_api::read::node;
-use svcnet_api::types::pod::Amounts;
+use svcnet_api::types::ResourceAmounts;
 
 use super::constraints::{HostPort, PodFacts};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
+/// Every node has these, so they are not limited where a node does not report them. Lab nodes report no ephemeral storage.
+const STANDARD_RESOURCES: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "pods"];
 
 /// A node with a kubelet.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -19,16 +21,14 @@ pub(super) struct Candidate {
     /// The number of taints that pods without a toleration avoid if they can.
     pub(super) soft_taints: usize,
     pub(super) is_unschedulable: bool,
-    /// `None` for amounts that the node does not report.
-    pub(super) allocatable: Option<Amounts>,
-    pub(super) pods_max: Option<usize>,
+    allocatable: ResourceAmounts,
 }
 
 /// What the pods on a node use.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Usage {
     pub(super) pods: usize,
-    pub(super) requests: Amounts,
+    pub(super) requests: ResourceAmounts,
     pub(super) host_ports: Vec<HostPort>,
 }
 
@@ -49,30 +49,37 @@ impl Candidate {
                 ..Taint::default()
             });
         }
-        let quantities = node::allocatable(node);
-        let pods = quantities.and_then(|all| all.get("pods"));
+        let quantities = node::allocatable(node).into_iter().flatten();
         Some(Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints,
             soft_taints: soft.len(),
             is_unschedulable: node::is_cordoned(node),
-            allocatable: quantities
-                .map(|all| Amounts::of(all.iter().map(|(name, quantity)| (name.as_str(), &*quantity.0)))),
-            pods_max: pods.and_then(|pods| pods.0.parse().ok()),
+            allocatable: ResourceAmounts::of(
+                quantities.map(|(name, quantity)| (name.as_str(), &*quantity.0)),
+            ),
         })
+    }
+
+    /// Whether pods may request this amount of a resource in total.
+    pub(super) fn has(&self, resource: &str, amount: u128) -> bool {
+        match self.allocatable.get(resource) {
+            Some(allocatable) => amount <= allocatable,
+            None => STANDARD_RESOURCES.contains(&resource),
+        }
     }
 }
 
 impl Usage {
     pub(super) fn add(&mut self, pod: &PodFacts) {
         self.pods += 1;
-        self.requests = self.requests.plus(pod.requests);
+        self.requests.add(&pod.requests);
         self.host_ports.extend(pod.host_ports.iter().cloned());
     }
 
     pub(super) fn remove(&mut self, pod: &PodFacts) {
         self.pods = self.pods.saturating_sub(1);
-        self.requests = self.requests.minus(pod.requests);
+        self.requests.subtract(&pod.requests);
         for port in &pod.host_ports {
             if let Some(at) = self.host_ports.iter().position(|used| used == port) {
                 self.host_ports.swap_remove(at);

@@ -81,6 +81,20 @@ impl Cluster {
         .await;
     }
 
+    /// Starts the controllers of workloads, which also bind claims.
+    pub(crate) fn start_workloads(&self) {
+        let context = self.context("controller", self.client.clone(), self.shutdown.clone());
+        tokio::spawn(svcnet_workloads::start(&context));
+        context.informers.start();
+    }
+
+    /// The stored state of an object; null if it does not exist.
+    pub(crate) async fn reload(&self, object: &Value) -> Value {
+        let metadata = &object["metadata"];
+        let api = self.dynamic(object, metadata["namespace"].as_str().unwrap_or("default"));
+        json!(api.get_opt(metadata["name"].as_str().unwrap()).await.unwrap())
+    }
+
     pub(crate) async fn stop_controllers(&mut self) {
         if let Some((guard, task)) = self.controllers.take() {
             drop(guard);
@@ -140,7 +154,7 @@ impl Cluster {
         let kind = object["kind"].as_str().unwrap();
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
         match kind {
-            "Node" | "Namespace" | "ServiceCIDR" | "IPAddress" => {
+            "Node" | "Namespace" | "ServiceCIDR" | "IPAddress" | "PersistentVolume" | "StorageClass" => {
                 Api::all_with(self.client.clone(), &resource)
             }
             _ => Api::namespaced_with(self.client.clone(), namespace, &resource),

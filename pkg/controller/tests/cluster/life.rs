@@ -136,3 +136,30 @@ async fn a_deleted_node_that_runs_registers_again() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tainting_a_failed_node_out_of_service_removes_its_pods() {
+    let cluster = Cluster::start().await;
+    let taints =
+        json!([{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}]);
+    let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+    cluster
+        .create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "off"}, "status": status}))
+        .await;
+    cluster.pod("a", "db", "off", "10.244.0.5").await;
+    let started = kube::api::Patch::Merge(json!({"status": {"startTime": "2026-01-01T00:00:00Z"}}));
+    let pods = cluster.api::<Pod>();
+    pods.patch_status("a", &Default::default(), &started)
+        .await
+        .unwrap();
+
+    let nodes: Api<Node> = Api::all(cluster.client.clone());
+    let patch = kube::api::Patch::Merge(json!({"spec": {"taints": taints}}));
+    nodes.patch("off", &Default::default(), &patch).await.unwrap();
+    becomes(true, async || pods.get_opt("a").await.unwrap().is_none()).await;
+    becomes(
+        vec!["Marking for deletion Pod default/a".to_string()],
+        async || cluster.events("default", "TaintManagerEviction").await,
+    )
+    .await;
+}

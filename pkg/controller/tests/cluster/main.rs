@@ -13,3 +13,4 @@ mod life;
 mod loadbalancer;
 mod namespaces;
 mod nodes;
+mod volumes;

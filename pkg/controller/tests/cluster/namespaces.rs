@@ -1,4 +1,4 @@
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::json;
@@ -65,4 +65,40 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
     let mut left = configs.list(&Default::default()).await.unwrap().items;
     left.retain(|config| config.metadata.name.as_deref() != Some("kube-root-ca.crt"));
     assert_eq!(left, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_other_objects_of_a_namespace_outlive_its_pods() {
+    let cluster = Cluster::start().await;
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
+    let metadata = json!({"name": "a", "namespace": "shop"});
+    let mut pod = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [{"name": "c", "image": "none"}]},
+    });
+    pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    let others = [
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": {"podSelector": {}}}),
+    ];
+    for object in [&namespace, &pod].into_iter().chain(&others) {
+        cluster.create(object.clone()).await;
+    }
+
+    let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
+    namespaces.delete("shop", &DeleteParams::default()).await.unwrap();
+    eventually("the namespace reports its pod", async || {
+        let conditions = cluster.reload(&namespace).await["status"]["conditions"].to_string();
+        conditions
+            .contains("pods. has 1 resource instances")
+            .then_some(())
+    })
+    .await;
+    for object in &others {
+        assert!(cluster.reload(object).await.is_object(), "{object}");
+    }
+
+    let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "shop");
+    let free = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+    pods.patch("a", &PatchParams::default(), &free).await.unwrap();
+    becomes(true, async || cluster.reload(&namespace).await.is_null()).await;
 }

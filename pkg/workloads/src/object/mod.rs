@@ -35,14 +35,6 @@ pub(crate) trait FromObject: Entry {
     fn of(meta: Meta, object: &WholeObject) -> Self;
 }
 
-/// A field of an object, or its default if it has another form: the API server has validated it.
-pub(crate) fn field<T: DeserializeOwned + Default>(object: &WholeObject, name: &str) -> T {
-    let value = object.fields.get(name);
-    value
-        .and_then(|value| T::deserialize(value).ok())
-        .unwrap_or_default()
-}
-
 /// Decodes a field of an object. A failure is recorded in `meta`, and yields the default.
 pub(crate) fn decode<T: DeserializeOwned + Default>(meta: &mut Meta, name: &str, value: Option<&Value>) -> T {
     let Some(value) = value.filter(|value| !value.is_null()) else {

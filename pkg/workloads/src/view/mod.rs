@@ -26,7 +26,7 @@ use crate::object::pod::PodView;
 use crate::object::replica_set::ReplicaSet;
 use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
-use crate::object::volume::{Claim, Volume};
+use crate::object::volume::{Claim, Class, Volume};
 use crate::object::{Entry, FromObject};
 
 #[derive(Debug)]
@@ -78,6 +78,7 @@ pub(crate) struct View {
     pub(crate) autoscalers: Objects<Autoscaler>,
     pub(crate) budgets: Objects<Budget>,
     pub(crate) claims: Objects<Claim>,
+    pub(crate) classes: Objects<Class>,
     pub(crate) cron_jobs: Objects<CronJob>,
     pub(crate) daemon_sets: Objects<DaemonSet>,
     pub(crate) deployments: Objects<Deployment>,
@@ -108,6 +109,7 @@ macro_rules! with_objects {
             Kind::ReplicaSet => { let $objects = $($borrow)+ $view.replica_sets; $body }
             Kind::ReplicationController => { let $objects = $($borrow)+ $view.replication_controllers; $body }
             Kind::StatefulSet => { let $objects = $($borrow)+ $view.stateful_sets; $body }
+            Kind::StorageClass => { let $objects = $($borrow)+ $view.classes; $body }
         }
     };
 }

@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn pod(name: &str, node: &str, phase: &str) -> Arc<Pod> {
+mod volumes;
+
+fn pod(name: &str, node: &str, phase: &str) -> Arc<PodWithRequests> {
     let pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase},
@@ -32,7 +34,7 @@ fn lease(spec: Value) -> Arc<Lease> {
     Arc::new(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
 }
 
-fn controller(nodes: &[Arc<Node>], pods: &[Arc<Pod>]) -> SchedulerController {
+fn controller(nodes: &[Arc<Node>], pods: &[Arc<PodWithRequests>]) -> SchedulerController {
     let mut controller = SchedulerController::default();
     controller.observe(Event::Node(Change::Reset(nodes.to_vec())), &mut |_| {});
     controller.observe(Event::Pod(Change::Reset(pods.to_vec())), &mut |_| {});
@@ -43,20 +45,6 @@ fn planned(controller: &mut SchedulerController, pod: &str) -> Option<String> {
     controller
         .plan(&ObjectKey::new("default", pod))
         .map(|plan| plan.to_string())
-}
-
-#[test]
-fn a_pod_runs_where_its_data_is() {
-    let mut waiting = Pod::clone(&pod("a", "", "Pending"));
-    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-    waiting.spec.as_mut().unwrap().volumes = serde_json::from_value(volumes).unwrap();
-    let nodes = [node("n1", "v1.34.3"), node("n2", "v1.34.3")];
-    let mut controller = controller(&nodes, &[Arc::new(waiting)]);
-    let claim = json!({"metadata": {
-        "name": "data", "namespace": "default", "annotations": {ANNOTATION_SELECTED_NODE: "n2"}}});
-    let claims = vec![Arc::new(serde_json::from_value(claim).unwrap())];
-    controller.observe(Event::Claim(Change::Reset(claims)), &mut |_| {});
-    assert_eq!(planned(&mut controller, "a").unwrap(), "bind pod default/a to n2");
 }
 
 #[test]
@@ -125,7 +113,7 @@ async fn pods_are_left_to_a_kube_scheduler_that_runs() {
     assert!(planned(&mut controller, "a").is_some());
 }
 
-fn asking(name: &str, node: &str, cpu: &str) -> Arc<Pod> {
+fn asking(name: &str, node: &str, cpu: &str) -> Arc<PodWithRequests> {
     let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name}, "spec": {"nodeName": node, "containers": [container]},
@@ -162,7 +150,7 @@ async fn a_pod_that_fits_nowhere_is_placed_once_there_is_room() {
     assert_eq!(planned(&mut controller, "b").unwrap(), "bind pod default/b to n1");
     // A binding that failed is repeated, and counted once.
     assert_eq!(planned(&mut controller, "b").unwrap(), "bind pod default/b to n1");
-    assert_eq!(controller.usage[&node_key("n1")].requests.cpu_milli, 300);
+    assert_eq!(controller.usage[&node_key("n1")].requests.get("cpu"), Some(300));
 }
 
 #[test]
@@ -183,7 +171,7 @@ proptest::proptest! {
     fn usage_follows_the_pods(steps in proptest::collection::vec((0_usize..6, 0_usize..4, 0_u32..5), 0..40)) {
         let nodes = ["", "n1", "n2", "n3"];
         let mut stepwise = controller(&[], &[]);
-        let mut pods: std::collections::BTreeMap<String, Arc<Pod>> = std::collections::BTreeMap::new();
+        let mut pods: std::collections::BTreeMap<String, Arc<PodWithRequests>> = std::collections::BTreeMap::new();
         for (name, node, cpu) in steps {
             let pod = asking(&format!("p{name}"), nodes[node], &cpu.to_string());
             let change = if cpu == 4 {
@@ -195,7 +183,7 @@ proptest::proptest! {
             };
             stepwise.observe(Event::Pod(change), &mut |_| {});
         }
-        let all: Vec<Arc<Pod>> = pods.into_values().collect();
+        let all: Vec<Arc<PodWithRequests>> = pods.into_values().collect();
         let fresh = controller(&[], &all);
         proptest::prop_assert_eq!(stepwise.usage, fresh.usage);
         proptest::prop_assert_eq!(stepwise.places, fresh.places);

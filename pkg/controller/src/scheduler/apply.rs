@@ -1,0 +1,104 @@
+//! Writes the scheduler's decisions.
+
+use k8s_openapi::api::core::v1::{Binding, ObjectReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::core::Status;
+use kube::{Api, Error};
+use serde_json::json;
+use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_runtime::WholeObject;
+use svcnet_runtime::controller::Writer;
+use svcnet_runtime::events::reference;
+
+use super::volumes::Reservation;
+use super::{Event, Plan};
+
+/// As in kube-scheduler's Events.
+const SCHEDULED: &str = "Scheduled";
+const FAILED: &str = "FailedScheduling";
+
+pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), Error> {
+    match plan {
+        Plan::Reserve { reservations, .. } => reserve(&writer.client, &reservations).await?,
+        Plan::Bind { pod, uid, node } => {
+            if bind(&writer.client, &pod, &uid, &node).await? {
+                let text = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
+                writer
+                    .recorder
+                    .normal(reference::<Pod>(&pod, uid), SCHEDULED, text);
+            }
+        }
+        Plan::Report { pod, uid, why } => {
+            set_unschedulable(&writer.client, &pod, &uid, &why).await?;
+            writer.recorder.warning(reference::<Pod>(&pod, uid), FAILED, why);
+        }
+    }
+    Ok(())
+}
+
+/// Stops at the first object that has changed. The watch reports that change, and the pod is planned again.
+async fn reserve(client: &kube::Client, reservations: &[Reservation]) -> Result<(), Error> {
+    for reservation in reservations {
+        let (key, resource) = (&reservation.key, reservation.resource.into());
+        let api: Api<WholeObject> = match key.namespace.as_str() {
+            "" => Api::all_with(client.clone(), &resource),
+            namespace => Api::namespaced_with(client.clone(), namespace, &resource),
+        };
+
+        let patch = Patch::Merge(reservation.conditional_patch());
+        match api.patch(&key.name, &PatchParams::default(), &patch).await {
+            Ok(_) => {}
+            Err(Error::Api(status)) if matches!(status.code, 404 | 409) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Sets the condition that other programs, such as autoscalers, look for.
+async fn set_unschedulable(
+    client: &kube::Client,
+    pod: &ObjectKey,
+    uid: &str,
+    why: &str,
+) -> Result<(), Error> {
+    let condition = json!({
+        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": why,
+        "lastTransitionTime": Time(jiff::Timestamp::now()),
+    });
+    let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
+    let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
+    let (parameters, patch) = (PatchParams::default(), Patch::Strategic(patch));
+    match pods.patch_status(&pod.name, &parameters, &patch).await {
+        // It is deleted, perhaps replaced.
+        Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        patched => patched.map(|_| ()),
+    }
+}
+
+/// Returns whether this has bound the pod. If it was deleted or already bound, the watch will report that.
+async fn bind(client: &kube::Client, pod: &ObjectKey, uid: &str, node: &str) -> Result<bool, Error> {
+    let binding = Binding {
+        metadata: ObjectMeta {
+            name: Some(pod.name.clone()),
+            namespace: Some(pod.namespace.clone()),
+            uid: Some(uid.to_string()),
+            ..ObjectMeta::default()
+        },
+        target: ObjectReference {
+            api_version: Some("v1".to_string()),
+            kind: Some("Node".to_string()),
+            name: Some(node.to_string()),
+            ..ObjectReference::default()
+        },
+    };
+    let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
+    let bound: Result<Status, Error> = pods
+        .create_subresource("binding", &pod.name, &PostParams::default(), &binding)
+        .await;
+    match bound {
+        Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
+        bound => bound.map(|_| true),
+    }
+}

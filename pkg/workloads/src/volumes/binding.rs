@@ -1,0 +1,213 @@
+//! Binds a PersistentVolumeClaim to a volume, in three writes: the volume's `claimRef`, the claim's `volumeName`, and the claim's
+//! status. The first two are conditional on the version that was read, so no volume gets two claims.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use svcnet_api::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Class, Mismatch, NO_PROVISIONER, Phase};
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::ANNOTATION_SELECTED_NODE;
+
+use super::{consumer_node, provisioning};
+use crate::kind::Kind;
+use crate::object::meta::Labels;
+use crate::object::volume::{Claim, Volume};
+use crate::operation::{Operation, Outcome};
+use crate::view::View;
+
+const ANNOTATION_BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+
+pub(crate) fn plan_claim(view: &View, claim: &Claim, _now: Timestamp) -> Outcome {
+    let mut outcome = Outcome::default();
+    if claim.meta.is_terminating {
+        return outcome;
+    }
+
+    if claim.spec.volume_name.is_empty() {
+        find_volume(view, claim, &mut outcome);
+    } else {
+        follow_named_volume(view, claim, &mut outcome);
+    }
+    outcome
+}
+
+fn follow_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
+    let name = &claim.spec.volume_name;
+    let was_bound = matches!(claim.spec.phase, Phase::Bound | Phase::Lost);
+    let Some(volume) = view.volumes.get(&ObjectKey::new("", name)) else {
+        if was_bound {
+            return lose(
+                claim,
+                "ClaimLost",
+                format!("its PersistentVolume {name:?} was deleted"),
+                outcome,
+            );
+        }
+        let message = format!("volume {name:?} of spec.volumeName does not exist");
+        return outcome.add(Operation::warning("FailedBinding", message));
+    };
+
+    if volume.spec.claim.is_some() && !volume.spec.is_for(&claim.spec) {
+        let message = format!("volume {name:?} already bound to a different claim.");
+        if was_bound {
+            return lose(claim, "ClaimMisbound", message, outcome);
+        }
+        return outcome.add(Operation::warning("FailedBinding", message));
+    }
+
+    match claim.spec.mismatch(&volume.spec) {
+        Some(mismatch) if volume.spec.claim.is_none() && !was_bound => {
+            let message = format!("Cannot bind to requested volume {name:?}: {mismatch}");
+            outcome.add(Operation::warning("VolumeMismatch", message));
+        }
+        _ => bind(claim, volume, outcome),
+    }
+}
+
+fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
+    let volumes = || view.volumes.in_namespace("");
+    if let Some(volume) = volumes().find(|volume| claim.spec.accepts_reserved(&volume.spec)) {
+        return bind(claim, volume, outcome);
+    }
+    for volume in volumes().filter(|volume| volume.spec.is_for(&claim.spec)) {
+        let message = format!(
+            "Cannot bind to volume {:?}, which is reserved for this claim: it is too small, has another volumeMode, or is being deleted",
+            volume.meta.name
+        );
+        outcome.add(Operation::warning("VolumeMismatch", message));
+    }
+
+    let classes: Vec<&Class> = view.classes.in_namespace("").map(|class| &class.spec).collect();
+    let class = claim.spec.class_among(classes.iter().copied());
+    let waits = claim.spec.class.is_some() && class.as_ref().is_some_and(|class| class.waits_for_consumer);
+    if let Some(volume) = static_volume(view, claim, waits) {
+        return bind(claim, volume, outcome);
+    }
+
+    // The claim was created before a default class existed.
+    if claim.spec.class.is_none()
+        && let Some(default) = Class::default_of(classes.into_iter())
+    {
+        return outcome.add(patch_claim(
+            claim,
+            json!({"spec": {"storageClassName": default.name}}),
+        ));
+    }
+
+    let name = claim.spec.class.as_deref().unwrap_or_default();
+    match class {
+        Some(class) if class.provisioner != NO_PROVISIONER => {
+            provisioning::plan(view, claim, &class, outcome)
+        }
+        Some(_) if waits && consumer_node(view, &claim.spec.key).is_none() => {
+            let message = provisioning::WAITING.to_string() + &rejected_volumes(view, claim);
+            outcome.add(Operation::normal("WaitForFirstConsumer", message));
+        }
+        None if !name.is_empty() => {
+            let message = format!("storageclass.storage.k8s.io {name:?} not found");
+            outcome.add(Operation::warning(
+                "ProvisioningFailed",
+                message + &rejected_volumes(view, claim),
+            ));
+        }
+        _ => {
+            let lack = if name.is_empty() {
+                "no storage class is set"
+            } else {
+                "its storage class has no provisioner"
+            };
+            let message = format!("no persistent volumes available for this claim and {lack}");
+            outcome.add(Operation::normal(
+                "FailedBinding",
+                message + &rejected_volumes(view, claim),
+            ));
+        }
+    }
+}
+
+/// If the claim waits for a consumer, the scheduler chooses its volume, except for a pod that was created with a node name.
+fn static_volume<'a>(view: &'a View, claim: &Claim, waits: bool) -> Option<&'a Volume> {
+    let volumes = view.volumes.in_namespace("").map(|volume| &volume.spec);
+    let best = if !waits {
+        claim.spec.best_match(volumes)?
+    } else if claim.spec.selected_node.is_none() {
+        let name = consumer_node(view, &claim.spec.key)?;
+        let (node, unknown) = (view.nodes.get(&ObjectKey::new("", name)), Labels::new());
+        let labels = node.map_or(&unknown, |node| &node.labels);
+        claim
+            .spec
+            .best_match(volumes.filter(|volume| volume.is_reachable_from(name, labels)))?
+    } else {
+        return None;
+    };
+    view.volumes.get(&ObjectKey::new("", &best.name))
+}
+
+/// Why the unclaimed volumes do not match, as the end of an Event's message. It shows one volume for each reason.
+fn rejected_volumes(view: &View, claim: &Claim) -> String {
+    let mut examples: BTreeMap<Mismatch, &str> = BTreeMap::new();
+    for volume in view
+        .volumes
+        .in_namespace("")
+        .filter(|volume| volume.spec.claim.is_none())
+    {
+        if let Some(mismatch) = claim.spec.mismatch(&volume.spec) {
+            examples.entry(mismatch).or_insert(&volume.meta.name);
+        }
+    }
+    let reasons = examples
+        .iter()
+        .map(|(mismatch, name)| format!("; volume {name:?}: {mismatch}"));
+    reasons.collect()
+}
+
+fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
+    if volume.spec.claim.as_ref().is_none_or(|to| to.uid.is_empty()) {
+        let (resource, patch) = (
+            Kind::PersistentVolume.resource(),
+            claim.spec.reservation(&volume.spec),
+        );
+        return outcome.add(Operation::patch(resource, &volume.meta, patch));
+    }
+
+    if claim.spec.volume_name.is_empty() || claim.meta.annotation(ANNOTATION_BIND_COMPLETED).is_none() {
+        let mut annotations = json!({ANNOTATION_BIND_COMPLETED: "yes"});
+        if claim.spec.volume_name.is_empty() {
+            annotations[ANNOTATION_BOUND_BY_CONTROLLER] = json!("yes");
+        }
+        // Older servers schedule by this annotation alone.
+        if let Some(node) = &volume.spec.provisioned_on {
+            annotations[ANNOTATION_SELECTED_NODE] = json!(node);
+        }
+        let patch =
+            json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.meta.name}});
+        return outcome.add(patch_claim(claim, patch));
+    }
+
+    if claim.spec.phase != Phase::Bound {
+        let storage = &volume.spec.storage;
+        let status = json!({"phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": storage.size}});
+        outcome.add(Operation::status(
+            Kind::PersistentVolumeClaim,
+            &claim.meta,
+            status,
+        ));
+    }
+}
+
+fn lose(claim: &Claim, reason: &'static str, message: String, outcome: &mut Outcome) {
+    if claim.spec.phase != Phase::Lost {
+        let status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
+        outcome.add(Operation::status(
+            Kind::PersistentVolumeClaim,
+            &claim.meta,
+            status,
+        ));
+        outcome.add(Operation::warning(reason, message));
+    }
+}
+
+fn patch_claim(claim: &Claim, patch: Value) -> Operation {
+    Operation::patch(Kind::PersistentVolumeClaim.resource(), &claim.meta, patch)
+}

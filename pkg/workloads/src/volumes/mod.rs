@@ -1,0 +1,164 @@
+//! Binds PersistentVolumeClaims to PersistentVolumes, as kube-controller-manager does, and provisions directories of nodes, as the
+//! provisioner `local-path` of k3s does. The scheduler chooses the node of a claim that waits for its first consumer.
+
+mod binding;
+mod provisioning;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+use svcnet_api::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Phase};
+use svcnet_api::types::ObjectKey;
+
+pub(crate) use self::binding::plan_claim;
+pub(crate) use self::provisioning::create_class;
+use crate::kind::{Key, Kind};
+use crate::object::volume::{Claim, Volume};
+use crate::operation::{Operation, Outcome};
+use crate::view::View;
+
+/// How long a volume stays after its claim, so that its node can see that the directory is no longer needed.
+const RELEASED: SignedDuration = SignedDuration::from_mins(5);
+
+/// How often to check whether pods still use the volume of a deleted claim.
+const USED: SignedDuration = SignedDuration::from_secs(10);
+
+/// The node of an unfinished pod that mounts a claim.
+fn consumer_node<'a>(view: &'a View, claim: &ObjectKey) -> Option<&'a str> {
+    let mut pods = view.pods.in_namespace(&claim.namespace);
+    let pod =
+        pods.find(|pod| !pod.node.is_empty() && pod.finished.is_none() && pod.claims.contains(&claim.name));
+    pod.map(|pod| pod.node.as_str())
+}
+
+/// Follows the claim of a volume.
+pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outcome {
+    let mut outcome = Outcome::default();
+    let reference = volume.spec.claim.as_ref().filter(|to| !to.uid.is_empty());
+    let claim = reference.and_then(|to| view.claims.get(&to.key));
+    let is_own = volume.spec.provisioned_on.is_some();
+
+    let phase = match (reference, claim) {
+        (None, _) => Phase::Available,
+        (_, Some(claim)) if volume.spec.is_for(&claim.spec) => {
+            if ["", volume.meta.name.as_str()].contains(&claim.spec.volume_name.as_str()) {
+                Phase::Bound
+            } else if is_own {
+                Phase::Released
+            } else {
+                outcome.add(unbind(volume));
+                return outcome;
+            }
+        }
+        // The directory of a claim that is deleted too early stays until its pods have ended.
+        (Some(to), None) if consumer_node(view, &to.key).is_some() => {
+            outcome.again_at(now.saturating_add(USED).unwrap_or(now));
+            Phase::Bound
+        }
+        // An external provisioner could not delete it.
+        _ if volume.spec.phase == Phase::Failed => Phase::Failed,
+        _ => Phase::Released,
+    };
+    if volume.spec.phase != phase {
+        let status = json!({"phase": phase.as_str(), "lastPhaseTransitionTime": Time(now)});
+        outcome.add(Operation::status(Kind::PersistentVolume, &volume.meta, status));
+        return outcome;
+    }
+
+    if phase == Phase::Released && is_own && volume.spec.is_deleted_on_release {
+        match volume.phase_since.unwrap_or_default().checked_add(RELEASED) {
+            Ok(at) if at > now => outcome.again_at(at),
+            _ if volume.meta.is_terminating => {}
+            _ => outcome.add(Operation::delete(Kind::PersistentVolume, &volume.meta)),
+        }
+    }
+    outcome
+}
+
+/// Frees a volume whose claim was bound to another one. A reservation that a user made stays.
+fn unbind(volume: &Volume) -> Operation {
+    let patch = if volume.meta.annotation(ANNOTATION_BOUND_BY_CONTROLLER).is_some() {
+        json!({"metadata": {"annotations": {ANNOTATION_BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
+    } else {
+        json!({"spec": {"claimRef": {"uid": null}}})
+    };
+    Operation::patch(Kind::PersistentVolume.resource(), &volume.meta, patch)
+}
+
+/// Marks the claims and volumes whose plans depend on an object that changed.
+pub(crate) fn mark_affected(view: &View, changed: &Key, mark: &mut dyn FnMut(Key)) {
+    match changed.kind {
+        Kind::PersistentVolume => {
+            let volume = view.volumes.get(&changed.object).map(|volume| &volume.spec);
+            let is_affected = |claim: &Claim| match claim.spec.volume_name.as_str() {
+                "" => volume.is_some_and(|volume| volume.claim.is_none() || volume.is_for(&claim.spec)),
+                name => name == changed.object.name,
+            };
+            mark_claims(view, is_affected, mark);
+        }
+        Kind::PersistentVolumeClaim => {
+            for (object, volume) in view.volumes.iter() {
+                if volume
+                    .spec
+                    .claim
+                    .as_ref()
+                    .is_some_and(|to| to.key == changed.object)
+                {
+                    let (kind, object) = (Kind::PersistentVolume, object.clone());
+                    mark(Key { kind, object });
+                }
+            }
+        }
+        Kind::StorageClass => mark_unbound_claims(view, mark),
+        _ => {}
+    }
+}
+
+pub(crate) fn mark_unbound_claims(view: &View, mark: &mut dyn FnMut(Key)) {
+    mark_claims(view, |claim| claim.spec.volume_name.is_empty(), mark);
+}
+
+fn mark_claims(view: &View, is_affected: impl Fn(&Claim) -> bool, mark: &mut dyn FnMut(Key)) {
+    for (object, _) in view.claims.iter().filter(|(_, claim)| is_affected(claim)) {
+        let (kind, object) = (Kind::PersistentVolumeClaim, object.clone());
+        mark(Key { kind, object });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kind::POD;
+    use crate::simulation::Simulation;
+
+    #[test]
+    fn the_directory_of_a_deleted_claim_stays_while_a_pod_uses_it() {
+        let (claims, volumes) = (
+            Kind::PersistentVolumeClaim.resource(),
+            Kind::PersistentVolume.resource(),
+        );
+        let mut cluster = Simulation::new();
+        cluster.node("n1", json!({}));
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        cluster.create(
+            Kind::PersistentVolumeClaim,
+            json!({"metadata": {"name": "data"}, "spec": spec}),
+        );
+        let mount = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let pod = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}], "volumes": mount});
+        cluster.insert(POD, json!({"metadata": {"name": "db"}, "spec": pod}));
+        cluster.run();
+        let phase = |cluster: &Simulation| cluster.all(volumes)[0]["status"]["phase"].clone();
+        assert_eq!(phase(&cluster), "Bound");
+
+        cluster.delete(claims, "data");
+        cluster.wait(60);
+        cluster.run();
+        assert_eq!(phase(&cluster), "Bound");
+
+        cluster.end_pod("db", 0);
+        cluster.wait(60);
+        cluster.run();
+        assert_eq!(phase(&cluster), "Released");
+    }
+}

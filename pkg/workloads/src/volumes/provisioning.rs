@@ -1,0 +1,144 @@
+//! Gets a new volume for a claim that no existing one serves: a directory on one node, or whatever an external provisioner creates.
+
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Value, json};
+use svcnet_api::read::volume::{
+    ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Class, LABEL_HOSTNAME,
+};
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, CLAIMS_DIR};
+use svcnet_runtime::create;
+
+use super::consumer_node;
+use crate::kind::Kind;
+use crate::object::volume::Claim;
+use crate::operation::{Operation, Outcome};
+use crate::view::View;
+
+pub(super) const WAITING: &str = "waiting for first consumer to be created before binding";
+/// External provisioners act on claims that have their name in one of these.
+const ANNOTATION_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const ANNOTATION_PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
+
+/// Creates the StorageClass that users look for, unless it exists.
+pub(crate) async fn create_class(client: &kube::Client) {
+    let class = json!({
+        "metadata": {"name": BUILT_IN_CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+        "provisioner": BUILT_IN_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    match create::<StorageClass>(client, class).await {
+        Ok(_) => {}
+        Err(kube::Error::Api(status)) if status.code == 409 => {}
+        Err(error) => tracing::debug!(%error, "cannot create the StorageClass"),
+    }
+}
+
+pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outcome) {
+    let is_built_in = class.provisioner == BUILT_IN_PROVISIONER;
+    if is_built_in && let Some(why) = unsupported(claim) {
+        let message = format!("the class {} provisions empty directories: {why}", class.name);
+        return outcome.add(Operation::warning("ProvisioningFailed", message));
+    }
+
+    // The node is stored in the claim first, so that the scheduler and this controller cannot choose different ones.
+    let consumer = consumer_node(view, &claim.spec.key);
+    let select = |node: Option<&str>| annotate(claim, json!({ANNOTATION_SELECTED_NODE: node}));
+    let exists = |node: &str| consumer == Some(node) || view.nodes.get(&ObjectKey::new("", node)).is_some();
+    match claim.spec.selected_node.as_deref() {
+        Some(node) if is_built_in && exists(node) => outcome.add(new_volume(view, claim, class, node)),
+        Some(_) if is_built_in => outcome.add(select(None)),
+        None if consumer.is_some() && (is_built_in || class.waits_for_consumer) => {
+            outcome.add(select(consumer))
+        }
+        None if class.waits_for_consumer => {
+            outcome.add(Operation::normal("WaitForFirstConsumer", WAITING.to_string()))
+        }
+        None if is_built_in => outcome.add(match emptiest_node(view, class) {
+            Some(node) => select(Some(node)),
+            None => {
+                let message = format!(
+                    "no untainted node with a kubelet matches allowedTopologies of the class {}",
+                    class.name
+                );
+                Operation::warning("ProvisioningFailed", message)
+            }
+        }),
+        _ => outcome.add(delegate(claim, &class.provisioner)),
+    }
+}
+
+fn unsupported(claim: &Claim) -> Option<&'static str> {
+    if claim.spec.storage.is_block {
+        Some("use volumeMode Filesystem")
+    } else if claim.spec.selector.is_some() {
+        Some("remove spec.selector, or create a PersistentVolume that matches it")
+    } else if claim.spec.has_data_source {
+        Some("remove spec.dataSource and spec.dataSourceRef")
+    } else {
+        None
+    }
+}
+
+/// For `volumeBindingMode: Immediate`: of the nodes that any pod may use, the one with the fewest claims.
+fn emptiest_node<'a>(view: &'a View, class: &Class) -> Option<&'a str> {
+    let nodes = view.nodes.iter().filter(|(key, node)| {
+        node.taints.iter().all(|taint| taint.effect == "PreferNoSchedule")
+            && class.provisions_on(&key.name, &node.labels)
+    });
+    let claims_on = |node: &&str| {
+        let claims = view.claims.iter();
+        claims
+            .filter(|(_, claim)| claim.spec.selected_node.as_deref() == Some(node))
+            .count()
+    };
+    nodes.map(|(key, _)| key.name.as_str()).min_by_key(claims_on)
+}
+
+fn delegate(claim: &Claim, provisioner: &str) -> Operation {
+    if claim.meta.annotation(ANNOTATION_PROVISIONER) != Some(provisioner) {
+        return annotate(
+            claim,
+            json!({ANNOTATION_PROVISIONER: provisioner, ANNOTATION_PROVISIONER_BETA: provisioner}),
+        );
+    }
+    let message = format!(
+        "waiting for the external provisioner {provisioner:?} to create a volume: check that it is running"
+    );
+    Operation::normal("ExternalProvisioning", message)
+}
+
+fn annotate(claim: &Claim, annotations: Value) -> Operation {
+    let patch = json!({"metadata": {"annotations": annotations}});
+    Operation::patch(Kind::PersistentVolumeClaim.resource(), &claim.meta, patch)
+}
+
+/// The name follows from the claim's uid, so a claim never gets two.
+fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operation {
+    let (name, meta) = (format!("pvc-{}", claim.meta.uid), &claim.meta);
+    if view.volumes.get(&ObjectKey::new("", &name)).is_some() {
+        let message =
+            format!("volume {name:?} already exists, but is being deleted or no longer refers to this claim");
+        return Operation::warning("ProvisioningFailed", message);
+    }
+
+    let path = format!("{CLAIMS_DIR}/{name}_{}_{}", meta.namespace, meta.name);
+    let known = view.nodes.get(&ObjectKey::new("", node));
+    let hostname = known.and_then(|known| known.labels.get(LABEL_HOSTNAME));
+    let affinity =
+        json!({"key": LABEL_HOSTNAME, "operator": "In", "values": [hostname.map_or(node, String::as_str)]});
+    let storage = &claim.spec.storage;
+
+    let volume = json!({
+        "metadata": {"name": name, "annotations": {
+            ANNOTATION_PROVISIONED_BY: BUILT_IN_PROVISIONER, ANNOTATION_SELECTED_NODE: node,
+        }},
+        "spec": {
+            "capacity": {"storage": storage.size}, "accessModes": storage.access_modes, "volumeMode": "Filesystem",
+            "persistentVolumeReclaimPolicy": class.reclaim_policy, "storageClassName": class.name,
+            "claimRef": claim.spec.reference(),
+            "hostPath": {"path": path, "type": "DirectoryOrCreate"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [affinity]}]}},
+        },
+    });
+    Operation::create(Kind::PersistentVolume, volume)
+}
