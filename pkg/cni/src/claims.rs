@@ -7,8 +7,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use kube::core::Request;
-use serde::Deserialize;
+use svcnet_api::read::volume::{Phase, Volume};
 use svcnet_api::wellknown::CLAIMS_DIR;
+use svcnet_runtime::WholeObject;
 
 /// What a kubelet gives a new directory (`hostPath` with `DirectoryOrCreate`).
 const MODE_NEW: u32 = 0o755;
@@ -33,44 +34,20 @@ fn directories(dir: &Path) -> Vec<std::path::PathBuf> {
     directories.map(|entry| entry.path()).collect()
 }
 
-/// A PersistentVolume, as far as it decides about its directory.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Volume {
-    spec: Spec,
-    status: Status,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Spec {
-    persistent_volume_reclaim_policy: String,
-    host_path: HostPath,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct HostPath {
-    path: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    phase: String,
-}
-
-impl Volume {
-    /// The volume has to say so itself: a server that lost it, or was restored from an older backup, deletes nothing.
-    fn gives_up(&self, path: &Path) -> bool {
-        self.status.phase == "Released"
-            && self.spec.persistent_volume_reclaim_policy == "Delete"
-            && Path::new(&self.spec.host_path.path) == path
-    }
+/// Whether a volume says that its directory on this node is no longer needed.
+///
+/// The volume has to say so itself: a server that lost it, or was restored from an older backup, deletes nothing. A directory of
+/// the same name on another node than the volume's holds other data, and stays.
+fn gives_up(volume: &WholeObject, node: &str, path: &Path) -> bool {
+    let volume = Volume::of(&volume.metadata, &volume.fields);
+    volume.phase == Phase::Released
+        && volume.is_deleted_on_release
+        && volume.provisioned_on.as_deref() == Some(node)
+        && volume.path.is_some_and(|own| Path::new(&own) == path)
 }
 
 /// Deletes the directories whose claims were deleted.
-pub(crate) async fn delete_released(client: kube::Client) {
+pub(crate) async fn delete_released(client: kube::Client, node: String) {
     for path in directories(Path::new(CLAIMS_DIR)) {
         let name = path
             .file_name()
@@ -82,9 +59,9 @@ pub(crate) async fn delete_released(client: kube::Client) {
         let request = Request::new("/api/v1/persistentvolumes").get(volume, &kube::api::GetParams::default());
         let Ok(request) = request else { continue };
         let is_released = client
-            .request::<Volume>(request)
+            .request::<WholeObject>(request)
             .await
-            .is_ok_and(|volume| volume.gives_up(&path));
+            .is_ok_and(|volume| gives_up(&volume, &node, &path));
         if !is_released {
             continue;
         }
@@ -131,16 +108,23 @@ mod tests {
 
     #[test]
     fn a_directory_goes_with_its_released_volume_alone() {
-        let volume = |phase: &str, policy: &str| -> Volume {
+        let volume = |phase: &str, policy: &str| -> WholeObject {
+            let annotations = json!({
+                "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+            });
             serde_json::from_value(json!({
-                "spec": {"persistentVolumeReclaimPolicy": policy, "hostPath": {"path": "/d/pvc-1_a_b"}}, "status": {"phase": phase},
+                "metadata": {"annotations": annotations}, "status": {"phase": phase},
+                "spec": {"persistentVolumeReclaimPolicy": policy, "hostPath": {"path": "/d/pvc-1_a_b"}},
             }))
             .unwrap()
         };
-        let path = Path::new("/d/pvc-1_a_b");
-        assert!(volume("Released", "Delete").gives_up(path));
-        assert!(!volume("Released", "Delete").gives_up(Path::new("/d/pvc-1_a_c")));
-        assert!(!volume("Released", "Retain").gives_up(path) && !volume("Bound", "Delete").gives_up(path));
-        assert!(!Volume::default().gives_up(path));
+        let (released, path) = (volume("Released", "Delete"), Path::new("/d/pvc-1_a_b"));
+
+        assert!(gives_up(&released, "n1", path));
+        assert!(!gives_up(&released, "n2", path), "a copy of a split claim");
+        assert!(!gives_up(&released, "n1", Path::new("/d/pvc-1_a_c")));
+        assert!(!gives_up(&volume("Released", "Retain"), "n1", path));
+        assert!(!gives_up(&volume("Bound", "Delete"), "n1", path));
+        assert!(!gives_up(&WholeObject::default(), "n1", path));
     }
 }

@@ -17,6 +17,7 @@ use svcnet_why::{Reason, findings};
 use crate::cluster_view::ClusterView;
 use crate::load_balancers::{self, LoadBalancerFindings};
 use crate::problems::{Problem, ProblemKind};
+use crate::split_claims::{self, SplitClaim};
 use crate::{count, replaced_programs};
 
 /// Also the JSON of `svcnet status -o json`.
@@ -32,6 +33,9 @@ pub(crate) struct ClusterFindings {
     /// Ingresses and Gateways whose certificate is missing or invalid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificate_problems: Vec<String>,
+    /// Claims that have a directory on more than one node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    split_claims: Vec<SplitClaim>,
     /// From the nodes' agents and conditions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     node_problems: Vec<Problem>,
@@ -96,6 +100,7 @@ impl ClusterFindings {
             },
             load_balancer: load_balancers::findings(balancing, cluster),
             certificate_problems: view.certificate_problems.clone(),
+            split_claims: split_claims::find(cluster, &view.volumes, &view.claim_directories),
             node_problems: view.node_problems(),
             shown_above: view.shown_above.clone(),
             with_server_token: view.with_server_token.clone(),
@@ -109,6 +114,7 @@ impl ClusterFindings {
             && self.services.problems.is_empty()
             && !self.load_balancer.has_fault
             && self.certificate_problems.is_empty()
+            && self.split_claims.is_empty()
     }
 
     /// Faults come before notes.
@@ -134,6 +140,7 @@ impl ClusterFindings {
                 }),
         );
         all.extend(self.load_balancer.problems());
+        all.extend(self.split_claims.iter().flat_map(SplitClaim::problems));
         all.extend(lines(ProblemKind::Certificate, &self.certificate_problems, true));
         all.extend(lines(
             ProblemKind::Setting,
@@ -191,7 +198,10 @@ impl fmt::Display for ClusterFindings {
             writeln!(f, "  {} {}", problem.service, problem.reason)?;
         }
         write!(f, "{}", self.load_balancer)?;
+        let split_claims = self.split_claims.iter().flat_map(SplitClaim::problems);
+        let split_claims = split_claims.map(|problem| problem.text).collect();
         let parts = [
+            ("Volume claims with data on several nodes:", &split_claims),
             (
                 "Certificates that are missing or invalid:",
                 &self.certificate_problems,
@@ -410,6 +420,8 @@ mod tests {
             agent_problems: Vec::new(),
             shown_above: None,
             with_server_token: Vec::new(),
+            volumes: Vec::new(),
+            claim_directories: Vec::new(),
         };
         let findings = ClusterFindings::of(&view);
         let text = "

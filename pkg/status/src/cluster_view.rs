@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
+use svcnet_api::read::volume::Volume;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_join::tokens::joined_with_server_token;
 use svcnet_runtime::Status;
 use svcnet_why::gather::{self, Objects, Settings};
 
-use crate::gateways;
 use crate::node_report::Reports;
 use crate::problems::{self, Problem, ProblemKind};
+use crate::{gateways, split_claims};
 
 pub(crate) struct ClusterView {
     pub(crate) objects: Objects,
@@ -26,6 +28,9 @@ pub(crate) struct ClusterView {
     pub(crate) shown_above: Option<String>,
     /// Nodes that joined with the server's own token; only administrators can list them.
     pub(crate) with_server_token: Vec<String>,
+    pub(crate) volumes: Vec<Volume>,
+    /// The directories of claims that agents report, with their nodes.
+    pub(crate) claim_directories: Vec<(String, PathBuf)>,
 }
 
 impl ClusterView {
@@ -35,13 +40,15 @@ impl ClusterView {
             proxy: svcnet_proxy::Config::default(),
             domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
         };
-        let (objects, certificate_problems, with_server_token) = tokio::join!(
+        let (objects, certificate_problems, with_server_token, volumes) = tokio::join!(
             gather::objects(client, settings),
             gateways::certificate_problems(client),
             joined_with_server_token(client),
+            split_claims::volumes(client),
         );
         Ok(Self {
             with_server_token,
+            volumes,
             ..Self::new(objects?, certificate_problems)
         })
     }
@@ -54,11 +61,14 @@ impl ClusterView {
             agent_problems: Vec::new(),
             shown_above: None,
             with_server_token: Vec::new(),
+            volumes: Vec::new(),
+            claim_directories: Vec::new(),
         }
     }
 
     /// Adds what only agents know.
     pub(crate) fn add(&mut self, reports: &Reports) {
+        self.claim_directories = split_claims::reported_directories(reports);
         let mut unasked: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (node, report) in reports {
             match report {

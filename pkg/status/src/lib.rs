@@ -10,6 +10,7 @@
 //! | `cluster` | the same beside one node, as the command prints it |
 //! | `json` | `svcnet status -o json`; the text is how each part displays itself |
 
+mod claim_directories;
 mod cluster;
 mod cluster_findings;
 mod cluster_view;
@@ -22,6 +23,7 @@ mod node_report;
 mod problems;
 mod refused_udp_clients;
 mod replaced_programs;
+mod split_claims;
 mod survey;
 
 pub use cluster::ClusterStatus;

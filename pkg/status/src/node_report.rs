@@ -9,7 +9,7 @@ use svcnet_inspect::AskError;
 use svcnet_proxy::inspect::{Facts, Inspector};
 use svcnet_runtime::{Status, reported};
 
-use crate::{missing_resources, refused_udp_clients};
+use crate::{claim_directories, missing_resources, refused_udp_clients};
 
 /// Where an agent answers with its [`NodeReport`].
 pub const REPORT: &str = "/inspect/report";
@@ -41,7 +41,7 @@ impl NodeReport {
     /// Runs in the agent, and blocks. `metrics` renders those of its process.
     pub fn read(
         question: &ReportQuestion,
-        roles: Status,
+        mut roles: Status,
         data_dir: &Path,
         proxy: Option<&Inspector>,
         metrics: &dyn Fn() -> String,
@@ -50,6 +50,7 @@ impl NodeReport {
         let mode = reported::<Facts>(&roles, "proxy").map(|facts| facts.mode);
         let mut missing = Vec::from_iter(missing_resources::disk(data_dir));
         missing.extend(missing_resources::pods(data_dir, &question.pod_cidrs));
+        claim_directories::report(&mut roles, data_dir);
         Self {
             missing_operations: proxy.map(|proxy| compare(proxy).map_err(|error| error.to_string())),
             refused_clients: mode.and_then(|mode| refused_udp_clients::read(metrics, mode)),

@@ -143,7 +143,8 @@ impl CniDaemon {
                     if Instant::now() >= next_reconciliation {
                         next_reconciliation = Instant::now() + RESYNC;
                         self.maintainer.reconcile();
-                        tokio::spawn(claims::delete_released(self.server.client.clone()));
+                        let node = self.maintainer.node_name.clone();
+                        tokio::spawn(claims::delete_released(self.server.client.clone(), node));
                     }
                     let pause = self.maintainer.pass().await;
                     next_pass = Instant::now() + pause;

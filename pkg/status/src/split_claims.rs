@@ -1,0 +1,203 @@
+//! PersistentVolumeClaims that have a directory on more than one node. Older releases could run the pods of one claim on several
+//! nodes, each with its own data. Only a person can merge that data, so svcnet reports it and deletes nothing.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use kube::Api;
+use kube::api::{ApiResource, GroupVersionKind, ListParams};
+use serde::Serialize;
+use svcnet_api::read::volume::{Phase, Volume};
+use svcnet_api::read::{node, pod};
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::WholeObject;
+use svcnet_why::Cluster;
+
+use crate::claim_directories;
+use crate::node_report::Reports;
+use crate::problems::{Problem, ProblemKind};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SplitClaim {
+    claim: String,
+    /// The node of its PersistentVolume, where new pods run. `None` if that volume is deleted or cannot be read.
+    volume_node: Option<String>,
+    /// Paths by node.
+    directories: BTreeMap<String, PathBuf>,
+}
+
+/// Empty if this user may not list them. The reports of the agents still reveal a split.
+pub(crate) async fn volumes(client: &kube::Client) -> Vec<Volume> {
+    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "PersistentVolume"));
+    let api = Api::<WholeObject>::all_with(client.clone(), &kind);
+    let listed = api.list(&ListParams::default()).await.into_iter().flatten();
+    listed
+        .map(|volume| Volume::of(&volume.metadata, &volume.fields))
+        .collect()
+}
+
+pub(crate) fn reported_directories(reports: &Reports) -> Vec<(String, PathBuf)> {
+    let mut all = Vec::new();
+    for (node, report) in reports {
+        let paths = report
+            .iter()
+            .flat_map(|report| claim_directories::reported(&report.roles));
+        all.extend(paths.map(|path| (node.clone(), path)));
+    }
+    all
+}
+
+pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, PathBuf)]) -> Vec<SplitClaim> {
+    let mut by_name: BTreeMap<String, SplitClaim> = BTreeMap::new();
+    for (node, path) in reported {
+        if cluster.node(node).is_some_and(node::has_kubelet) {
+            add(&mut by_name, node, path);
+        }
+    }
+
+    // Running pods reveal the directories of nodes whose agent is older, or did not answer.
+    let mut consumers: BTreeMap<ObjectKey, Vec<&str>> = BTreeMap::new();
+    for running in cluster.pods.iter().filter(|found| pod::phase(found) == "Running") {
+        let namespace = running.metadata.namespace.as_deref().unwrap_or_default();
+        for claim in pod::claims(running) {
+            consumers
+                .entry(ObjectKey::new(namespace, claim))
+                .or_default()
+                .extend(pod::node_name(running));
+        }
+    }
+
+    for volume in volumes {
+        let (Some(home), Some(path)) = (&volume.provisioned_on, &volume.path) else {
+            continue;
+        };
+        if let Some(claim) = add(&mut by_name, home, Path::new(path)) {
+            claim.volume_node = Some(home.clone());
+        }
+        // A released volume still has the name of its claim, which may belong to a new one.
+        let claim = volume.claim.as_ref().filter(|_| volume.phase == Phase::Bound);
+        for node in claim
+            .and_then(|claim| consumers.get(&claim.key))
+            .into_iter()
+            .flatten()
+        {
+            add(&mut by_name, node, Path::new(path));
+        }
+    }
+    by_name
+        .into_values()
+        .filter(|claim| claim.directories.len() > 1)
+        .collect()
+}
+
+/// Directories are named `VOLUME_NAMESPACE_CLAIM`.
+fn add<'a>(
+    by_name: &'a mut BTreeMap<String, SplitClaim>,
+    node: &str,
+    path: &Path,
+) -> Option<&'a mut SplitClaim> {
+    let name = path.file_name()?.to_str()?;
+    let (namespace, claim) = name.strip_prefix("pvc-")?.split_once('_')?.1.split_once('_')?;
+    let entry = by_name.entry(name.to_string()).or_insert_with(|| SplitClaim {
+        claim: format!("{namespace}/{claim}"),
+        volume_node: None,
+        directories: BTreeMap::new(),
+    });
+    entry
+        .directories
+        .entry(node.to_string())
+        .or_insert_with(|| path.to_path_buf());
+    Some(entry)
+}
+
+impl SplitClaim {
+    /// One for each directory.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+        self.directories.iter().map(|(node, path)| {
+            let remedy = match &self.volume_node {
+                Some(home) if home == node => "is its volume, which new pods use".to_string(),
+                Some(home) => format!(
+                    "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on {home}, then remove it"
+                ),
+                None => "is one of several copies. Merge them on the node of the claim's PersistentVolume, then remove the others".to_string(),
+            };
+            let text = format!("claim {} on {node}: {} {remedy}", self.claim, path.display());
+            Problem::new(ProblemKind::Node, node, text, true)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use k8s_openapi::api::core::v1::NodeSystemInfo;
+    use serde_json::{Value, from_value, json};
+    use svcnet_api::wellknown::CLAIMS_DIR;
+
+    use super::*;
+    use crate::NodeReport;
+
+    const NAME: &str = "pvc-1_shop_data";
+
+    fn cluster(pods: Value) -> Cluster {
+        let mut info = json!(NodeSystemInfo::default());
+        info["kubeletVersion"] = json!("v1.34.3");
+        let nodes =
+            ["n1", "n2", "n3"].map(|name| json!({"metadata": {"name": name}, "status": {"nodeInfo": info}}));
+        Cluster {
+            nodes: from_value(json!(nodes)).unwrap(),
+            pods: from_value(pods).unwrap(),
+            ..Cluster::default()
+        }
+    }
+
+    fn volume() -> Volume {
+        let annotations = json!({
+            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+        });
+        let spec = json!({"hostPath": {"path": format!("{CLAIMS_DIR}/{NAME}")}, "claimRef": {"namespace": "shop", "name": "data"}});
+        let volume =
+            json!({"metadata": {"annotations": annotations}, "spec": spec, "status": {"phase": "Bound"}});
+        let volume: WholeObject = from_value(volume).unwrap();
+        Volume::of(&volume.metadata, &volume.fields)
+    }
+
+    #[test]
+    fn each_directory_of_a_split_claim_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let copy = dir.path().join(format!("node-files{CLAIMS_DIR}/{NAME}"));
+        fs::create_dir_all(&copy).unwrap();
+        let roles = from_value(json!({"cni": {"ready": true}})).unwrap();
+        let report = NodeReport::read(&Default::default(), roles, dir.path(), None, &String::new);
+        let reported = reported_directories(&Reports::from([("n2".to_string(), Ok(report))]));
+        let pod = |node: &str, phase: &str| {
+            let spec =
+                json!({"nodeName": node, "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+            json!({"metadata": {"namespace": "shop"}, "spec": spec, "status": {"phase": phase}})
+        };
+
+        let found = find(&cluster(json!([pod("n3", "Running")])), &[volume()], &reported);
+        let texts: Vec<String> = found[0].problems().map(|problem| problem.text).collect();
+        let remedy = |node: &str| {
+            format!(
+                "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on n1, then remove it"
+            )
+        };
+        assert_eq!(
+            texts,
+            [
+                format!("claim shop/data on n1: {CLAIMS_DIR}/{NAME} is its volume, which new pods use"),
+                format!("claim shop/data on n2: {} {}", copy.display(), remedy("n2")),
+                format!("claim shop/data on n3: {CLAIMS_DIR}/{NAME} {}", remedy("n3")),
+            ]
+        );
+
+        let healthy = cluster(json!([pod("n1", "Running"), pod("n3", "Pending")]));
+        let at_home = ("n1".to_string(), copy);
+        assert_eq!(find(&healthy, &[volume()], std::slice::from_ref(&at_home)), []);
+        let without_volume = find(&healthy, &[], &[at_home, reported[0].clone()]);
+        assert_eq!(without_volume[0].problems().count(), 2);
+    }
+}
