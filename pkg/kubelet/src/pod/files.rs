@@ -10,11 +10,12 @@
 //! kubelet/UID/logs/NAME/0.log   the output of its first run
 //! ```
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
 
 const DIRECTORY: &str = "kubelet";
@@ -120,13 +121,59 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
+/// Reads at most `length_max` bytes from the end of a file that a container controls. It may be of any size, or a FIFO.
+pub(crate) fn read_tail(path: &Path, length_max: usize) -> io::Result<Vec<u8>> {
+    let flags = OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW;
+    let mut file = File::options().read(true).custom_flags(flags.bits()).open(path)?;
+    let length_max = length_max as u64;
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(length_max)))?;
+
+    let mut tail = Vec::new();
+    file.take(length_max).read_to_end(&mut tail)?;
+    Ok(tail)
+}
+
+/// Compares a file that a container controls, without reading more than `content` and one byte.
+pub(crate) fn has_content(path: &Path, content: &[u8]) -> bool {
+    read_tail(path, content.len() + 1).is_ok_and(|known| known == content)
+}
+
 /// Writes a file that containers may have mounted: it stays the same file.
 pub(crate) fn write_shared(path: &Path, content: &str) -> io::Result<()> {
-    if fs::read(path).is_ok_and(|known| known == content.as_bytes()) {
+    if has_content(path, content.as_bytes()) {
         return Ok(());
     }
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
     fs::write(path, content)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use nix::sys::stat::Mode;
+
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_a_containers_file_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("message");
+        // Sparse, and larger than any memory.
+        File::create(&path)
+            .unwrap()
+            .write_all_at(b"the end", 1 << 40)
+            .unwrap();
+        assert_eq!(read_tail(&path, 3).unwrap(), b"end");
+        assert!(!has_content(&path, b"the end"));
+
+        write_shared(&path, "short").unwrap();
+        assert_eq!(read_tail(&path, 4096).unwrap(), b"short");
+
+        let fifo = dir.path().join("fifo");
+        nix::unistd::mkfifo(&fifo, Mode::S_IRWXU).unwrap();
+        assert!(!has_content(&fifo, b""));
+    }
 }

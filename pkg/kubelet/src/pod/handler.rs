@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, HOST, LOCATION, TE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Full};
+use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::ServerName;
 use svcnet_runtime::any_certificate;
@@ -23,6 +23,8 @@ const AGENT: &str = "kube-probe/1.33";
 /// How many times a probe follows a redirection, and how much of a program's output its Event shows.
 const REDIRECTIONS_MAX: usize = 10;
 const OUTPUT_MAX: u64 = 1024;
+/// In bytes. A health response has 7.
+const GRPC_RESPONSE_MAX: usize = 4096;
 /// `SERVING` in grpc.health.v1.
 const SERVING: u8 = 1;
 
@@ -145,7 +147,8 @@ impl Target {
         let request = request.map_err(|error| error.to_string())?;
         let response = sender.send_request(request).await.map_err(text)?;
         let (parts, body) = response.into_parts();
-        let body = body.collect().await.map_err(text)?;
+        let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
+        let body = body.map_err(|error| error.to_string())?;
         let code = |headers: &http::HeaderMap| headers.get("grpc-status").cloned();
         let code = body.trailers().and_then(code).or_else(|| code(&parts.headers));
         match code.as_ref().map(HeaderValue::as_bytes) {

@@ -12,7 +12,9 @@ use kube::api::{DeleteParams, GetParams, Patch, PatchParams, PostParams, Precond
 use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use svcnet_api::read::volume;
 use svcnet_netlink::netns::{self, NetNs};
+use svcnet_runtime::WholeObject;
 
 use super::environment::PodContext;
 use super::files::PodFiles;
@@ -105,6 +107,10 @@ impl Job {
             return self.open_node_path(&path.path, &path.type_).map(drop);
         }
         if let Some(claim) = &volume.persistent_volume_claim {
+            // A mounted volume stays, whatever happens to its objects.
+            if self.files.claim(&volume.name).exists() {
+                return Ok(());
+            }
             let path = self.claimed_path(&claim.claim_name).await?;
             let opened = ConfinedPath::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(text)?;
             drop(opened);
@@ -139,35 +145,48 @@ impl Job {
         opened.map_err(|error| format!("hostPath type check failed: {path}: {error}"))
     }
 
-    /// The node's directory of a PersistentVolumeClaim.
+    /// The directory of a PersistentVolumeClaim. Fails if it is on another node: creating it here would split the claim's data.
     async fn claimed_path(&self, claim: &str) -> Result<PathBuf, String> {
         let namespace = &self.view.key.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
         let deadline = tokio::time::Instant::now() + BINDING_MAX;
-        let name = loop {
+        let bound = loop {
             let object = self.get(&path, claim).await?;
-            let name = object["spec"]["volumeName"].as_str().unwrap_or_default();
-            if !name.is_empty() {
-                break name.to_string();
+            let found = volume::Claim::of(&object.metadata, &object.fields);
+            // Anyone can name a volume in a claim; only the binder sets the phase.
+            if found.phase == volume::Phase::Bound {
+                break found;
             }
             if tokio::time::Instant::now() > deadline {
                 return Err(format!("persistentvolumeclaim {claim:?} is not bound"));
             }
             tokio::time::sleep(BINDING_POLL).await;
         };
-        let volume = self.get("/api/v1/persistentvolumes", &name).await?;
-        let spec = &volume["spec"];
-        let path = spec["hostPath"]["path"]
-            .as_str()
-            .or_else(|| spec["local"]["path"].as_str());
-        path.map(PathBuf::from)
-            .ok_or_else(|| format!("persistentvolume {name:?} is not a directory of a node"))
+
+        let (name, node) = (&bound.volume_name, &self.shared.node);
+        let object = self.get("/api/v1/persistentvolumes", name).await?;
+        let volume = volume::Volume::of(&object.metadata, &object.fields);
+        if !volume.is_for(&bound) {
+            return Err(format!(
+                "persistentvolume {name:?} is not bound to the claim {claim:?}"
+            ));
+        }
+        let labels = self.get("/api/v1/nodes", node).await?.metadata.labels;
+        if !volume.is_reachable_from(node, &labels.unwrap_or_default()) {
+            return Err(format!(
+                "NodeAffinity check failed: node {node} does not match spec.nodeAffinity of persistentvolume {name:?}. Recreate the pod \
+                 without spec.nodeName"
+            ));
+        }
+
+        let path = volume.path.map(PathBuf::from);
+        path.ok_or_else(|| format!("persistentvolume {name:?} is not a directory of a node"))
     }
 
-    async fn get(&self, path: &str, name: &str) -> Result<Value, String> {
+    async fn get(&self, path: &str, name: &str) -> Result<WholeObject, String> {
         let request = Request::new(path).get(name, &GetParams::default());
         let request = request.map_err(|error| error.to_string())?;
-        let found = self.shared.client.request::<Value>(request).await;
+        let found = self.shared.client.request::<WholeObject>(request).await;
         found.map_err(|error| svcnet_runtime::reason(&error))
     }
 

@@ -19,6 +19,7 @@ mod access;
 mod entry;
 mod environment;
 mod files;
+mod first_list;
 mod handler;
 mod job;
 mod payload;

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
+use super::files::has_content;
 use super::volumes::Files;
 
 const DATA: &str = "..data";
@@ -63,7 +64,7 @@ fn is_current(dir: &Path, files: &Files) -> bool {
     };
     let is_same = |path: &PathBuf| {
         let file = path.to_str().and_then(|path| files.get(path));
-        file.is_some_and(|file| fs::read(data.join(path)).is_ok_and(|content| content == file.content))
+        file.is_some_and(|file| has_content(&data.join(path), &file.content))
     };
     known.len() == files.len() && known.iter().all(is_same)
 }

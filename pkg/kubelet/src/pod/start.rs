@@ -270,11 +270,22 @@ impl Job {
             mounts.push(Mount {
                 from: source.path(),
                 to,
-                read_only: mount.read_only,
+                read_only: mount.read_only || self.is_written_by_node(&mount.name),
             });
             sources.push(source);
         }
         Ok((mounts, sources))
+    }
+
+    /// Kubelets mount ConfigMaps, Secrets and projections read-only. The agent updates their files as root, so a container must
+    /// not be able to replace them with links.
+    fn is_written_by_node(&self, name: &str) -> bool {
+        self.view.spec.volumes.iter().any(|volume| {
+            let is_directory = volume.empty_dir.is_some()
+                || volume.host_path.is_some()
+                || volume.persistent_volume_claim.is_some();
+            volume.name == name && !is_directory
+        })
     }
 
     fn open_volume(&self, mount: &VolumeMount, own: &[(String, String)]) -> Result<ConfinedPath, String> {

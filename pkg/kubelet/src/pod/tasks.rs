@@ -4,26 +4,23 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Fuse};
 use k8s_openapi::api::core::v1::Service;
-use svcnet_runtime::{Change, Context, ResourceName, Scope, WholeObject};
+use svcnet_runtime::{Change, Context, Scope, WholeObject};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::access::Pods;
 use super::entry::{LatestPod, PodEntry};
 use super::files::{PodFiles, read_json, replace};
+use super::first_list::{PODS, PodList, SERVER_TIMEOUT, by_uid, current_pods, field_selector};
 use super::shared::{Config, Shared};
 use super::started_elsewhere::is_started_elsewhere;
 use super::view::PodView;
 use super::worker::{Survivors, Worker};
 use crate::container::ContainerRuntime;
 
-const PODS: ResourceName = ResourceName {
-    group: "",
-    version: "v1",
-    kind: "Pod",
-    plural: "pods",
-};
 /// What a pod has to end whose object was deleted without asking, in seconds.
 const GRACE_GONE: u64 = 1;
 
@@ -44,7 +41,7 @@ impl PodTasks {
     /// Subscribes to the pods of this node and to Services.
     pub fn new(config: Config, context: &Context, runtime: Arc<dyn ContainerRuntime>) -> Self {
         let own = Scope {
-            fields: Some(format!("spec.nodeName={}", context.node_name)),
+            fields: Some(field_selector(&context.node_name)),
             resource: Some(PODS),
             ..Scope::default()
         };
@@ -92,13 +89,63 @@ impl PodTasks {
                 None => return,
             }
         }
+
+        // An informer starts with a complete list.
+        let Some(Change::Reset(first)) = self.changes.recv().await else {
+            return;
+        };
+        let (unconfirmed, mut current) = self.begin(by_uid(first)).await;
+
         loop {
             tokio::select! {
+                current = &mut current => self.end_missing(&unconfirmed, &current),
                 Some(change) = self.services.recv() => self.shared.take_services(change),
                 change = self.changes.recv() => match change {
                     Some(change) => self.take(change),
                     None => return,
                 },
+            }
+        }
+    }
+
+    /// Starts the pods of the first list that still exist. If the server does not answer, starts all of them and ends none.
+    ///
+    /// Returns the uids that are still to be checked against the server's list, and the request for that list.
+    pub(super) async fn begin(
+        &mut self,
+        first: PodList,
+    ) -> (HashSet<String>, Fuse<BoxFuture<'static, PodList>>) {
+        let mut known: HashSet<String> = first.keys().cloned().collect();
+        known.extend(PodFiles::all(&self.shared.run_dir));
+        let mut request = Fuse::terminated();
+
+        if !known.is_empty() {
+            request = current_pods(self.shared.client.clone(), self.shared.node.clone())
+                .boxed()
+                .fuse();
+            match tokio::time::timeout(SERVER_TIMEOUT, &mut request).await {
+                // The watch reports the other pods. Its list may be older than this one, and would end them.
+                Ok(current) => {
+                    known
+                        .iter()
+                        .filter_map(|uid| current.get(uid))
+                        .for_each(|pod| self.apply(pod));
+                    self.end_missing(&known, &current);
+                }
+                Err(_) => first.values().for_each(|pod| self.apply(pod)),
+            }
+        }
+        self.ready.ready();
+        (known, request)
+    }
+
+    /// Ends those of the `known` pods that the server no longer has.
+    fn end_missing(&mut self, known: &HashSet<String>, current: &PodList) {
+        for uid in known.iter().filter(|uid| !current.contains_key(*uid)) {
+            if self.views.contains_key(uid) {
+                self.gone(uid);
+            } else {
+                self.restore(uid);
             }
         }
     }
@@ -109,21 +156,10 @@ impl PodTasks {
             Change::Delete(object) => self.gone(object.metadata.uid.as_deref().unwrap_or_default()),
             Change::Reset(objects) => {
                 objects.iter().for_each(|object| self.apply(object));
-                let listed: HashSet<&str> = objects
-                    .iter()
-                    .filter_map(|object| object.metadata.uid.as_deref())
-                    .collect();
-                // Deleted while this program was not running.
-                for uid in PodFiles::all(&self.shared.run_dir) {
-                    if !listed.contains(uid.as_str()) && !self.views.contains_key(&uid) {
-                        self.restore(&uid);
-                    }
-                }
-                let known: Vec<String> = self.views.keys().cloned().collect();
-                for uid in known.iter().filter(|uid| !listed.contains(uid.as_str())) {
-                    self.gone(uid);
-                }
-                self.ready.ready();
+                // The directories include those of pods that were deleted while this program was not running.
+                let mut known: HashSet<String> = self.views.keys().cloned().collect();
+                known.extend(PodFiles::all(&self.shared.run_dir));
+                self.end_missing(&known, &by_uid(objects));
             }
         }
     }
@@ -133,7 +169,15 @@ impl PodTasks {
             return;
         }
         let view = match PodView::of(object) {
-            Ok(view) => Arc::new(view),
+            Ok(mut view) => {
+                // A deletion is final, even if an older state of the pod arrives later: its network may already be gone.
+                let known = self
+                    .views
+                    .get(&view.uid)
+                    .and_then(|known| known.borrow().deletion);
+                view.deletion = view.deletion.into_iter().chain(known).min();
+                Arc::new(view)
+            }
             Err(error) => {
                 let name = object.metadata.name.as_deref().unwrap_or_default();
                 tracing::warn!(object.kind = "Pod", object.name = name, %error, "cannot read a pod: it does not start");

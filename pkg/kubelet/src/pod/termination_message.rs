@@ -1,10 +1,8 @@
-//! The last words of a container: its termination message.
+//! The termination message of a container.
 
-use std::fs;
-
-use bytes::Bytes;
 use futures::TryStreamExt as _;
 
+use super::files::read_tail;
 use super::job::Job;
 use super::view::Container;
 use crate::container::LogOptions;
@@ -23,8 +21,7 @@ impl Job {
         let Some((_, container)) = self.view.spec.container(name) else {
             return String::new();
         };
-        let mut message = fs::read(self.files.message(name)).unwrap_or_default();
-        message.truncate(MESSAGE_MAX);
+        let mut message = read_tail(&self.files.message(name), MESSAGE_MAX).unwrap_or_default();
         if message.is_empty() && code != 0 && container.termination_message_policy == "FallbackToLogsOnError"
         {
             message = self.last_output(container).await;
@@ -44,10 +41,14 @@ impl Job {
             ..LogOptions::default()
         };
         let log = self.files.log(&container.name, attempt);
-        let output = logs::read(log, options, Box::pin(std::future::ready(())));
-        let chunks: Vec<Bytes> = output.try_collect().await.unwrap_or_default();
-        let mut output = chunks.concat();
-        let begin = output.len().saturating_sub(LOG_MAX);
-        output.split_off(begin)
+        let mut chunks = logs::read(log, options, Box::pin(std::future::ready(())));
+
+        // A line may be as long as the whole log.
+        let mut tail = Vec::new();
+        while let Ok(Some(chunk)) = chunks.try_next().await {
+            tail.extend_from_slice(&chunk);
+            tail.drain(..tail.len().saturating_sub(LOG_MAX));
+        }
+        tail
     }
 }

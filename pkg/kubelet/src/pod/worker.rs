@@ -334,6 +334,8 @@ impl Worker {
     /// Writes the status, unless the API server has it.
     fn report(&mut self, now: Timestamp) {
         if self.state.removal.is_begun() {
+            // The removal writes the last status. A deadline that stayed would wake the worker for ever.
+            self.report.again = None;
             return;
         }
         let status = self.status(now);

@@ -1,7 +1,9 @@
 //! A pod with an API server and a container runtime that exist in memory alone. It is on the host's network, so it needs no root.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,10 +20,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::entry::{LatestPod, PodEntry};
 use super::files::PodFiles;
+use super::first_list::by_uid;
+use super::job::Job;
 use super::shared::{Config, Lab, Shared};
 use super::view::PodView;
 use super::worker::{Survivors, Worker};
-use super::{Capacity, ClusterDns};
+use super::{Capacity, ClusterDns, PodTasks};
 use crate::container::{Container, ContainerRuntime, ContainerSpec, Exit, Io, Session};
 
 #[derive(Default)]
@@ -30,6 +34,10 @@ struct Server {
     greeting: Mutex<String>,
     events: Mutex<Vec<String>>,
     is_deleted: Mutex<bool>,
+    /// Answers to GET, by path.
+    objects: Mutex<BTreeMap<&'static str, Value>>,
+    is_down: AtomicBool,
+    refused: Mutex<Vec<Method>>,
 }
 
 async fn answer(server: Arc<Server>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
@@ -37,7 +45,18 @@ async fn answer(server: Arc<Server>, request: Request<Body>) -> Result<Response<
     let body = body.collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let path = parts.uri.path();
+    if server.is_down.load(SeqCst) {
+        server.refused.lock().unwrap().push(parts.method);
+        return Ok(Response::builder().status(500).body(Body::empty()).unwrap());
+    }
+    let stored = server
+        .objects
+        .lock()
+        .unwrap()
+        .get(path.trim_end_matches('?'))
+        .cloned();
     let answer = match parts.method {
+        Method::GET if stored.is_some() => stored.unwrap(),
         Method::PATCH if path.ends_with("/status") => {
             assert_eq!(body["metadata"]["uid"], "u-1");
             *server.status.lock().unwrap() = body["status"].clone();
@@ -219,6 +238,11 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     until("ready", || ready() == Some(0)).await;
     assert_eq!(*runtime.found.lock().unwrap(), "hello");
     let (spec, container) = runtime.containers.lock().unwrap()[0].clone();
+    assert!(
+        spec.mounts
+            .iter()
+            .any(|mount| mount.to == Path::new("/config") && mount.read_only)
+    );
     assert_eq!(spec.command.last().unwrap(), "hello");
     assert!(spec.env.contains(&("WORD".to_string(), "hello".to_string())));
 
@@ -246,4 +270,148 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
         server.events.lock().unwrap()[..3],
         ["Pulled", "Created", "Started"]
     );
+}
+
+#[tokio::test]
+async fn a_worker_sleeps_while_its_removal_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Server::default());
+    server.is_down.store(true, SeqCst);
+    let context = context(dir.path(), server.clone());
+    let (shared, _) = Shared::new(config(dir.path()), &context, Arc::new(Runtime::default()));
+    let mut object = pod();
+    object.fields["spec"] = json!({"hostNetwork": true, "containers": []});
+    let view = Arc::new(PodView::of(&object).unwrap());
+    let files = PodFiles::new(&context.run_dir, &view.uid);
+    files.create().unwrap();
+    let latest = LatestPod {
+        object: Arc::new(object),
+        view: view.clone(),
+    };
+    let (views, receiver) = watch::channel(view.clone());
+    let entry = Arc::new(PodEntry::new(files, None, latest));
+    let mut work = Box::pin(Worker::new(Arc::new(shared), entry, receiver, Survivors::new()).run());
+    let polls = Arc::new(AtomicUsize::new(0));
+    let counter = polls.clone();
+    tokio::spawn(std::future::poll_fn(move |context| {
+        counter.fetch_add(1, SeqCst);
+        work.as_mut().poll(context)
+    }));
+
+    let refused = |method: Method| {
+        server
+            .refused
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|seen| **seen == method)
+            .count()
+    };
+    until("a failed status write", || refused(Method::PATCH) > 0).await;
+    views.send_replace(Arc::new(PodView {
+        deletion: Some(1),
+        ..(*view).clone()
+    }));
+    until("repeated removals", || refused(Method::DELETE) >= 4).await;
+
+    let requests = server.refused.lock().unwrap().len();
+    assert!(
+        polls.load(SeqCst) < 10 * requests,
+        "{polls:?} polls for {requests} requests"
+    );
+}
+
+/// Starts the pods of a node whose journal has `journal`, and whose server has `current`, if it answers. Returns the pod afterwards.
+async fn after_restart(
+    journal: Vec<WholeObject>,
+    current: Option<Value>,
+    has_run: bool,
+) -> Option<Arc<PodView>> {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Server::default());
+    server.is_down.store(current.is_none(), SeqCst);
+    let list = json!({"metadata": {}, "items": current});
+    server.objects.lock().unwrap().insert("/api/v1/pods", list);
+    let context = context(dir.path(), server);
+    if has_run {
+        let files = PodFiles::new(&context.run_dir, "u-1");
+        files.create().unwrap();
+        std::fs::write(files.object(), json!(pod()).to_string()).unwrap();
+    }
+
+    let mut tasks = PodTasks::new(config(dir.path()), &context, Arc::new(Runtime::default()));
+    _ = tasks.begin(by_uid(journal.into_iter().map(Arc::new))).await;
+    tasks.access().get("u-1").map(|entry| entry.latest().view)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_journal_neither_revives_nor_ends_a_pod() {
+    let is_ending = |view: Option<Arc<PodView>>| view.map(|view| view.deletion.is_some());
+    let (none, one) = (|| Some(json!([])), || Some(json!([pod()])));
+
+    assert_eq!(is_ending(after_restart(vec![pod()], none(), false).await), None);
+    assert_eq!(
+        is_ending(after_restart(vec![pod()], none(), true).await),
+        Some(true)
+    );
+    assert_eq!(is_ending(after_restart(vec![], one(), true).await), Some(false));
+
+    // Without a server, the journal starts pods, but its gaps prove nothing.
+    assert_eq!(
+        is_ending(after_restart(vec![pod()], None, false).await),
+        Some(false)
+    );
+    assert_eq!(is_ending(after_restart(vec![], None, true).await), None);
+}
+
+#[tokio::test]
+async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::new(Server::default());
+    let term = json!({"matchExpressions": [{"key": "rack", "operator": "In", "values": ["a"]}]});
+    let volume = json!({"metadata": {"name": "disk"}, "spec": {
+        "local": {"path": "/mnt/disk"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+        "claimRef": {"namespace": "default", "name": "data"},
+    }});
+    let claim = json!({
+        "metadata": {"namespace": "default", "name": "data"}, "spec": {"volumeName": "disk"}, "status": {"phase": "Bound"},
+    });
+    let store = |path, object| server.objects.lock().unwrap().insert(path, object);
+    let move_to = |rack: &str| {
+        store(
+            "/api/v1/nodes/n1",
+            json!({"metadata": {"labels": {"rack": rack}}}),
+        )
+    };
+    store("/api/v1/persistentvolumes/disk", volume);
+    store("/api/v1/namespaces/default/persistentvolumeclaims/data", claim);
+
+    let context = context(dir.path(), server.clone());
+    let (shared, _) = Shared::new(config(dir.path()), &context, Arc::new(Runtime::default()));
+    std::fs::create_dir_all(&shared.node_dir).unwrap();
+    let directory = shared.node_dir.join("mnt/disk");
+    let mut object = pod();
+    object.fields["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let job = Job {
+        shared: Arc::new(shared),
+        view: Arc::new(PodView::of(&object).unwrap()),
+        files: PodFiles::new(&context.run_dir, "u-1"),
+        sources: Default::default(),
+        addresses: Vec::new(),
+    };
+
+    move_to("b");
+    let refusal = job.clone().write_volumes().await.unwrap_err();
+    assert!(
+        refusal.contains("NodeAffinity check failed") && !directory.exists(),
+        "{refusal}"
+    );
+
+    move_to("a");
+    job.clone().write_volumes().await.unwrap();
+    assert!(directory.is_dir());
+
+    // A running pod keeps its volume.
+    move_to("b");
+    job.write_volumes().await.unwrap();
 }

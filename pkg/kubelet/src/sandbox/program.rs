@@ -179,7 +179,7 @@ impl Streams {
 /// The variables of the container, and those that container engines add.
 fn environment(spec: &ContainerSpec, has_terminal: bool) -> Vec<(String, String)> {
     let mut environment = spec.env.clone();
-    let accounts = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let accounts = read_accounts().unwrap_or_default();
     let home = home_of(spec.user.uid, &accounts).unwrap_or("/");
     let terminal = has_terminal.then_some(("TERM", "xterm"));
     let added = [("PATH", PATH), ("HOSTNAME", &spec.hostname), ("HOME", home)];
@@ -189,6 +189,22 @@ fn environment(spec: &ContainerSpec, has_terminal: bool) -> Vec<(String, String)
         }
     }
     environment
+}
+
+/// The container may have replaced the file with a huge one, a device or a FIFO.
+fn read_accounts() -> std::io::Result<String> {
+    use std::io::Read as _;
+    use std::os::unix::fs::OpenOptionsExt as _;
+    const LENGTH_MAX: u64 = 1 << 20;
+
+    let mut options = fs::File::options();
+    let file = options
+        .read(true)
+        .custom_flags(nix::libc::O_NONBLOCK)
+        .open("/etc/passwd")?;
+    let mut text = String::new();
+    file.take(LENGTH_MAX).read_to_string(&mut text)?;
+    Ok(text)
 }
 
 fn home_of(uid: u32, accounts: &str) -> Option<&str> {
