@@ -8,8 +8,8 @@
 
 mod access;
 mod actor;
-mod agents;
 mod admission;
+mod agents;
 mod apply_every_kind;
 mod certificates;
 mod client;

@@ -144,6 +144,10 @@ fn to_served(mut scaler: Value) -> Value {
     for (name, value) in annotations {
         scaler["metadata"]["annotations"][name] = value.to_string().into();
     }
+    // Optional in v2, required in v1.
+    if let Some(Value::Object(status)) = scaler.get_mut("status") {
+        status.entry("currentReplicas").or_insert(0.into());
+    }
     scaler
 }
 
@@ -208,6 +212,14 @@ mod tests {
     }
 
     #[test]
+    fn the_status_has_the_current_replicas() {
+        assert_eq!(
+            to_served(json!({"status": {}}))["status"],
+            json!({"currentReplicas": 0})
+        );
+    }
+
+    #[test]
     fn what_v1_lacks_is_kept_in_annotations() {
         let metrics = json!([
             {"type": "Resource", "resource": {"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}}},
@@ -218,7 +230,7 @@ mod tests {
         let newer = json!({
             "metadata": {"annotations": {"own": "1"}},
             "spec": {"maxReplicas": 3, "metrics": metrics, "behavior": {"scaleDown": {"selectPolicy": "Disabled"}}},
-            "status": {"conditions": [{"type": "AbleToScale", "status": "True"}]},
+            "status": {"currentReplicas": 1, "conditions": [{"type": "AbleToScale", "status": "True"}]},
         });
         let older = to_served(newer.clone());
         assert_eq!(older["spec"], json!({"maxReplicas": 3}));

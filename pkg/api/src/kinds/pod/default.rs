@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{resources, volumes};
+use super::{app_armor, resources, volumes};
 use crate::rules::{Fields, object_in, objects, set_default};
 
 pub(super) fn default(new: &mut Value, old: Option<&Value>) {
@@ -23,6 +23,9 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
     if new["spec"]["hostNetwork"] == true && old.is_none_or(|old| host_ports_are_set(&old["spec"])) {
         host_ports(&mut new["spec"]);
+    }
+    if old.is_none() {
+        app_armor::copy_annotations(new);
     }
     let class = resources::qos_class(&new["spec"]);
     let status = object_in(new, "status");

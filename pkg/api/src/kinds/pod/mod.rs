@@ -1,5 +1,6 @@
 //! Pod.
 
+mod app_armor;
 mod default;
 mod resources;
 pub(crate) mod template;

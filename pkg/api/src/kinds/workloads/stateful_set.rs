@@ -143,6 +143,7 @@ fn fixed(spec: &Value) -> Vec<(&String, &Value)> {
     let fields = spec.as_object().into_iter().flatten();
     fields
         .filter(|(name, value)| !(MUTABLE.contains(&name.as_str()) || is_unset(Some(value))))
+        .filter(|(_, value)| !value.as_array().is_some_and(Vec::is_empty))
         .collect()
 }
 

@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use crate::field::FieldError;
+use crate::kinds::pod::app_armor;
 use crate::names;
 use crate::rules::{Field, Fields};
 
-const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// The sysctls below `kernel` that belong to the IPC namespace.
 const IPC_PARAMETERS: [&str; 10] = [
     "msg",
@@ -80,7 +80,7 @@ pub(super) fn validate_app_armor_change(new: &Value, old: &Value) -> Vec<FieldEr
 
     let refused = changed
         .chain(added)
-        .filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
+        .filter(|(key, _)| key.starts_with(app_armor::ANNOTATION_PREFIX));
     refused
         .map(|(key, detail)| FieldError::forbidden(annotations.path.key(key), detail))
         .collect()
