@@ -4,7 +4,7 @@ from collections.abc import Callable
 from random import Random
 
 from ..case import Json, Step
-from .rbac import bind, request, subject
+from .rbac import grant, request
 from .request import ACCOUNTS, ADMIN, NAMESPACES, UID_OF, dry, node
 from .resources import CONTENTS, MESSAGES, NAMES, POD, VERBS, Catalog, ask
 from .server import merged
@@ -70,7 +70,8 @@ def writes_case(random: Random, catalog: Catalog) -> list[Step]:
     steps = cluster(random, catalog)
     if random.random() < 0.3:
         # NodeRestriction also limits what RBAC grants to a node.
-        steps.append(bind(catalog, ADMIN, "create", "", "nodes", ("ClusterRole", "cluster-admin"), [subject(random, CALLER)]))
+        rules = [{"apiGroups": ["*"], "resources": ["*"], "verbs": list(VERBS)}]
+        steps += grant(random, catalog, "everything", rules, [CALLER], cluster_wide=1)
     return steps + [random.choice(WRITES)(random, catalog) for _ in range(35)]
 
 
