@@ -18,6 +18,7 @@ pub(crate) const KIND: Kind = Kind {
     kind: "LimitRange",
     plural: "limitranges",
     singular: "limitrange",
+    create_on_update: true,
     short_names: &["limits"],
     columns: &COLUMNS,
     default,

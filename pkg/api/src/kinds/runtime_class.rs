@@ -17,6 +17,7 @@ pub(crate) const KIND: Kind = Kind {
     kind: "RuntimeClass",
     plural: "runtimeclasses",
     singular: "runtimeclass",
+    create_on_update: true,
     namespaced: false,
     columns: &COLUMNS,
     validate,

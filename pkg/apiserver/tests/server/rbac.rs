@@ -162,6 +162,10 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
     );
     let root = binding("root", "operator", "ClusterRole", "cluster-admin");
     assert_eq!(operator.post(&bindings, &root).await.0, 403);
+    let existing = binding("existing", "carol", "ClusterRole", "cluster-admin");
+    create(&server, &bindings, existing.clone()).await;
+    let unchanged = operator.patch(&format!("{bindings}/existing"), &existing).await;
+    assert_eq!(unchanged.0, 200, "the patch only omits defaults");
     let later = binding("later", "operator", "ClusterRole", "not-yet");
     assert_eq!(
         operator.post(&bindings, &later).await.0,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use svcnet_api::registry::by_kind;
+use svcnet_api::registry::{by_kind, by_resource};
 use svcnet_api::{ApiError, Fields as _};
 
 use super::rule::quoted;
@@ -26,7 +26,7 @@ impl Rbac {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), ApiError> {
-        if old.is_some_and(|old| changes_only_ownership(old, new)) {
+        if old.is_some_and(|old| changes_only_ownership(wanted, old, new)) {
             return Ok(());
         }
         match wanted.resource {
@@ -84,9 +84,14 @@ impl Rbac {
 }
 
 /// Whether only fields differ that the garbage collector writes.
-fn changes_only_ownership(old: &Value, new: &Value) -> bool {
+fn changes_only_ownership(wanted: &Attributes<'_>, old: &Value, new: &Value) -> bool {
+    let kind = by_resource(GROUP, "v1", wanted.resource);
     let without_ownership = |object: &Value| {
         let mut object = object.clone();
+        // Omitting a default is no change.
+        if let Some(kind) = kind {
+            (kind.default)(&mut object, Some(old));
+        }
         for field in ["ownerReferences", "finalizers", "managedFields"] {
             crate::object::metadata(&mut object).remove(field);
         }
