@@ -41,6 +41,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow};
+use futures::FutureExt as _;
 use rustls::ServerConfig;
 pub use svcnet_store::{Contents, Endpoint, EtcdConfig, OpenError, Restored, is_snapshot};
 use svcnet_store::{Entry, Keyring, KeyringError, Store};
@@ -230,6 +231,15 @@ impl ApiServer {
             server.registry.clone(),
             server.shutdown.clone(),
         ));
+        let registry = server.registry.clone();
+        let indexing = async move { registry.authorizer.follow_pods().await };
+        let indexer = tokio::spawn(
+            server
+                .shutdown
+                .clone()
+                .run_until_cancelled_owned(indexing)
+                .map(drop),
+        );
         let stop = server.shutdown.clone();
         let stopper = tokio::spawn(async move {
             shutdown.cancelled().await;
@@ -241,7 +251,7 @@ impl ApiServer {
         let frontend = handlers::frontend(&server);
         connections::serve(frontend, self.listeners, self.plain, self.tls).await;
         for task in [
-            bootstrap, renewer, collector, publisher, tokens, quotas, compactor, roles, stopper,
+            bootstrap, renewer, collector, publisher, tokens, quotas, compactor, roles, indexer, stopper,
         ] {
             _ = task.await;
         }

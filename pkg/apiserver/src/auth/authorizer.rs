@@ -27,6 +27,11 @@ impl Authorizer {
         }
     }
 
+    /// Indexes pods as they change, until the store is closed. Decisions do not depend on this, only their latency does.
+    pub(crate) async fn follow_pods(&self) {
+        self.nodes.follow_pods().await;
+    }
+
     /// Whether the user has the permission. The error is the reason for the denial, if there is a specific one.
     pub(crate) fn decide(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), String> {
         // `svcnet why` works on every node. Unlike a Pod on the host's network, an agent forwards to no other port of its host.

@@ -1,13 +1,18 @@
 //! Secondary indexes of stored objects, so that the cost of authorizing a request does not grow with the number of objects.
 //!
 //! An index is built by its first lookup. Every lookup first applies the changes that the store has committed since the previous one,
-//! so it reflects all acknowledged writes, and an index that is never used costs nothing.
+//! so it reflects all acknowledged writes, and an index that is never used costs nothing. For a collection that changes all the time,
+//! [`Index::follow`] does that work in the background.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use serde_json::Value;
 use svcnet_store::{Collection, Range, Store, Watcher};
+
+/// Minimum interval of background updates. An object that changes repeatedly within it is parsed once.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns the keys under which an object is indexed, each with a value.
 pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
@@ -47,16 +52,36 @@ impl<V> Index<V> {
 
     /// Whether a value under the key satisfies the predicate. The predicate must not use this index.
     pub(super) fn any(&self, key: &str, predicate: impl FnMut(&V) -> bool) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.apply_changes(&mut state) {
-            self.rebuild(&mut state);
-        }
+        let state = self.current();
         let values = state.values.get(key);
         values.is_some_and(|values| values.values().any(predicate))
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
         self.any(key, |_| true)
+    }
+
+    /// Keeps the index up to date until the store is closed, so that no lookup has many changes to apply.
+    pub(super) async fn follow(&self) {
+        let watch = |collection| self.store.watch(collection, self.store.revision()).ok();
+        let Some(mut changes) = self.collection.and_then(watch) else {
+            return;
+        };
+        loop {
+            drop(self.current());
+            if changes.changed().await.is_err() {
+                return;
+            }
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
+        }
+    }
+
+    fn current(&self) -> MutexGuard<'_, State<V>> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.apply_changes(&mut state) {
+            self.rebuild(&mut state);
+        }
+        state
     }
 
     /// Returns false if the index is not built, or has fallen behind the store's history.
@@ -190,5 +215,19 @@ mod tests {
         paint("8", "white").await;
         store.compact(store.revision());
         assert!(index.contains("white"), "rebuilt after a compaction");
+
+        let before = PARSED.load(Ordering::Relaxed);
+        let parsed_without_a_lookup = async {
+            paint("9", "black").await;
+            while PARSED.load(Ordering::Relaxed) == before {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            () = index.follow() => panic!("the store is open"),
+            parsed = tokio::time::timeout(Duration::from_secs(60), parsed_without_a_lookup) => parsed.unwrap(),
+        }
+        assert!(index.contains("black"));
+        assert_eq!(PARSED.load(Ordering::Relaxed), before + 1);
     }
 }

@@ -162,10 +162,6 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
     );
     let root = binding("root", "operator", "ClusterRole", "cluster-admin");
     assert_eq!(operator.post(&bindings, &root).await.0, 403);
-    let existing = binding("existing", "carol", "ClusterRole", "cluster-admin");
-    create(&server, &bindings, existing.clone()).await;
-    let unchanged = operator.patch(&format!("{bindings}/existing"), &existing).await;
-    assert_eq!(unchanged.0, 200, "the patch only omits defaults");
     let later = binding("later", "operator", "ClusterRole", "not-yet");
     assert_eq!(
         operator.post(&bindings, &later).await.0,
@@ -193,6 +189,27 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
     );
     assert_eq!(operator.post(&bindings, &root).await.0, 403);
     assert_eq!(operator.post(&roles, &role("thief", "secrets")).await.0, 201);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_patch_that_only_omits_defaults_is_no_escalation() {
+    let server = Running::start().await;
+    grant(
+        &server,
+        "operator",
+        "operator",
+        json!([rule(&["patch"], GROUP, &["clusterrolebindings"])]),
+    )
+    .await;
+    let (operator, path) = (
+        Actor::user(&server, "operator"),
+        format!("{RBAC}/clusterrolebindings/root"),
+    );
+    let root = |user| binding("root", user, "ClusterRole", "cluster-admin");
+    create(&server, &format!("{RBAC}/clusterrolebindings"), root("carol")).await;
+    assert_eq!(operator.patch(&path, &root("carol")).await.0, 200);
+    assert_eq!(operator.patch(&path, &root("operator")).await.0, 403);
     server.stop().await;
 }
 

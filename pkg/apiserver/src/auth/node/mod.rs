@@ -100,6 +100,10 @@ impl NodeAuthorizer {
         }
     }
 
+    pub(super) async fn follow_pods(&self) {
+        self.pods.follow().await;
+    }
+
     /// Whether the node has the permission. The error is the reason for the denial, if there is a specific one.
     pub(super) fn decide(&self, node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
         if RULES.iter().any(|rule| rule.allows(wanted)) {
