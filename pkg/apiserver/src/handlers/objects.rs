@@ -150,18 +150,7 @@ impl Call {
             return Err(method_not_allowed());
         }
         let lists = matches!(verb, "list" | "watch");
-        // As in kube-apiserver, a list of one name counts as a request for that object.
-        let selected = if lists {
-            read::selected_name(info.kind, query)
-        } else {
-            None
-        };
-        let wanted = Attributes {
-            name: selected.as_deref().unwrap_or(&info.name),
-            ..info.attributes()
-        };
-        self.trail.set_name(wanted.name);
-        registry.authorizer.authorize(&self.user, &wanted)?;
+        self.authorize(lists)?;
         negotiate::acceptable(&self.headers)?;
         let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(|| self.unsupported())?;
         if !allowed.contains(&verb) {
@@ -202,6 +191,30 @@ impl Call {
         write
             .await
             .unwrap_or_else(|_| Err(ApiError::internal("the request handler failed")))
+    }
+
+    fn authorize(&self, lists: bool) -> Result<(), ApiError> {
+        let info = &self.info;
+        let selected = |field| {
+            lists
+                .then(|| read::selected(info.kind, &self.query, field))
+                .flatten()
+        };
+        // As in kube-apiserver, a list of one name counts as a request for that object.
+        let name = selected("metadata.name");
+        // Agents select the namespace of their ConfigMaps in the same way.
+        let is_of_agent =
+            self.user.node().is_some() && info.kind.plural == "configmaps" && info.namespace.is_empty();
+        let namespace = is_of_agent.then(|| selected("metadata.namespace")).flatten();
+
+        let of_path = info.attributes();
+        let wanted = Attributes {
+            name: name.as_deref().unwrap_or(of_path.name),
+            namespace: namespace.as_deref().unwrap_or(of_path.namespace),
+            ..of_path
+        };
+        self.trail.set_name(wanted.name);
+        self.server.registry.authorizer.authorize(&self.user, &wanted)
     }
 
     /// Why a subresource is not served.

@@ -118,10 +118,10 @@ impl Continue {
     }
 }
 
-/// The only name that a list selects, if it selects one name.
-pub(crate) fn selected_name(kind: &Kind, query: &Query) -> Option<String> {
+/// The value that the field selector of a list or watch requires of a field.
+pub(crate) fn selected(kind: &Kind, query: &Query, field: &str) -> Option<String> {
     let fields = FieldSelector::parse(query.get("fieldSelector")?, kind).ok()?;
-    fields.required("metadata.name").map(str::to_string)
+    fields.required(field).map(str::to_string)
 }
 
 /// Gets one object. The store must have reached the revision that the client names, if any.

@@ -224,6 +224,22 @@ async fn a_node_reads_the_config_maps_of_its_roles() {
         ("/api/v1/namespaces/metallb-system/configmaps", 200),
         ("/api/v1/namespaces/ingress-nginx/configmaps", 200),
         ("/api/v1/namespaces/kube-system/configmaps", 403),
+        (
+            "/api/v1/configmaps?fieldSelector=metadata.namespace%3Dingress-nginx",
+            200,
+        ),
+        (
+            "/api/v1/configmaps?fieldSelector=metadata.namespace!%3Dingress-nginx",
+            403,
+        ),
+        (
+            "/api/v1/configmaps?fieldSelector=metadata.namespace%3Dkube-system",
+            403,
+        ),
+        (
+            "/api/v1/namespaces/default/configmaps?fieldSelector=metadata.namespace%3Dingress-nginx",
+            403,
+        ),
         (headers, 403),
     ] {
         assert_eq!(node.get(path).await, expected, "{path}");
