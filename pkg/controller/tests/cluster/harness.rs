@@ -10,6 +10,7 @@ use kube::Api;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
+use svcnet_api::Admission;
 use svcnet_api::types::CidrList;
 use svcnet_apiserver::ApiServer;
 use svcnet_controller::alloc::ServiceAllocator;
@@ -40,14 +41,27 @@ impl Cluster {
     }
 
     pub(crate) async fn start_with(cluster_cidr: &str) -> Self {
+        let mut cluster = Self::start_server(cluster_cidr, None).await;
+        cluster.start_controllers().await;
+        cluster
+    }
+
+    /// Without controllers.
+    pub(crate) async fn start_with_admission(admission: Arc<dyn Admission>) -> Self {
+        Self::start_server("10.244.0.0/16", Some(admission)).await
+    }
+
+    async fn start_server(cluster_cidr: &str, admission: Option<Arc<dyn Admission>>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let shutdown = CancellationToken::new();
-        let server = ApiServer::start(server_config(dir.path())).await.unwrap();
+        let mut config = server_config(dir.path());
+        config.admissions.extend(admission);
+        let server = ApiServer::start(config).await.unwrap();
         // The administrator's kubeconfig has the advertised address, which is not served here.
         let client = connect::client(server.controller_kubeconfig()).await.unwrap();
         let agent_kubeconfig = server.agent_kubeconfig().to_path_buf();
         tokio::spawn(server.run(shutdown.clone()));
-        let mut cluster = Self {
+        Self {
             client,
             _stop: shutdown.clone().drop_guard(),
             shutdown,
@@ -57,9 +71,7 @@ impl Cluster {
             selection: Selection::All,
             load_balancer_class: None,
             dir,
-        };
-        cluster.start_controllers().await;
-        cluster
+        }
     }
 
     /// Starts the controllers and waits until they are ready.

@@ -8,6 +8,7 @@
 
 mod addresses;
 mod endpoints;
+mod failing_objects;
 mod harness;
 mod life;
 mod loadbalancer;

@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 use svcnet_e2e::{Lab, until};
@@ -58,14 +59,31 @@ impl Api {
             .unwrap_or_else(|answer| panic!("{method} {path} {body}: {answer}"))
     }
 
-    /// Returns the response body, or the whole response on failure. HTTP/1.0, so that the body is not
-    /// chunked.
-    fn try_ask(&self, method: &str, path: &str, body: &str) -> Result<Value, String> {
-        let exchange = || -> std::io::Result<String> {
+    /// Sends JSON, or no body for null. A PATCH is a merge patch. Returns the status code and the body.
+    pub(crate) fn send_json(&self, method: &str, path: &str, body: &Value) -> (u16, String) {
+        let type_ = if method == "PATCH" {
+            "merge-patch+json"
+        } else {
+            "json"
+        };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let response = self.exchange(method, path, type_, &body).expect(path);
+        let (head, body) = response.split_once("\r\n\r\n").expect(path);
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_string())
+    }
+
+    /// Returns the whole response. HTTP/1.0, so that the body is not chunked.
+    fn exchange(&self, method: &str, path: &str, type_: &str, body: &str) -> std::io::Result<String> {
+        let exchange = || {
             let mut stream = TcpStream::connect(PROXY)?;
+            stream.set_read_timeout(Some(Duration::from_secs(120)))?;
             write!(
                 stream,
-                "{method} {path} HTTP/1.0\r\nHost: {PROXY}\r\nContent-Type: application/apply-patch+yaml\r\n\
+                "{method} {path} HTTP/1.0\r\nHost: {PROXY}\r\nContent-Type: application/{type_}\r\n\
                  Content-Length: {}\r\n\r\n{body}",
                 body.len()
             )?;
@@ -73,10 +91,13 @@ impl Api {
             stream.read_to_string(&mut answer)?;
             Ok(answer)
         };
+        self.server.run(exchange).unwrap()
+    }
+
+    /// Returns the response body, or the whole response on failure.
+    fn try_ask(&self, method: &str, path: &str, body: &str) -> Result<Value, String> {
         let answer = self
-            .server
-            .run(exchange)
-            .unwrap()
+            .exchange(method, path, "apply-patch+yaml", body)
             .map_err(|error| error.to_string())?;
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let status = head.split(' ').nth(1).unwrap_or_default();

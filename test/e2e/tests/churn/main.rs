@@ -9,6 +9,7 @@
 
 mod api;
 mod endpoints;
+mod extremes;
 mod ingress;
 mod kill;
 mod kube_proxy;
