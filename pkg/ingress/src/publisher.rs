@@ -8,12 +8,13 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{Patch, PatchParams};
+use kube::core::Request;
 use kube::{Api, Resource};
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
 use svcnet_runtime::events::{Notices, Recorder, reference};
-use svcnet_runtime::{Component, Context, create, leader};
+use svcnet_runtime::{Component, Context, create, leader, lenient};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, if_any, reconcile};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -171,9 +172,12 @@ impl Publisher {
         });
         let services = Api::<Service>::namespaced(self.client.clone(), &self.service.namespace);
         let parameters = PatchParams::apply("svcnet-ports").force();
-        services
-            .patch(&self.service.name, &parameters, &Patch::Apply(&service))
-            .await?;
+        let request = Request::new(services.resource_url()).patch(
+            &self.service.name,
+            &parameters,
+            &Patch::Apply(&service),
+        );
+        lenient::request::<Value>(&self.client, request).await?;
         self.ports = Some(ports);
         Ok(())
     }

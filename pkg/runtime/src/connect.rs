@@ -214,4 +214,22 @@ mod tests {
         std::fs::write(dir.path().join("token"), "abc\r\n").unwrap();
         assert!(client(&path).await.is_ok());
     }
+
+    #[tokio::test]
+    async fn a_list_survives_the_nesting_that_kubernetes_stores() {
+        let deep = format!("{}{{}}{}", r#"{"f:a":"#.repeat(5000), "}".repeat(5000));
+        let item = format!(r#"{{"metadata":{{"name":"deep","managedFields":[{{"fieldsV1":{deep}}}]}}}}"#);
+        let list = format!(r#"{{"metadata":{{}},"items":[{item}]}}"#);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url: Uri = format!("http://{}", listener.local_addr().unwrap())
+            .parse()
+            .unwrap();
+        let server = axum::Router::new().fallback(async move || list);
+        tokio::spawn(axum::serve(listener, server).into_future());
+
+        let client = from_config(kube::Config::new(url.clone()), None, vec![url], None).unwrap();
+        let services = kube::Api::<k8s_openapi::api::core::v1::Service>::all(client);
+        let listed = services.list(&kube::api::ListParams::default()).await.unwrap();
+        assert_eq!(listed.items[0].metadata.name.as_deref(), Some("deep"));
+    }
 }

@@ -6,7 +6,8 @@
 
 use std::borrow::Cow;
 
-const DEPTH_MAX: usize = 100;
+/// Above the 100 levels that svcnet's own API server stores, plus those of a list or a watch event.
+const DEPTH_MAX: usize = 120;
 
 /// The position in a stream of JSON values that arrives in chunks.
 #[derive(Debug, Default)]

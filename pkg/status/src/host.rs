@@ -229,3 +229,27 @@ fn write_probes(f: &mut fmt::Formatter<'_>, probes: &Probes) -> fmt::Result {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use svcnet_runtime::Health;
+
+    use super::*;
+
+    #[test]
+    fn undecodable_objects_are_reported() {
+        let health = Health::default();
+        let component = health.component(undecodable::COMPONENT);
+        component.tell(Undecodable(
+            [("services a/b".into(), "invalid type".into())].into(),
+        ));
+        component.ready();
+
+        let host = HostStatus::of_node("n1", Ok(health.components()));
+        assert!(!host.is_healthy());
+        assert!(
+            host.to_string()
+                .contains("API: cannot decode services a/b: invalid type")
+        );
+    }
+}
