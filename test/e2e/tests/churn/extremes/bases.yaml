@@ -13,7 +13,8 @@ shared:
         livenessProbe: *probe
         startupProbe: *probe
         volumeMounts: [{name: v, mountPath: /v}]
-    volumes: [{name: v, emptyDir: {}}]
+    # Without a source, so that each case can add its own.
+    volumes: [{name: v}]
     tolerations: [{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute}]
     topologySpreadConstraints:
       - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: NAME}}}
@@ -77,11 +78,13 @@ bases:
   - {kind: LimitRange, spec: {limits: [{type: Container, max: {memory: 2Gi}}]}}
   - {kind: ListenerSet, spec: {parentRef: {name: gateway}, listeners: [{name: http, port: 8081, protocol: HTTP}]}}
   - {kind: Namespace}
-  - {kind: NetworkPolicy, spec: {podSelector: {}, ingress: [{from: *peers, ports: [{port: 80}]}], egress: [{to: *peers, ports: [{port: 80}]}]}}
+  - {kind: NetworkPolicy, spec: {podSelector: {}, ingress: [{from: *peers, ports: [{port: 80}]}], egress: [{ ports: [{port: 80}]}]}}
   - {kind: Node, status: {addresses: [{type: InternalIP, address: 172.30.0.99}]}}
   - {kind: PersistentVolume, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, storageClassName: manual, hostPath: {path: /nonexistent}}}
   - {kind: PersistentVolumeClaim, spec: *claim}
   - {kind: Pod, metadata: {labels: {app: backend}}, spec: *pod}
+  - {kind: Pod, spec: {containers: [{name: c, image: nginx}], initContainers: [
+      {name: sidecar, image: pause, restartPolicy: Always, readinessProbe: *probe, livenessProbe: *probe}]}}
   - {kind: PodDisruptionBudget, spec: {selector: {}}}
   - {kind: PodTemplate, template: *template}
   - {kind: PriorityClass, value: 1}

@@ -143,7 +143,10 @@ impl Schemas {
                 let is_scalar = |schema: &Value| !["object", "array"].contains(&schema.text("type"));
                 let mut fields = self.children(schema);
                 fields.retain(|(name, field)| {
-                    required.contains(&json!(name)) || is_full && schema.has("properties") && is_scalar(field)
+                    // Validation requires the image of a container, but the schema does not.
+                    *name == "image" && schema.text("title").ends_with("Container")
+                        || required.contains(&json!(name))
+                        || is_full && schema.has("properties") && is_scalar(field)
                 });
                 let sampled = fields
                     .into_iter()

@@ -114,13 +114,13 @@ impl Cluster {
         Ok(path)
     }
 
-    /// Controllers may have deleted the object already.
+    /// Deletes gracefully, since grace periods are under test too. Controllers may have deleted the object already.
     fn delete(&self, path: &str) {
-        let deleted = self.send(
-            "DELETE",
-            path,
-            &json!({"propagationPolicy": "Background", "gracePeriodSeconds": 0}),
-        );
+        self.delete_with(path, &json!({"propagationPolicy": "Background"}));
+    }
+
+    fn delete_with(&self, path: &str, options: &Value) {
+        let deleted = self.send("DELETE", path, options);
         if deleted.is_ok_and(|object| object["metadata"].has("finalizers")) {
             _ = self.send("PATCH", path, &json!({"metadata": {"finalizers": null}}));
         }
@@ -150,7 +150,7 @@ impl Cluster {
                     .map(|item| item["metadata"].text("name"));
                 remaining += names.clone().count();
                 for name in names.filter(|name| *name != "backend" && !name.starts_with("scaled-")) {
-                    self.delete(&format!("{collection}/{name}"));
+                    self.delete_with(&format!("{collection}/{name}"), &json!({"gracePeriodSeconds": 0}));
                 }
             }
             (remaining <= 2).then_some(())
