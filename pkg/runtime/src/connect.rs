@@ -224,8 +224,15 @@ mod tests {
         let url: Uri = format!("http://{}", listener.local_addr().unwrap())
             .parse()
             .unwrap();
-        let server = axum::Router::new().fallback(async move || list);
-        tokio::spawn(axum::serve(listener, server).into_future());
+        let respond = hyper::service::service_fn(move |_| {
+            std::future::ready(http::Response::builder().body(list.clone()))
+        });
+        tokio::spawn(async move {
+            let stream = hyper_util::rt::TokioIo::new(listener.accept().await.unwrap().0);
+            hyper::server::conn::http1::Builder::new()
+                .serve_connection(stream, respond)
+                .await
+        });
 
         let client = from_config(kube::Config::new(url.clone()), None, vec![url], None).unwrap();
         let services = kube::Api::<k8s_openapi::api::core::v1::Service>::all(client);
