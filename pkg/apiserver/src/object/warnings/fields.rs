@@ -100,6 +100,13 @@ pub(super) static ROWS: &[Row] = &[
     ),
     ("Pod", "spec.volumes[].cephfs", Rule::NoEffect(GONE_IN_31)),
     ("Pod", "spec.volumes[].rbd", Rule::NoEffect(GONE_IN_31)),
+    (
+        "Pod",
+        "spec.volumes[].ephemeral",
+        Rule::NoEffect(
+            "svcnet creates no claim for a generic ephemeral volume, so the pod stays Pending: use an emptyDir or a PersistentVolumeClaim",
+        ),
+    ),
     ("Pod", "spec.dnsConfig.nameservers[]", Rule::Address),
     ("Pod", "spec.hostAliases[].ip", Rule::Address),
     ("Pod", "status.podIPs[].ip", Rule::Address),
