@@ -50,10 +50,17 @@ pub(crate) async fn keep(registry: Arc<Registry>, shutdown: CancellationToken) {
 
 /// Attempts every write, and returns the first error. The writes of each step are concurrent, so that they share one sync of the disk.
 pub(crate) async fn reconcile(registry: &Registry) -> Result<(), ApiError> {
+    let cluster_roles = by_resource(GROUP, "v1", "clusterroles");
+    if let Some(view) = cluster_roles.and_then(|kind| registry.get(kind, "", "view")) {
+        for role in defaults::legacy_roles(&object::parse(&view)?) {
+            restore(registry, &role).await?;
+        }
+    }
+
     let defaults = defaults::objects();
     let mut results = join_all(defaults.iter().map(|default| restore(registry, default))).await;
 
-    if let Some(kind) = by_resource(GROUP, "v1", "clusterroles") {
+    if let Some(kind) = cluster_roles {
         let roles: Vec<Value> = registry.objects(Some(kind), None).collect();
         let writes = aggregation::plan(&roles)
             .into_iter()

@@ -59,6 +59,17 @@ const ADMIN: Rules = &[
     (READ_WRITE, GROUP, "rolebindings roles"),
 ];
 
+/// What `view` and `edit` granted beyond Kubernetes' rules before they were aggregated.
+#[rustfmt::skip]
+const LEGACY: [(&str, Rules); 2] = [
+    ("view", &[(READ, "", "pods/ephemeralcontainers podtemplates"), (READ, "coordination.k8s.io", "leases")]),
+    ("edit", &[
+        ("patch update", "", "pods/ephemeralcontainers"),
+        (WRITE, "", "podtemplates"),
+        (WRITE, "apps", "controllerrevisions"),
+    ]),
+];
+
 const EVENTS: [(&str, &str, &str); 2] = [
     ("create patch update", "", "events"),
     ("create patch update", "events.k8s.io", "events"),
@@ -156,9 +167,28 @@ pub(crate) fn objects() -> Vec<Value> {
     objects
 }
 
+/// The roles that let existing bindings keep their permissions, if an earlier release wrote the stored ClusterRole `view`. They are
+/// created before `view` is reconciled, hence only once, and an administrator may delete them.
+pub(crate) fn legacy_roles(view: &Value) -> Vec<Value> {
+    if view.has("aggregationRule") || view["metadata"]["annotations"].has(AUTOUPDATE) {
+        return Vec::new();
+    }
+    let legacy = |(target, table): &(&str, Rules)| {
+        let mut role = role("ClusterRole", &format!("svcnet:legacy-{target}"), &rules(table));
+        role["metadata"]["labels"] = json!({label(target): "true"});
+        role["metadata"]["annotations"] = json!({});
+        role
+    };
+    LEGACY.iter().map(legacy).collect()
+}
+
+/// The label that adds a ClusterRole to `view`, `edit` or `admin`.
+fn label(target: &str) -> String {
+    format!("{GROUP}/aggregate-to-{target}")
+}
+
 /// `view`, `edit` and `admin`, and the roles that they aggregate.
 fn user_facing_roles() -> Vec<Value> {
-    let label = |target: &str| format!("{GROUP}/aggregate-to-{target}");
     let mut roles = Vec::new();
     for (name, includer) in [("view", Some("edit")), ("edit", Some("admin")), ("admin", None)] {
         let mut role = object("ClusterRole", name);
@@ -306,6 +336,14 @@ mod tests {
             assert_eq!(kind.validate(&object, None), [], "{object}");
             assert_eq!(reconciled(&object, &object), object);
         }
+    }
+
+    #[test]
+    fn only_an_upgrade_creates_legacy_roles() {
+        let released = json!({"metadata": {"name": "view"}, "rules": []});
+        assert_eq!(legacy_roles(&released).len(), 2);
+        let upgraded = reconciled(&released, &default("ClusterRole", "view"));
+        assert!(legacy_roles(&upgraded).is_empty());
     }
 
     #[test]
