@@ -162,7 +162,20 @@ fn of_whole_nodes(lab: &Lab, askers: &Askers<'_>) {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    askers.name("web last:80", "n3 and n4 have the same address, 172.30.0.13");
+    // The node that registered first is named first, and a lab starts its nodes at the same time.
+    let registered = |node: &str| {
+        lab.value(&format!("node/{node}"), "{.metadata.creationTimestamp}")
+            .unwrap()
+    };
+    let nodes = if registered("n4") < registered("n3") {
+        "n4 and n3"
+    } else {
+        "n3 and n4"
+    };
+    askers.name(
+        "web last:80",
+        &format!("{nodes} have the same address, 172.30.0.13"),
+    );
     agent.kill().unwrap();
     agent.wait().unwrap();
 }
