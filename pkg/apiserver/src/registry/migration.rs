@@ -1,8 +1,11 @@
 //! Adds the fields that Go never omits to objects that earlier releases stored. Reads return the stored bytes, so the server rewrites
 //! such objects once, when it starts. Defaults, generations and templates do not change.
+//!
+//! The status is left to the object's next write. Otherwise an upgrade would rewrite most Pods and Nodes.
 
+use serde_json::Value;
 use svcnet_api::registry::stored_kinds;
-use svcnet_api::schema;
+use svcnet_api::{Kind, schema};
 use svcnet_store::{Change, CommitError, Write};
 use tokio::task::JoinSet;
 
@@ -26,7 +29,7 @@ impl Registry {
         for kind in stored_kinds().filter(|kind| !kind.volatile) {
             for entry in self.entries(kind, None) {
                 let mut stored = object::parse(&entry)?;
-                if !schema::complete(kind, &mut stored) {
+                if !complete(kind, &mut stored) {
                     continue;
                 }
 
@@ -59,4 +62,17 @@ impl Registry {
         }
         Ok(())
     }
+}
+
+/// Completes everything but the status. Returns whether the object has changed.
+fn complete(kind: &Kind, stored: &mut Value) -> bool {
+    let before = stored.clone();
+    if !schema::complete(kind, stored) {
+        return false;
+    }
+    match before.get("status") {
+        Some(status) => stored["status"] = status.clone(),
+        None => _ = stored.as_object_mut().and_then(|fields| fields.remove("status")),
+    }
+    *stored != before
 }

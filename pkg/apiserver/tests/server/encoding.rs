@@ -11,7 +11,7 @@ use crate::harness::Running;
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 const MERGE: &str = "application/merge-patch+json";
 
-/// Stores Ingresses without a status, as earlier releases did.
+/// Stores Ingresses without a status, and NetworkPolicies without a pod selector, as earlier releases did.
 struct EarlierRelease;
 
 impl Admission for EarlierRelease {
@@ -20,8 +20,12 @@ impl Admission for EarlierRelease {
         request: &Request<'_>,
         new: Option<&mut Value>,
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
-        if let Some(Value::Object(fields)) = new.filter(|_| request.kind.kind == "Ingress") {
-            fields.remove("status");
+        match (request.kind.kind, new) {
+            ("Ingress", Some(Value::Object(fields))) => _ = fields.remove("status"),
+            ("NetworkPolicy", Some(policy)) => {
+                _ = policy["spec"].as_object_mut().unwrap().remove("podSelector")
+            }
+            _ => {}
         }
         Ok(None)
     }
@@ -34,7 +38,7 @@ fn ingress(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn new_and_stored_ingresses_have_a_status() {
+async fn an_ingress_has_a_status_once_it_is_written() {
     let server = Running::start_with(
         Arc::new(tempfile::tempdir().unwrap()),
         vec![Arc::new(EarlierRelease)],
@@ -44,19 +48,35 @@ async fn new_and_stored_ingresses_have_a_status() {
     assert_eq!((code, stored.get("status")), (201, None));
 
     let server = Running::start_with(server.stop().await, Vec::new()).await;
-    let (_, migrated) = server.get(&format!("{INGRESSES}/old")).await;
+    let (path, status) = (format!("{INGRESSES}/old"), json!({"loadBalancer": {}}));
+    assert_eq!(server.post(INGRESSES, &ingress("new")).await.1["status"], status);
+    assert_eq!(server.get(&path).await.1, stored, "an upgrade changes no status");
+    assert_eq!(server.put(&path, &stored).await.1["status"], status);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn stored_objects_are_completed_once() {
+    let server = Running::start_with(
+        Arc::new(tempfile::tempdir().unwrap()),
+        vec![Arc::new(EarlierRelease)],
+    )
+    .await;
+    let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+    let (code, stored) = server
+        .post(policies, &json!({"metadata": {"name": "old"}, "spec": {}}))
+        .await;
+    assert_eq!((code, stored["spec"].get("podSelector")), (201, None));
+
+    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    let (_, migrated) = server.get(&format!("{policies}/old")).await;
     let mut expected = stored;
-    expected["status"] = json!({"loadBalancer": {}});
+    expected["spec"]["podSelector"] = json!({});
     expected["metadata"]["resourceVersion"] = migrated["metadata"]["resourceVersion"].clone();
     assert_eq!(migrated, expected);
-    assert_eq!(
-        server.post(INGRESSES, &ingress("new")).await.1["status"],
-        expected["status"]
-    );
 
-    // The migration writes each object once.
     let server = Running::start_with(server.stop().await, Vec::new()).await;
-    assert_eq!(server.get(&format!("{INGRESSES}/old")).await.1, migrated);
+    assert_eq!(server.get(&format!("{policies}/old")).await.1, migrated);
     server.stop().await;
 }
 

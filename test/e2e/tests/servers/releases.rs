@@ -69,7 +69,7 @@ fn path_of(object: &Value) -> String {
     }
 }
 
-/// Checks that the API serves every value of the release's objects. It may add fields, such as new defaults.
+/// Checks that the API serves every value that the sample records. An equal `resourceVersion` shows that an object was not rewritten.
 async fn compare(client: &kube::Client, wanted: &[Value]) {
     for object in wanted {
         let path = path_of(object);
