@@ -51,7 +51,9 @@ async fn an_ingress_has_a_status_once_it_is_written() {
     let (path, status) = (format!("{INGRESSES}/old"), json!({"loadBalancer": {}}));
     assert_eq!(server.post(INGRESSES, &ingress("new")).await.1["status"], status);
     assert_eq!(server.get(&path).await.1, stored, "an upgrade changes no status");
-    assert_eq!(server.put(&path, &stored).await.1["status"], status);
+    let mut labelled = stored;
+    labelled["metadata"]["labels"] = json!({"app": "web"});
+    assert_eq!(server.put(&path, &labelled).await.1["status"], status);
     server.stop().await;
 }
 
