@@ -37,7 +37,7 @@ fn directories(dir: &Path) -> Vec<std::path::PathBuf> {
 /// Whether a volume says that its directory on this node is no longer needed.
 ///
 /// The volume has to say so itself: a server that lost it, or was restored from an older backup, deletes nothing. A directory of
-/// the same name on another node than the volume's holds other data, and stays.
+/// that name on any node but the volume's contains different data, and is kept.
 fn gives_up(volume: &WholeObject, node: &str, path: &Path) -> bool {
     let volume = Volume::of(&volume.metadata, &volume.fields);
     volume.phase == Phase::Released

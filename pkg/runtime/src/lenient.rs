@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub use crate::nesting::limit_nesting;
 
-/// Stands in for Go's zero time, which is encoded as null.
+/// The placeholder for Go's zero time, which is encoded as null.
 const TIME_UNKNOWN: &str = "1970-01-01T00:00:00Z";
 /// The last whole second of [`Timestamp`], about a day before the last one of RFC 3339.
 const TIME_MAX: &str = "9999-12-30T22:00:00Z";

@@ -29,7 +29,7 @@ use crate::pods::{node_key, node_of};
 
 /// How long a pod may wait for a node before that is reported.
 const GRACE: Duration = Duration::from_secs(3);
-/// The same for a pod whose volumes are being bound or provisioned.
+/// How long a pod may wait for its volumes to be bound or provisioned before that is reported.
 const GRACE_BINDING: Duration = Duration::from_secs(30);
 const KUBE_SCHEDULER: &str = "kube-scheduler";
 /// kube-scheduler renews its Lease every two seconds, and loses it after 15.

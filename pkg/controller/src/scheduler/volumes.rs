@@ -50,7 +50,7 @@ pub(super) enum ClaimProblem {
     },
     /// It does not wait for a consumer, and has no volume.
     Unbound,
-    /// Its node is chosen, or about to be; the binder or a provisioner acts next.
+    /// The claim's node is selected, or about to be; the binder or a provisioner acts next.
     Binding(String),
     InExclusiveUse(String),
 }

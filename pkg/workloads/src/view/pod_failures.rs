@@ -20,7 +20,7 @@ pub(crate) struct PodFailures(HashMap<(String, String), Series>);
 
 #[derive(Debug, Clone, Copy)]
 struct Series {
-    /// Of the controller. A new spec may remove the cause, so it ends the series.
+    /// The controller's generation. A new spec may remove the cause, so it resets the series.
     generation: i64,
     count: u32,
     last: Timestamp,

@@ -18,7 +18,7 @@ const COUNTS: [&str; 7] = [
 const MANAGER_BYTES_MAX: usize = 63;
 /// kube-apiserver's limits on Indexed Jobs, which bound the size of the index lists in the status.
 const INDEXES_MAX: i64 = 100_000;
-/// The same for a Job that tracks failures per index and has more than [`INDEXES_MAX`] completions.
+/// The stricter limit for a Job that tracks failures per index and has more than [`INDEXES_MAX`] completions.
 const INDEXES_MAX_OF_LARGE_JOB: i64 = 10_000;
 
 /// `validateJobSpec`
