@@ -10,6 +10,7 @@
 mod api;
 mod endpoints;
 mod extremes;
+mod faults;
 mod ingress;
 mod kill;
 mod kube_proxy;

@@ -1,0 +1,127 @@
+//! The API of each server, and clients that keep writing to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use svcnet_e2e::until;
+use tokio::runtime::Handle;
+
+use super::cluster::kubeconfig;
+use super::topology::{Host, Name, Topology};
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// An expired request proves nothing; callers poll.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) struct Api {
+    runtime: Handle,
+    /// By server, the names of the ConfigMaps whose creation it has acknowledged.
+    acknowledged: BTreeMap<Name, Arc<Mutex<Vec<String>>>>,
+}
+
+/// Connects for each request, so that no connection from before a fault delays the test.
+async fn send(server: Name, method: &str, path: &str, body: &Value) -> Result<Value, String> {
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    let request = http::Request::builder()
+        .method(method)
+        .uri(path)
+        .header("content-type", "application/json")
+        .body(body.into_bytes())
+        .unwrap();
+    let response = async {
+        let client = svcnet_runtime::connect::client(&kubeconfig(server)).await?;
+        anyhow::Ok(client.request(request).await?)
+    };
+
+    let response = tokio::time::timeout(TIMEOUT, response).await;
+    let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    response.map_err(|error| format!("{method} {path} at {server}: {error:#}"))
+}
+
+async fn keep_writing(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
+    for number in 0..u64::MAX {
+        let name = format!("{server}-{number}");
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+        if send(server, "POST", CONFIG_MAPS, &object).await.is_ok() {
+            acknowledged.lock().unwrap().push(name);
+        }
+        tokio::time::sleep(WRITE_INTERVAL).await;
+    }
+}
+
+impl Api {
+    pub(crate) fn start(runtime: &Handle, topology: &Topology) -> Self {
+        let mut acknowledged = BTreeMap::new();
+        for server in topology.select(Host::is_server) {
+            let names = Arc::<Mutex<_>>::default();
+            runtime.spawn(keep_writing(server.name, names.clone()));
+            acknowledged.insert(server.name, names);
+        }
+        Self {
+            runtime: runtime.clone(),
+            acknowledged,
+        }
+    }
+
+    pub(crate) fn get(&self, path: &str) -> Result<Value, String> {
+        self.runtime.block_on(send("n1", "GET", path, &Value::Null))
+    }
+
+    /// Repeats the request until the object exists.
+    pub(crate) fn create(&self, collection: &str, object: &Value) {
+        let path = format!("{collection}/{}", object["metadata"]["name"].as_str().unwrap());
+        until(&format!("{path} exists"), || {
+            let created = self.runtime.block_on(send("n1", "POST", collection, object));
+            created
+                .or_else(|error| self.get(&path).inspect_err(|_| eprintln!("{error}")))
+                .ok()
+        });
+    }
+
+    /// The number of writes that each server has acknowledged.
+    pub(crate) fn writes(&self) -> BTreeMap<Name, usize> {
+        let counts = self.acknowledged.iter();
+        counts
+            .map(|(server, names)| (*server, names.lock().unwrap().len()))
+            .collect()
+    }
+
+    /// The acknowledged writes that a server does not return.
+    pub(crate) fn lost_writes(&self, server: Name) -> Result<Vec<String>, String> {
+        let names = self.acknowledged.values();
+        let mut names: Vec<String> = names.flat_map(|names| names.lock().unwrap().clone()).collect();
+
+        let list = self
+            .runtime
+            .block_on(send(server, "GET", CONFIG_MAPS, &Value::Null))?;
+        let items = list["items"].as_array().unwrap().iter();
+        let stored: BTreeSet<&str> = items
+            .filter_map(|item| item["metadata"]["name"].as_str())
+            .collect();
+        names.retain(|name| !stored.contains(name.as_str()));
+        Ok(names)
+    }
+
+    /// Since when each object of a collection has the condition `Ready`; an error if one does not have it.
+    pub(crate) fn ready_since(&self, collection: &str) -> Result<BTreeMap<String, String>, String> {
+        let mut since = BTreeMap::new();
+        for item in self.get(collection)?["items"].as_array().unwrap() {
+            let name = item["metadata"]["name"].as_str().unwrap();
+            let mut conditions = item["status"]["conditions"].as_array().into_iter().flatten();
+            match conditions.find(|condition| condition["type"] == "Ready") {
+                Some(ready) if ready["status"] == "True" => {
+                    since.insert(name.to_string(), ready["lastTransitionTime"].to_string());
+                }
+                other => return Err(format!("{name} is not ready: {}", other.unwrap_or(&Value::Null))),
+            }
+        }
+        Ok(since)
+    }
+}

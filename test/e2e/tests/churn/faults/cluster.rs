@@ -1,0 +1,334 @@
+//! The processes of a topology: etcd, servers, agents, and the supervisors of pods.
+//!
+//! A lab has one server and one binary for all nodes. Here each host has its own binary, and the test takes the place of the
+//! service manager.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, SystemTime};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+use svcnet_e2e::{Ran, until};
+use svcnet_netlink::netns::NetNs;
+
+use super::network;
+use super::release::Release;
+use super::topology::{Host, Name, Role, Topology};
+
+/// On the sandbox's tmpfs.
+const STATE: &str = "/run/hosts";
+const OPS_PORT: u16 = 10249;
+const ETCD_PORT: u16 = 2379;
+
+pub(crate) struct Cluster {
+    pub(crate) topology: Topology,
+    pub(crate) logs: PathBuf,
+    processes: BTreeMap<Name, Child>,
+    supervisors: Vec<Child>,
+    /// The two files between which upgrades alternate.
+    binaries: [PathBuf; 2],
+    /// The index of each host's installed binary.
+    installed: BTreeMap<Name, usize>,
+}
+
+fn directory(host: &str) -> PathBuf {
+    Path::new(STATE).join(host)
+}
+
+pub(crate) fn kubeconfig(server: &str) -> PathBuf {
+    directory(server).join("kubeconfig.yaml")
+}
+
+/// The host's installed svcnet, without the test's settings.
+fn svcnet(host: &str) -> Command {
+    let mut command = Command::new(directory(host).join("svcnet"));
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("SVCNET_") {
+            command.env_remove(name);
+        }
+    }
+    command.env("SVCNET_CONFIG", "/dev/null");
+    command.env("KUBECONFIG", kubeconfig("n1"));
+    command
+}
+
+/// Runs a command of svcnet on a host, as the cluster's administrator.
+pub(crate) fn run_svcnet(host: &str, args: &[&str]) -> Ran {
+    let output = NetNs::open(host)
+        .unwrap()
+        .run(|| svcnet(host).args(args).output());
+    output.unwrap().unwrap().into()
+}
+
+/// The body of a successful response from a loopback port of a host.
+fn get(host: &str, port: u16, path: &str) -> Result<String, String> {
+    let exchange = || {
+        let timeout = Duration::from_secs(10);
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], port)), timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())?;
+        std::io::read_to_string(stream)
+    };
+    let response = NetNs::open(host).unwrap().run(exchange).unwrap();
+    let response = response.map_err(|error| format!("{path} of {host}: {error}"))?;
+
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_string()),
+        other => Err(format!("{path} of {host}: {:?}", other.unwrap_or_default().1)),
+    }
+}
+
+/// The WireGuard peers in a node's `/status`.
+pub(crate) fn wireguard_peers(node: &str) -> Result<Value, String> {
+    let status: Value = serde_json::from_str(&get(node, OPS_PORT, "/status")?).unwrap();
+    Ok(status["overlay"]["facts"]["wireguard"]["peers"].clone())
+}
+
+/// The userspace WireGuard processes of a node; none if the kernel has WireGuard.
+pub(crate) fn wireguard_processes(node: &str) -> Vec<Pid> {
+    let netns = NetNs::open(node).unwrap().id().unwrap();
+    let mut found = Vec::new();
+    for entry in fs::read_dir("/proc").unwrap().flatten() {
+        let Ok(pid) = entry.file_name().to_string_lossy().parse() else {
+            continue;
+        };
+        let command = fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default();
+        let is_inside = fs::metadata(entry.path().join("ns/net")).is_ok_and(|ns| ns.ino() == netns.inode);
+        if is_inside && command.split('\0').nth(1) == Some("wireguard-device") {
+            found.push((command, Pid::from_raw(pid)));
+        }
+    }
+
+    // By interface, so that a seed selects the same one.
+    found.sort();
+    found.into_iter().map(|(_, pid)| pid).collect()
+}
+
+impl Cluster {
+    /// Starts all hosts with `first`, the binary of `release`. A host's first upgrade installs `second`.
+    pub(crate) fn start(
+        topology: Topology,
+        logs: &Path,
+        release: &Release,
+        [first, second]: [&Path; 2],
+    ) -> Self {
+        network::build(&topology);
+        fs::create_dir_all(STATE).unwrap();
+        let binaries = ["first", "second"].map(|name| Path::new(STATE).join(name));
+        fs::copy(first, &binaries[0]).unwrap();
+        fs::copy(second, &binaries[1]).unwrap();
+        // svcnet distinguishes its binaries by size and modification time.
+        let earlier = SystemTime::now() - Duration::from_secs(3600);
+        fs::File::open(&binaries[0])
+            .unwrap()
+            .set_modified(earlier)
+            .unwrap();
+
+        let mut cluster = Self {
+            topology,
+            logs: logs.to_path_buf(),
+            processes: BTreeMap::new(),
+            supervisors: Vec::new(),
+            binaries,
+            installed: BTreeMap::new(),
+        };
+        for host in cluster.topology.select(Host::runs_svcnet) {
+            fs::create_dir(directory(host.name)).unwrap();
+            fs::write(directory(host.name).join("config.yaml"), cluster.config(&host)).unwrap();
+            cluster.install(host.name, 0);
+        }
+
+        cluster.start_all(Host::is_etcd);
+        cluster.start_all(|host| host.name == "n1");
+        for host in cluster
+            .topology
+            .select(|host| host.runs_svcnet() && host.name != "n1")
+        {
+            let token = if host.is_server() || !release.has_join_tokens {
+                fs::read_to_string(directory("n1").join("data/token")).unwrap()
+            } else {
+                let create = ["token", "create", "--role", "join", "--node", host.name];
+                run_svcnet("n1", &create).text().to_string()
+            };
+            fs::write(directory(host.name).join("token"), token).unwrap();
+        }
+        cluster.start_all(|host| host.is_server() && host.name != "n1");
+        cluster.start_all(|host| host.role == Role::Agent);
+        cluster
+    }
+
+    fn start_all(&mut self, filter: impl Fn(&Host) -> bool) {
+        for host in self.topology.select(filter) {
+            self.spawn(&host);
+        }
+        until("the first processes are ready", || self.check_ready().ok());
+    }
+
+    fn urls(&self, filter: fn(&Host) -> bool, scheme: &str, port: u16) -> String {
+        let hosts = self.topology.select(filter);
+        let urls = hosts
+            .iter()
+            .map(|host| format!("{scheme}://{}:{port}", host.address()));
+        urls.collect::<Vec<_>>().join(",")
+    }
+
+    fn config(&self, host: &Host) -> String {
+        let file = |name: &str| directory(host.name).join(name).display().to_string();
+        let mut text = String::new();
+        let mut set = |key: &str, value: &str| _ = writeln!(text, "{key}: {value}");
+
+        set("node-name", host.name);
+        set("node-ip", &host.address().to_string());
+        set("data-dir", &file("data"));
+        set("run-dir", &file("run"));
+        set("cni-conf-dir", &file("cni/net.d"));
+        set("cni-bin-dir", &file("cni/bin"));
+        set("cri-socket", &file("containerd.sock"));
+        if self.topology.wireguard {
+            set("overlay", "wireguard");
+        }
+        if host.name != "n1" {
+            set("token-file", &file("token"));
+        }
+        if host.role == Role::ControlPlane {
+            set("disable-agent", "true");
+        }
+
+        let etcd = self.urls(Host::is_etcd, "http", ETCD_PORT);
+        if host.is_server() {
+            set("kubeconfig-out", &file("kubeconfig.yaml"));
+            if !etcd.is_empty() {
+                set("datastore-endpoint", &etcd);
+            }
+        } else {
+            set("server", &self.urls(Host::is_server, "https", 6443));
+        }
+        text
+    }
+
+    fn etcd(&self, host: &Host) -> Command {
+        let peer = |host: &Host| format!("http://{}:2380", host.address());
+        let members = self.topology.select(Host::is_etcd);
+        let members: Vec<String> = members
+            .iter()
+            .map(|m| format!("{}={}", m.name, peer(m)))
+            .collect();
+
+        let mut command = Command::new("etcd");
+        command
+            .args(["--name", host.name, "--logger", "zap", "--data-dir"])
+            .arg(directory(host.name))
+            .arg(format!("--listen-client-urls=http://0.0.0.0:{ETCD_PORT}"))
+            .arg(format!(
+                "--advertise-client-urls=http://{}:{ETCD_PORT}",
+                host.address()
+            ))
+            .args(["--listen-peer-urls", &peer(host)])
+            .args(["--initial-advertise-peer-urls", &peer(host)])
+            .args(["--initial-cluster", &members.join(",")]);
+        command
+    }
+
+    pub(crate) fn log(&self, name: &str) -> PathBuf {
+        self.logs.join(format!("{name}.log"))
+    }
+
+    fn launch(&self, host: &str, log: &str, mut command: Command) -> Child {
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.log(log))
+            .unwrap();
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        let child = NetNs::open(host).unwrap().run(|| command.spawn()).unwrap();
+        child.unwrap_or_else(|error| panic!("{command:?}: {error}"))
+    }
+
+    /// Starts a host's svcnet or etcd.
+    pub(crate) fn spawn(&mut self, host: &Host) {
+        let command = if host.is_etcd() {
+            self.etcd(host)
+        } else {
+            let mut command = svcnet(host.name);
+            command.env_remove("KUBECONFIG").env_remove("SVCNET_CONFIG");
+            command.arg(if host.is_server() { "server" } else { "agent" });
+            command
+                .arg("--config")
+                .arg(directory(host.name).join("config.yaml"));
+            command
+        };
+        let child = self.launch(host.name, host.name, command);
+        self.processes.insert(host.name, child);
+    }
+
+    /// Starts a pod that does nothing: the test opens sockets in its namespace, which has the pod's name.
+    pub(crate) fn spawn_pod(&mut self, pod: &str, node: &Host, labels: &[&str]) {
+        let mut command = svcnet(node.name);
+        command
+            .args(["pod", "run", pod, "--netns", pod, "--node-name", node.name])
+            .args(["--node-ip", &node.address().to_string(), "--run-dir"])
+            .arg(directory(node.name).join("run"))
+            .arg("--kubeconfig")
+            .arg(kubeconfig("n1"))
+            .args(labels.iter().flat_map(|label| ["--label", label]))
+            .args(["--", "sleep", "infinity"]);
+        let child = self.launch(node.name, pod, command);
+        self.supervisors.push(child);
+    }
+
+    /// Signals a host's main process only, as systemd does with `KillMode=process`.
+    pub(crate) fn signal(&self, host: &str, signal: Signal) {
+        let pid = i32::try_from(self.processes[host].id()).unwrap();
+        kill(Pid::from_raw(pid), signal).unwrap();
+    }
+
+    /// Signals the main process and waits for its exit.
+    pub(crate) fn stop(&mut self, host: &str, signal: Signal) {
+        self.signal(host, signal);
+        let mut child = self.processes.remove(host).unwrap();
+        let status = until(&format!("{host} exits"), || child.try_wait().unwrap());
+        assert!(signal == Signal::SIGKILL || status.success(), "{host}: {status}");
+    }
+
+    /// Replaces a host's binary atomically, as `install.sh` does: running processes keep the old file.
+    pub(crate) fn replace_binary(&mut self, host: Name) {
+        self.install(host, 1 - self.installed[host]);
+    }
+
+    fn install(&mut self, host: Name, index: usize) {
+        let new = directory(host).join("svcnet.new");
+        fs::hard_link(&self.binaries[index], &new).unwrap();
+        fs::rename(new, directory(host).join("svcnet")).unwrap();
+        self.installed.insert(host, index);
+    }
+
+    /// Whether all started processes are ready. Panics if one has exited by itself.
+    pub(crate) fn check_ready(&mut self) -> Result<(), String> {
+        for (name, child) in &mut self.processes {
+            if let Some(status) = child.try_wait().unwrap() {
+                let log = fs::read_to_string(self.logs.join(format!("{name}.log"))).unwrap();
+                let last = log.lines().last().unwrap_or_default();
+                panic!("{name} exited by itself ({status}): {last}");
+            }
+        }
+        for name in self.processes.keys() {
+            if self.topology.host(name).is_etcd() {
+                get(name, ETCD_PORT, "/health")?;
+            } else {
+                get(name, OPS_PORT, "/readyz")?;
+            }
+        }
+        Ok(())
+    }
+}

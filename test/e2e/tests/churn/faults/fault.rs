@@ -1,0 +1,184 @@
+//! The faults: what they hit, and how they start and end.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::cluster::{Cluster, wireguard_processes};
+use super::kernel;
+use super::network::{BRIDGE, set_port, shell};
+use super::path::Part;
+use super::topology::{Host, Name, Topology};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// SIGTERM to a server or an agent.
+    Restart,
+    /// The same, after its binary is replaced.
+    Upgrade,
+    Kill,
+    Pause,
+    KillWireGuard,
+    PauseWireGuard,
+    KillEtcd,
+    PauseEtcd,
+    /// The switch drops a host's frames; its link stays up.
+    Partition,
+    /// A host loses its carrier.
+    Unplug,
+    PartitionSite,
+    PartitionFromEtcd,
+    DeleteObject,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 13] = [
+        Self::Restart,
+        Self::Upgrade,
+        Self::Kill,
+        Self::Pause,
+        Self::KillWireGuard,
+        Self::PauseWireGuard,
+        Self::KillEtcd,
+        Self::PauseEtcd,
+        Self::Partition,
+        Self::Unplug,
+        Self::PartitionSite,
+        Self::PartitionFromEtcd,
+        Self::DeleteObject,
+    ];
+
+    pub(crate) fn is_planned(self) -> bool {
+        matches!(self, Self::Restart | Self::Upgrade)
+    }
+
+    /// The hosts that it can hit.
+    pub(crate) fn targets(self, topology: &Topology) -> Vec<Host> {
+        let has_etcd = topology.hosts.iter().any(Host::is_etcd);
+        topology.select(|host| match self {
+            Self::Restart | Self::Upgrade | Self::Kill | Self::Pause | Self::Unplug => host.runs_svcnet(),
+            Self::KillWireGuard | Self::PauseWireGuard => !wireguard_processes(host.name).is_empty(),
+            Self::KillEtcd | Self::PauseEtcd => host.is_etcd(),
+            Self::Partition => host.runs_svcnet() || host.is_etcd(),
+            Self::PartitionSite => host.is_router(),
+            Self::PartitionFromEtcd => has_etcd && host.is_server(),
+            Self::DeleteObject => host.is_node(),
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    pub(crate) target: Host,
+    /// The minimum time until it is reverted.
+    pub(crate) duration: Duration,
+    /// Selects the process or kernel object.
+    pub(crate) choice: usize,
+}
+
+/// What [`Fault::inject`] has chosen.
+#[derive(Debug, Default)]
+pub(crate) struct Injected {
+    /// For the report.
+    pub(crate) detail: String,
+    paused: Option<Pid>,
+    /// The target's kernel objects before one was deleted.
+    pub(crate) objects: Vec<String>,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Host { name, role, .. } = self.target;
+        write!(f, "{:?} {name} ({role:?}) for {:?}", self.kind, self.duration)
+    }
+}
+
+impl Fault {
+    /// The parts that fail. Connections with none of them on their path must not notice.
+    pub(crate) fn failed_parts(&self) -> BTreeSet<Part> {
+        if self.kind.is_planned() || self.kind == Kind::PartitionFromEtcd {
+            BTreeSet::new()
+        } else {
+            [Part::Host(self.target.name)].into()
+        }
+    }
+
+    /// Whether a node may turn NotReady: it has failed, or lost the uplink of its site.
+    pub(crate) fn isolates(&self, node: &Host) -> bool {
+        let failed = self.failed_parts();
+        let names: [Option<Name>; 2] = [Some(node.name), node.site];
+        names
+            .into_iter()
+            .flatten()
+            .any(|name| failed.contains(&Part::Host(name)))
+    }
+
+    pub(crate) fn inject(&self, cluster: &mut Cluster) -> Injected {
+        let name = self.target.name;
+        let mut injected = Injected::default();
+        match self.kind {
+            Kind::Restart => cluster.stop(name, Signal::SIGTERM),
+            Kind::Upgrade => {
+                cluster.replace_binary(name);
+                cluster.stop(name, Signal::SIGTERM);
+            }
+            Kind::Kill | Kind::KillEtcd => cluster.stop(name, Signal::SIGKILL),
+            Kind::Pause | Kind::PauseEtcd => cluster.signal(name, Signal::SIGSTOP),
+            Kind::KillWireGuard | Kind::PauseWireGuard => {
+                let processes = wireguard_processes(name);
+                let pid = processes[self.choice % processes.len()];
+                let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+                injected.detail = command.split('\0').nth(2).unwrap_or_default().to_string();
+                injected.paused = (self.kind == Kind::PauseWireGuard).then_some(pid);
+                kill(pid, injected.paused.map_or(Signal::SIGKILL, |_| Signal::SIGSTOP)).unwrap();
+            }
+            Kind::Partition | Kind::PartitionSite => set_port(&self.target, "nomaster"),
+            Kind::Unplug => set_port(&self.target, "down"),
+            Kind::PartitionFromEtcd => {
+                let server = self.target.address();
+                let script = format!(
+                    "nft 'table ip partition {{
+                       chain input {{ type filter hook input priority 0; ip saddr {server} drop; }}
+                       chain output {{ type filter hook output priority 0; ip daddr {server} drop; }}
+                     }}'"
+                );
+                on_etcd_hosts(cluster, &script);
+            }
+            Kind::DeleteObject => {
+                let mut classes = kernel::objects(name);
+                classes.retain(|class| !class.is_empty());
+                let class = &classes[self.choice % classes.len()];
+                injected
+                    .detail
+                    .clone_from(&class[self.choice / classes.len() % class.len()]);
+                injected.objects = classes.concat();
+                shell(Some(name), &injected.detail);
+            }
+        }
+        injected
+    }
+
+    pub(crate) fn revert(&self, cluster: &mut Cluster, injected: &Injected) {
+        match self.kind {
+            Kind::Restart | Kind::Upgrade | Kind::Kill | Kind::KillEtcd => cluster.spawn(&self.target),
+            Kind::Pause | Kind::PauseEtcd => cluster.signal(self.target.name, Signal::SIGCONT),
+            // The agent may have replaced the process.
+            Kind::PauseWireGuard => _ = kill(injected.paused.unwrap(), Signal::SIGCONT),
+            Kind::Partition | Kind::PartitionSite => set_port(&self.target, &format!("master {BRIDGE}")),
+            Kind::Unplug => set_port(&self.target, "up"),
+            Kind::PartitionFromEtcd => on_etcd_hosts(cluster, "nft delete table ip partition"),
+            // The agent must repair these itself.
+            Kind::KillWireGuard | Kind::DeleteObject => {}
+        }
+    }
+}
+
+fn on_etcd_hosts(cluster: &Cluster, script: &str) {
+    for member in cluster.topology.select(Host::is_etcd) {
+        shell(Some(member.name), script);
+    }
+}

@@ -1,0 +1,74 @@
+//! Records which nodes claim the LoadBalancer addresses, from their ARP replies and gratuitous ARP.
+//!
+//! The requests come from the test's own namespace, so they do not refresh the ARP cache of any client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::packet::arp::Arp;
+use svcnet_netlink::packet::{LinkSocket, Protocol};
+use tokio::runtime::Handle;
+
+use super::network::{BRIDGE, OBSERVER, OBSERVER_ADDRESS, mac};
+use super::topology::{Name, Topology};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Holders {
+    addresses: Vec<Ipv4Addr>,
+    claims: Arc<Mutex<Vec<(Ipv4Addr, Name)>>>,
+}
+
+impl Holders {
+    pub(crate) fn watch(runtime: &Handle, topology: &Topology, addresses: Vec<Ipv4Addr>) -> Self {
+        let link = Rtnl::open().unwrap().link(BRIDGE).unwrap().unwrap().index;
+        let _runtime = runtime.enter();
+        let socket = Arc::new(LinkSocket::open(link, Protocol::Arp).unwrap());
+        let claims = Arc::<Mutex<Vec<_>>>::default();
+
+        let (sender, targets) = (socket.clone(), addresses.clone());
+        runtime.spawn(async move {
+            loop {
+                for &target in &targets {
+                    let request = Arp {
+                        sender: OBSERVER_ADDRESS,
+                        ..Arp::probe(target, mac(OBSERVER))
+                    };
+                    sender.send(&request.encode()).unwrap();
+                }
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+        });
+
+        let (recorded, watched, hosts) = (claims.clone(), addresses.clone(), topology.hosts.clone());
+        runtime.spawn(async move {
+            let mut frame = [0; 64];
+            loop {
+                let length = socket.receive(&mut frame).await.unwrap();
+                if let Some(arp) = Arp::parse(&frame[..length]).filter(|arp| watched.contains(&arp.sender)) {
+                    let host = hosts.iter().find(|host| mac(host.number) == arp.sender_mac);
+                    let name = host.map_or("an unknown host", |host| host.name);
+                    recorded.lock().unwrap().push((arp.sender, name));
+                }
+            }
+        });
+        Self { addresses, claims }
+    }
+
+    /// The current position in the record.
+    pub(crate) fn mark(&self) -> usize {
+        self.claims.lock().unwrap().len()
+    }
+
+    /// The hosts that have claimed each address since a mark.
+    pub(crate) fn since(&self, mark: usize) -> BTreeMap<Ipv4Addr, BTreeSet<Name>> {
+        let mut holders: BTreeMap<_, _> = self.addresses.iter().map(|ip| (*ip, BTreeSet::new())).collect();
+        for (address, host) in &self.claims.lock().unwrap()[mark..] {
+            holders.entry(*address).or_default().insert(*host);
+        }
+        holders
+    }
+}

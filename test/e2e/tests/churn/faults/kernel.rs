@@ -1,0 +1,90 @@
+//! Lists the kernel objects that svcnet has created on a node, each as the command that deletes it.
+
+use serde_json::Value;
+
+use super::network::shell;
+
+/// The objects by class, sorted. A class may be empty. The links of pods belong to their sandboxes, and are not listed.
+pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
+    let list = |command: &str| -> Vec<Value> { serde_json::from_str(&shell(Some(node), command)).unwrap() };
+    let (mut links, mut addresses, mut routes, mut rules) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+
+    for link in list("ip -json address") {
+        let name = text(&link["ifname"]);
+        if name.starts_with("svcnet") {
+            links.push(format!("ip link delete {name}"));
+        }
+        for address in link["addr_info"].as_array().unwrap() {
+            let (ip, length) = (text(&address["local"]), &address["prefixlen"]);
+            if name != "eth0" && address["scope"] != "host" && !ip.starts_with("fe80:") {
+                addresses.push(format!("ip address delete {ip}/{length} dev {name}"));
+            }
+        }
+    }
+
+    for ip in ["ip -4", "ip -6"] {
+        for route in list(&format!("{ip} -json route show table all")) {
+            // svcnet's protocols have numbers, not names.
+            if text(&route["protocol"]).parse::<u8>().is_ok() {
+                let kind = route["type"].as_str().unwrap_or("unicast");
+                let table = route["table"].as_str().unwrap_or("main");
+                routes.push(format!(
+                    "{ip} route delete {kind} {} table {table}",
+                    text(&route["dst"])
+                ));
+            }
+        }
+        for rule in list(&format!("{ip} -json rule")) {
+            if !matches!(rule["priority"].as_u64(), Some(0 | 32766 | 32767)) {
+                rules.push(format!("{ip} rule delete priority {}", rule["priority"]));
+            }
+        }
+    }
+
+    let mut neighbours = Vec::new();
+    for entry in list("ip -json neighbour show nud permanent") {
+        neighbours.push(format!(
+            "ip neighbour delete {} dev {}",
+            text(&entry["dst"]),
+            text(&entry["dev"])
+        ));
+    }
+    for entry in list("bridge -json fdb show")
+        .iter()
+        .filter(|entry| entry["dst"].is_string())
+    {
+        neighbours.push(format!(
+            "bridge fdb delete {} dev {} self",
+            text(&entry["mac"]),
+            text(&entry["ifname"])
+        ));
+    }
+
+    let tables = shell(Some(node), "nft list tables");
+    let tables = tables
+        .lines()
+        .map(|table| format!("nft delete {table}"))
+        .collect();
+
+    let mut classes = vec![links, addresses, routes, rules, neighbours, tables];
+    for class in &mut classes {
+        class.sort();
+    }
+    classes
+}
+
+/// Whether all objects of an earlier list exist.
+pub(crate) fn check_restored(node: &str, earlier: &[String]) -> Result<(), String> {
+    let mut present = objects(node).concat();
+    for object in earlier {
+        // Rules may share a priority, so each entry counts once.
+        let index = present.iter().position(|other| other == object);
+        present
+            .swap_remove(index.ok_or_else(|| format!("{node} has not restored the object of `{object}`"))?);
+    }
+    Ok(())
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

@@ -1,0 +1,127 @@
+//! Random faults under traffic on every path: a planned restart or upgrade drops no request, and a failure affects no
+//! connection whose path does not include the failed part. docs/testing.md describes the run; `upgrade.rs` shares its parts.
+
+mod api;
+pub(crate) mod backend;
+mod client;
+pub(crate) mod cluster;
+pub(crate) mod fault;
+mod flows;
+mod holders;
+mod kernel;
+mod network;
+mod path;
+pub(crate) mod release;
+pub(crate) mod sandbox;
+pub(crate) mod topology;
+mod traffic;
+pub(crate) mod trial;
+pub(crate) mod workload;
+
+use std::time::{Duration, Instant, SystemTime};
+
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
+
+use self::fault::{Fault, Kind};
+use self::release::Release;
+use self::topology::Topology;
+use self::trial::{Allowance, Trial};
+use crate::count;
+
+/// The faults of `test/run`, each once.
+const SHORT_RUN: [Kind; 3] = [Kind::Upgrade, Kind::Pause, Kind::KillEtcd];
+/// Shorter than the default `--restart-grace-period`, and on both sides of the Lease's duration.
+const PLANNED_SECONDS: [u64; 5] = [0, 0, 0, 3, 10];
+/// On both sides of the timeouts of heartbeats, Leases, WireGuard's probes and leader election.
+const FAILURE_SECONDS: [u64; 5] = [1, 3, 8, 12, 25];
+
+/// The comma-separated words of a variable.
+fn words(variable: &str) -> Option<Vec<String>> {
+    let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
+    Some(text.split(',').map(str::to_string).collect())
+}
+
+fn kinds(is_short: bool) -> Vec<Kind> {
+    let Some(names) = words("SVCNET_FAULT_KINDS") else {
+        return if is_short {
+            SHORT_RUN.to_vec()
+        } else {
+            Kind::ALL.to_vec()
+        };
+    };
+    let parse = |name: &String| {
+        let found = Kind::ALL.into_iter().find(|kind| format!("{kind:?}") == *name);
+        found.unwrap_or_else(|| panic!("SVCNET_FAULT_KINDS: {name} is not one of {:?}", Kind::ALL))
+    };
+    names.iter().map(parse).collect()
+}
+
+/// One fault of each kind that the topology allows, in random order.
+fn round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for &kind in kinds {
+        let seconds = match kind {
+            Kind::Restart | Kind::Upgrade => &PLANNED_SECONDS[..],
+            // The agent ends these, not the test.
+            Kind::KillWireGuard | Kind::DeleteObject => &[0],
+            _ => &FAILURE_SECONDS,
+        };
+        if let Some(&target) = kind.targets(topology).choose(random) {
+            faults.push(Fault {
+                kind,
+                target,
+                duration: Duration::from_secs(*seconds.choose(random).unwrap()),
+                choice: random.random::<u16>().into(),
+            });
+        }
+    }
+    faults.shuffle(random);
+    faults
+}
+
+#[test]
+fn random_faults_affect_only_their_own_paths() {
+    let minutes = count("SVCNET_FAULT_MINUTES", 0) as u64;
+    let chosen = words("SVCNET_FAULT_TOPOLOGIES");
+    let topologies = match &chosen {
+        Some(names) => names.iter().map(String::as_str).collect(),
+        None if minutes == 0 => vec!["vxlan-etcd"],
+        None => Topology::NAMES.to_vec(),
+    };
+
+    let test = "faults::random_faults_affect_only_their_own_paths";
+    sandbox::run(test, &topologies, |topology, logs| {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().subsec_nanos();
+        let seed = count("SVCNET_FAULT_SEED", now as usize);
+        println!(
+            "SVCNET_FAULT_TOPOLOGIES={} SVCNET_FAULT_SEED={seed}",
+            topology.name
+        );
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed as u64);
+        let kinds = kinds(minutes == 0);
+
+        let binary = svcnet_e2e::binary();
+        let mut trial = Trial::start(topology.clone(), logs, &Release::THIS, [&binary, &binary]);
+        let deadline = Instant::now() + Duration::from_secs(60 * minutes);
+        'run: loop {
+            let faults = round(&kinds, &topology, &mut random);
+            assert!(
+                !faults.is_empty(),
+                "none of {kinds:?} applies to {}",
+                topology.name
+            );
+            for fault in faults {
+                trial.suffer(&fault, &Allowance::default());
+                if minutes > 0 && Instant::now() > deadline {
+                    break 'run;
+                }
+            }
+            if minutes == 0 {
+                break;
+            }
+        }
+        trial.finish();
+    });
+}

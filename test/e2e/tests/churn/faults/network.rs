@@ -1,0 +1,91 @@
+//! The namespaces, bridges and routers of a topology. The test's own namespace holds the bridge of the public network.
+
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+use std::process::Command;
+
+use svcnet_e2e::Ran;
+use svcnet_netlink::netns::NetNs;
+use svcnet_netlink::packet::Mac;
+
+use super::topology::{Host, Role, Topology};
+
+pub(crate) const BRIDGE: &str = "lan";
+/// The number of the test itself on the public network.
+pub(crate) const OBSERVER: u8 = 2;
+pub(crate) const OBSERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, OBSERVER);
+
+pub(crate) fn mac(number: u8) -> Mac {
+    [2, 0, 0, 0, 0, number]
+}
+
+/// Runs a shell script on a host, or in the test's own namespace.
+pub(crate) fn try_shell(host: Option<&str>, script: &str) -> Ran {
+    let run = || Command::new("sh").args(["-ec", script]).output().unwrap().into();
+    match host {
+        Some(host) => NetNs::open(host).unwrap().run(run).unwrap(),
+        None => run(),
+    }
+}
+
+#[track_caller]
+pub(crate) fn shell(host: Option<&str>, script: &str) -> String {
+    let ran = try_shell(host, script);
+    assert!(ran.ok, "{script}: {}", ran.err);
+    ran.out
+}
+
+pub(crate) fn build(topology: &Topology) {
+    let mut script = format!(
+        "ip link set lo up
+         ip link add {BRIDGE} address 02:00:00:00:00:{OBSERVER:02x} up type bridge
+         ip address add {OBSERVER_ADDRESS}/24 dev {BRIDGE}\n"
+    );
+    for host in &topology.hosts {
+        _ = writeln!(script, "ip netns add {}", host.name);
+    }
+    shell(None, &script);
+
+    // Routers precede the hosts of their sites.
+    for host in &topology.hosts {
+        connect(host);
+        if let Role::Router { random_ports } = host.role {
+            start_router(host, random_ports);
+        }
+    }
+}
+
+/// The cable of a host is the bridge port `to-NAME`.
+fn connect(host: &Host) {
+    let (name, number, address) = (host.name, host.number, host.address());
+    let cable = format!(
+        "ip link add to-{name} master {BRIDGE} up type veth \
+         peer name eth0 address 02:00:00:00:00:{number:02x} netns {name}"
+    );
+    shell(host.site, &cable);
+
+    let mut script = format!("ip link set lo up; ip link set eth0 up; ip address add {address}/24 dev eth0");
+    if host.site.is_some() {
+        script += "; ip route add default via 192.168.1.1 proto static";
+    }
+    shell(Some(name), &script);
+}
+
+fn start_router(router: &Host, random_ports: bool) {
+    let flags = if random_ports { "fully-random" } else { "" };
+    let script = format!(
+        "ip link add {BRIDGE} address 02:00:00:00:00:01 up type bridge
+         ip address add 192.168.1.1/24 dev {BRIDGE}
+         echo 1 >/proc/sys/net/ipv4/ip_forward
+         nft 'table ip router {{
+           chain prerouting {{ type nat hook prerouting priority dstnat; iifname eth0 drop; }}
+           chain postrouting {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade {flags}; }}
+         }}'"
+    );
+    shell(Some(router.name), &script);
+}
+
+/// Applies `ip link set` to the switch's end of a host's cable.
+pub(crate) fn set_port(host: &Host, setting: &str) {
+    shell(host.site, &format!("ip link set to-{} {setting}", host.name));
+}

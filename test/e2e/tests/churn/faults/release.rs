@@ -1,0 +1,70 @@
+//! What a release has, and what an upgrade from it may lose. docs/testing.md has the same table.
+
+use std::collections::BTreeSet;
+
+use super::path::Part;
+use super::topology::Name;
+
+#[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "a table of independent features")]
+pub(crate) struct Release {
+    /// `None` for this version.
+    pub(crate) commit: Option<&'static str>,
+    /// Where its documentation puts address pools.
+    pub(crate) pool_namespace: &'static str,
+    /// Otherwise agents join with the server's token.
+    pub(crate) has_join_tokens: bool,
+    pub(crate) has_ingress: bool,
+    pub(crate) has_wireguard: bool,
+    hands_over_dns: bool,
+}
+
+impl Release {
+    pub(crate) const THIS: Self = Self {
+        commit: None,
+        pool_namespace: "metallb-system",
+        has_join_tokens: true,
+        has_ingress: true,
+        has_wireguard: true,
+        hands_over_dns: true,
+    };
+
+    const EARLIER: [Self; 3] = [
+        Self {
+            commit: Some("b11d89b"),
+            pool_namespace: "default",
+            has_join_tokens: false,
+            has_ingress: false,
+            has_wireguard: false,
+            hands_over_dns: false,
+        },
+        Self {
+            commit: Some("f3e1f0b"),
+            has_join_tokens: false,
+            has_wireguard: false,
+            ..Self::THIS
+        },
+        Self {
+            commit: Some("4684365"),
+            ..Self::THIS
+        },
+    ];
+
+    pub(crate) fn of(commit: &str) -> Self {
+        let is_it = |release: &Self| release.commit.is_some_and(|known| commit.starts_with(known));
+        let found = Self::EARLIER.into_iter().find(is_it);
+        found.unwrap_or_else(|| panic!("{commit} is not a release: add it to {}", file!()))
+    }
+
+    /// What a process of this release cannot hand over when it stops.
+    pub(crate) fn interrupts(&self, node: Name) -> BTreeSet<Part> {
+        let mut parts = BTreeSet::new();
+        if self.commit.is_some() {
+            parts.extend([Part::Ingress(node), Part::TunnelledDatagrams(node)]);
+        }
+        if !self.hands_over_dns {
+            parts.insert(Part::Dns(node));
+        }
+        parts
+    }
+}

@@ -1,0 +1,136 @@
+//! The hosts of a test cluster, and the networks that they are on.
+
+use std::net::Ipv4Addr;
+
+/// The name of a host, which is also that of its network namespace.
+pub(crate) type Name = &'static str;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// `svcnet server` with its agent.
+    ServerNode,
+    /// `svcnet server --disable-agent`.
+    ControlPlane,
+    Agent,
+    Etcd,
+    /// The masquerading router of the site with the same name. With `random_ports`, its nodes need a relay to other sites.
+    Router {
+        random_ports: bool,
+    },
+    /// A host outside the cluster.
+    Client,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Host {
+    pub(crate) name: Name,
+    pub(crate) role: Role,
+    /// The last byte of its IP and MAC addresses.
+    pub(crate) number: u8,
+    /// `None` on the public network.
+    pub(crate) site: Option<Name>,
+}
+
+impl Host {
+    pub(crate) fn address(&self) -> Ipv4Addr {
+        match self.site {
+            None => Ipv4Addr::new(172, 30, 0, self.number),
+            // All sites use the same private network, as most homes do.
+            Some(_) => Ipv4Addr::new(192, 168, 1, self.number),
+        }
+    }
+
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self.role, Role::ServerNode | Role::Agent)
+    }
+
+    pub(crate) fn is_server(&self) -> bool {
+        matches!(self.role, Role::ServerNode | Role::ControlPlane)
+    }
+
+    pub(crate) fn is_etcd(&self) -> bool {
+        self.role == Role::Etcd
+    }
+
+    pub(crate) fn is_router(&self) -> bool {
+        matches!(self.role, Role::Router { .. })
+    }
+
+    pub(crate) fn runs_svcnet(&self) -> bool {
+        self.is_node() || self.is_server()
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Topology {
+    pub(crate) name: Name,
+    pub(crate) wireguard: bool,
+    pub(crate) hosts: Vec<Host>,
+}
+
+impl Topology {
+    pub(crate) const NAMES: [Name; 4] = ["vxlan", "vxlan-etcd", "wireguard", "wireguard-etcd"];
+
+    pub(crate) fn named(name: &str) -> Self {
+        let Some(name) = Self::NAMES.into_iter().find(|known| *known == name) else {
+            panic!("{name:?} is not one of the topologies {:?}", Self::NAMES);
+        };
+        let (wireguard, etcd) = (name.starts_with("wireguard"), name.ends_with("etcd"));
+        let mut hosts = Vec::new();
+        let mut add = |name, role, number, site| {
+            hosts.push(Host {
+                name,
+                role,
+                number,
+                site,
+            });
+        };
+
+        add("n1", Role::ServerNode, 11, None);
+        add("n2", if etcd { Role::ServerNode } else { Role::Agent }, 12, None);
+        add("client", Role::Client, 100, None);
+        if etcd {
+            add("control", Role::ControlPlane, 21, None);
+            add("etcd1", Role::Etcd, 31, None);
+            add("etcd2", Role::Etcd, 32, None);
+            add("etcd3", Role::Etcd, 33, None);
+        }
+        if wireguard {
+            add("home", Role::Router { random_ports: false }, 101, None);
+            add("n3", Role::Agent, 13, Some("home"));
+            add("n4", Role::Agent, 14, Some("home"));
+            add("home-client", Role::Client, 98, Some("home"));
+            add("shop", Role::Router { random_ports: true }, 102, None);
+            add("n5", Role::Agent, 15, Some("shop"));
+            add("shop-client", Role::Client, 99, Some("shop"));
+        } else {
+            add("n3", Role::Agent, 13, None);
+            if etcd {
+                add("n4", Role::Agent, 14, None);
+            }
+        }
+
+        Self {
+            name,
+            wireguard,
+            hosts,
+        }
+    }
+
+    pub(crate) fn host(&self, name: &str) -> Host {
+        *self.hosts.iter().find(|host| host.name == name).expect(name)
+    }
+
+    pub(crate) fn select(&self, filter: impl Fn(&Host) -> bool) -> Vec<Host> {
+        self.hosts.iter().copied().filter(filter).collect()
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<Host> {
+        self.select(Host::is_node)
+    }
+
+    /// The host outside the cluster that is on a node's own network.
+    pub(crate) fn client_beside(&self, node: &Host) -> Host {
+        self.select(|host| host.role == Role::Client && host.site == node.site)[0]
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs the flows, and records each exchange that fails.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use jiff::Timestamp;
+use svcnet_netlink::netns::NetNs;
+use tokio::runtime::Runtime;
+use tokio::time::sleep;
+
+use super::client::{self, Held};
+use super::flows::Flow;
+
+/// Generous: on a busy machine, slow is not wrong.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// An exposed flow only polls for its recovery, so it need not wait for TCP's backoff.
+const EXPOSED_TIMEOUT: Duration = Duration::from_secs(2);
+/// Between the exchanges of a flow. Four topologies must fit on two cores, with debug binaries.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of flows through a restarting node, where a gap would be short.
+const FAST_INTERVAL: Duration = Duration::from_millis(125);
+
+pub(crate) struct Running {
+    pub(crate) flow: Flow,
+    /// Whether the current fault is on its path.
+    pub(crate) is_exposed: AtomicBool,
+    pub(crate) is_fast: AtomicBool,
+    /// Finished exchanges, including those that failed.
+    pub(crate) attempts: AtomicU64,
+    pub(crate) successes: AtomicU64,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Failure {
+    /// An index of [`Traffic::flows`].
+    pub(crate) flow: usize,
+    pub(crate) begun: Timestamp,
+    pub(crate) error: String,
+    /// Whether the flow was exposed at the start or at the end of the exchange.
+    pub(crate) was_exposed: bool,
+}
+
+pub(crate) struct Traffic {
+    pub(crate) flows: Vec<Arc<Running>>,
+    pub(crate) failures: Arc<Mutex<Vec<Failure>>>,
+    /// By network namespace. Their threads are inside it, and so are the sockets of their tasks.
+    runtimes: BTreeMap<String, Runtime>,
+}
+
+impl Traffic {
+    /// All flows start exposed, because the cluster is still converging.
+    pub(crate) fn start(flows: Vec<Flow>, tls: &Arc<rustls::ClientConfig>) -> Self {
+        let mut traffic = Self {
+            flows: Vec::new(),
+            failures: Arc::default(),
+            runtimes: BTreeMap::new(),
+        };
+        for (index, flow) in flows.into_iter().enumerate() {
+            let runtime = traffic
+                .runtimes
+                .entry(flow.from.clone())
+                .or_insert_with_key(|netns| {
+                    let netns = NetNs::open(netns).unwrap();
+                    tokio::runtime::Builder::new_multi_thread()
+                        .worker_threads(1)
+                        .on_thread_start(move || netns.enter_this_thread().unwrap())
+                        .enable_all()
+                        .build()
+                        .unwrap()
+                });
+            let running = Arc::new(Running {
+                flow,
+                is_exposed: true.into(),
+                is_fast: false.into(),
+                attempts: 0.into(),
+                successes: 0.into(),
+            });
+            runtime.spawn(running.clone().run(index, tls.clone(), traffic.failures.clone()));
+            traffic.flows.push(running);
+        }
+        traffic
+    }
+
+    /// Runs a check in the namespace of a client. It may time out, so callers poll.
+    pub(crate) fn check_from(
+        &self,
+        netns: &str,
+        check: impl Future<Output = anyhow::Result<()>> + Send + 'static,
+    ) -> Result<(), String> {
+        let runtime = &self.runtimes[netns];
+        let task = runtime.spawn(async { tokio::time::timeout(EXPOSED_TIMEOUT, check).await? });
+        runtime
+            .block_on(task)
+            .unwrap()
+            .map_err(|error| format!("from {netns}: {error:#}"))
+    }
+
+    /// Waits until each selected flow has started and finished an exchange, successfully or not.
+    pub(crate) fn await_exchanges(&self, filter: impl Fn(&Running) -> bool) {
+        let selected = self.flows.iter().filter(|running| filter(running));
+        let before: Vec<_> = selected
+            .map(|running| (running, running.attempts.load(SeqCst)))
+            .collect();
+        for (running, attempts) in before {
+            // The first one may have started earlier.
+            svcnet_e2e::until(&format!("{} makes progress", running.flow), || {
+                (running.attempts.load(SeqCst) >= attempts + 2).then_some(())
+            });
+        }
+    }
+}
+
+impl Running {
+    async fn run(
+        self: Arc<Self>,
+        index: usize,
+        tls: Arc<rustls::ClientConfig>,
+        failures: Arc<Mutex<Vec<Failure>>>,
+    ) {
+        // Spreads the flows over the interval.
+        sleep(INTERVAL * u32::try_from(index * 37 % 100).unwrap() / 100).await;
+
+        let mut held = None;
+        loop {
+            let (begun, was_exposed) = (Timestamp::now(), self.is_exposed.load(SeqCst));
+            let result = tokio::select! {
+                biased;
+                result = client::exchange(&self.flow, &tls, held.take()) => result,
+                waited = self.timeout(was_exposed) => Err(anyhow!("no answer after {waited:.0?}")),
+            };
+            match result {
+                Ok(connection) => {
+                    held = connection;
+                    self.successes.fetch_add(1, SeqCst);
+                }
+                Err(error) => failures.lock().unwrap().push(Failure {
+                    flow: index,
+                    begun,
+                    error: format!("{error:#}"),
+                    was_exposed: was_exposed || self.is_exposed.load(SeqCst),
+                }),
+            }
+            self.attempts.fetch_add(1, SeqCst);
+
+            // The backend sets the pace of a stream.
+            if !matches!(held, Some(Held::Stream { .. })) {
+                let is_fast = self.is_fast.load(SeqCst);
+                sleep(if is_fast { FAST_INTERVAL } else { INTERVAL }).await;
+            }
+        }
+    }
+
+    async fn timeout(&self, was_exposed: bool) -> Duration {
+        let begun = Instant::now();
+        loop {
+            sleep(EXPOSED_TIMEOUT).await;
+            if was_exposed || self.is_exposed.load(SeqCst) || begun.elapsed() >= TIMEOUT {
+                return begun.elapsed();
+            }
+        }
+    }
+}

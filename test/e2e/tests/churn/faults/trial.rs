@@ -1,0 +1,448 @@
+//! A cluster under traffic. It takes one fault at a time, waits for the recovery, and judges what the clients saw.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use super::api::Api;
+use super::cluster::{Cluster, wireguard_peers};
+use super::fault::Fault;
+use super::flows::{self, Transport};
+use super::holders::Holders;
+use super::path::{Layout, Part, path};
+use super::release::Release;
+use super::topology::{Host, Name, Topology};
+use super::traffic::{Failure, Traffic};
+use super::workload::{self, PODS, SERVICES, Workload};
+use super::{backend, client, kernel};
+
+const NODES: &str = "/api/v1/nodes";
+/// Generous: some repairs wait for a periodic check.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Limits of a report; the directory of the logs has everything.
+const FINDINGS_MAX: usize = 20;
+const LOG_LINES_MAX: usize = 25;
+
+/// The losses that a planned restart may cause while processes of an earlier release run. The default allows none.
+#[derive(Debug, Default)]
+pub(crate) struct Allowance {
+    pub(crate) interrupted: BTreeSet<Part>,
+    /// Flows through an address may fail if it is seen to move.
+    pub(crate) addresses_may_move: bool,
+    /// Flows to the target's endpoints may fail if it is seen to turn NotReady.
+    pub(crate) lease_may_expire: bool,
+}
+
+pub(crate) struct Trial {
+    pub(crate) traffic: Traffic,
+    pub(crate) api: Api,
+    pub(crate) cluster: Cluster,
+    pub(crate) runtime: Runtime,
+    holders: Holders,
+    /// The position in `holders` at which `layout` was steady.
+    steady_mark: usize,
+    layout: Layout,
+    /// When each node last turned Ready.
+    ready_since: BTreeMap<String, String>,
+    /// The number of faults so far.
+    faults: u16,
+    /// The current or last fault.
+    label: String,
+    /// The length of each host's log at the start of that fault.
+    log_offsets: BTreeMap<Name, usize>,
+    /// The faults that broke the promise.
+    violations: Vec<String>,
+}
+
+impl Trial {
+    /// Starts a cluster with the first binary, and waits until all flows work.
+    pub(crate) fn start(topology: Topology, logs: &Path, release: &Release, binaries: [&Path; 2]) -> Self {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let mut cluster = Cluster::start(topology.clone(), logs, release, binaries);
+        let api = Api::start(runtime.handle(), &topology);
+        let workload = Workload::create(&mut cluster, &api, release);
+
+        let nodes = topology.nodes();
+        for node in &nodes {
+            backend::start(&runtime, &workload::pod_name(node), node.name);
+        }
+        let addresses = nodes
+            .iter()
+            .map(workload::load_balancer_ip)
+            .chain(workload.ingress_ip);
+
+        let mut trial = Self {
+            traffic: Traffic::start(flows::all(&topology, &workload), &workload.tls),
+            holders: Holders::watch(runtime.handle(), &topology, addresses.collect()),
+            api,
+            cluster,
+            runtime,
+            steady_mark: 0,
+            layout: Layout::default(),
+            ready_since: BTreeMap::new(),
+            faults: 0,
+            label: "the start".to_string(),
+            log_offsets: BTreeMap::new(),
+            violations: Vec::new(),
+        };
+        trial.recover();
+        trial
+            .traffic
+            .failures
+            .lock()
+            .unwrap()
+            .retain(|failure| !failure.was_exposed);
+        trial.ready_since = trial.poll(|trial| trial.api.ready_since(NODES));
+        trial.say(&format!(
+            "{} flows work; {:?}",
+            trial.traffic.flows.len(),
+            trial.layout
+        ));
+        trial
+    }
+
+    pub(crate) fn say(&self, text: &str) {
+        let time = Timestamp::now().strftime("%T%.3f");
+        println!("{time} [{}] {text}", self.cluster.topology.name);
+    }
+
+    /// Injects a fault, reverts it, and reports what broke the promise. Panics only if the cluster does not recover, so
+    /// that a long run finds more than one violation.
+    pub(crate) fn suffer(&mut self, fault: &Fault, allowance: &Allowance) {
+        self.layout.relays = self.poll(|trial| trial.relays());
+        let (before, claims) = (self.layout.clone(), self.steady_mark);
+        let paths = self.expose(fault, allowance);
+
+        self.faults += 1;
+        self.label = format!("fault {}: {fault}", self.faults);
+        self.say(&self.label);
+        self.log_offsets = self
+            .logged_hosts()
+            .map(|host| (host, self.read_log(host).len()))
+            .collect();
+        let injected = fault.inject(&mut self.cluster);
+        if !injected.detail.is_empty() {
+            self.say(&format!("  {}", injected.detail));
+            self.label += &format!(", {}", injected.detail);
+        }
+
+        // The fault lasts until every other flow has worked in spite of it. Otherwise TCP's retransmissions would hide an
+        // outage that is shorter than the timeout.
+        if !fault.duration.is_zero() {
+            std::thread::sleep(fault.duration);
+            self.traffic
+                .await_exchanges(|running| !running.is_exposed.load(SeqCst));
+            self.await_writes(|server| server != fault.target.name);
+        }
+        fault.revert(&mut self.cluster, &injected);
+        self.say("  reverted");
+        if !injected.objects.is_empty() {
+            self.poll(|_| kernel::check_restored(fault.target.name, &injected.objects));
+        }
+        self.recover();
+
+        let mut excused = BTreeSet::new();
+        let mut findings = self.judge_nodes(fault, allowance, &mut excused);
+        findings.extend(self.judge_addresses(fault, allowance, (&before, claims), &mut excused));
+        findings.extend(self.judge_writes());
+        findings.extend(self.judge_flows(fault, &paths, &excused));
+        if !findings.is_empty() {
+            self.report(&findings);
+            self.violations.push(format!("{}: {}", self.label, findings[0]));
+        }
+    }
+
+    /// Marks the flows that a fault may affect, and returns the path of each flow.
+    fn expose(&self, fault: &Fault, allowance: &Allowance) -> Vec<BTreeSet<Part>> {
+        let failed = &fault.failed_parts() | &allowance.interrupted;
+        let mut paths = Vec::new();
+        for running in &self.traffic.flows {
+            let path = path(&running.flow.route, &self.cluster.topology, &self.layout);
+            let is_fast = fault.kind.is_planned() && path.contains(&Part::Host(fault.target.name));
+            running.is_exposed.store(!path.is_disjoint(&failed), SeqCst);
+            running.is_fast.store(is_fast, SeqCst);
+            paths.push(path);
+        }
+        paths
+    }
+
+    /// Repeats a check until it succeeds.
+    pub(crate) fn poll<T>(&mut self, mut check: impl FnMut(&mut Self) -> Result<T, String>) -> T {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
+        loop {
+            match check(self) {
+                Ok(found) => return found,
+                Err(why) if Instant::now() > deadline => {
+                    self.report(std::slice::from_ref(&why));
+                    let earlier = self.violations.join("\n");
+                    panic!("no recovery from {}: {why}\n{earlier}", self.label);
+                }
+                Err(_) => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    fn await_writes(&mut self, filter: impl Fn(Name) -> bool) {
+        let before = self.api.writes();
+        self.poll(|trial| {
+            let mut writes = trial.api.writes().into_iter();
+            match writes.find(|(server, count)| filter(server) && *count == before[server]) {
+                Some((server, _)) => Err(format!("{server} acknowledges no write")),
+                None => Ok(()),
+            }
+        });
+    }
+
+    /// Waits until everything works. From then on no flow may fail, and no address may have another holder.
+    fn recover(&mut self) {
+        self.poll(|trial| trial.cluster.check_ready());
+        self.await_writes(|_| true);
+        self.await_watches();
+        self.layout = self.poll(Self::check_steady);
+
+        for running in &self.traffic.flows {
+            running.is_exposed.store(false, SeqCst);
+            running.is_fast.store(false, SeqCst);
+        }
+        self.traffic.await_exchanges(|_| true);
+    }
+
+    /// Waits until every node knows a new Service.
+    fn await_watches(&mut self) {
+        let name = format!("after-fault-{}", self.faults);
+        let [high, low] = self.faults.to_be_bytes();
+        let address = Ipv4Addr::new(10, 97, high, low);
+        let spec = json!({"clusterIP": address, "ports": [{"port": 80}]});
+        self.api.create(SERVICES, &workload::service(&name, &spec));
+
+        for node in self.cluster.topology.nodes() {
+            self.poll(|trial| {
+                let name = name.clone();
+                let resolve = async move { client::resolve(Transport::Udp, &name, address).await };
+                trial.traffic.check_from(node.name, resolve)
+            });
+        }
+    }
+
+    /// Whether every flow works for a round in which the layout does not change.
+    fn check_steady(&mut self) -> Result<Layout, String> {
+        self.cluster.check_ready()?;
+        self.api.ready_since(NODES)?;
+        self.api.ready_since(PODS)?;
+
+        let (relays, claims) = (self.relays()?, self.holders.mark());
+        let failures = self.traffic.failures.lock().unwrap().len();
+        self.traffic.await_exchanges(|_| true);
+        if let Some(failure) = self.traffic.failures.lock().unwrap().get(failures) {
+            return Err(format!(
+                "{}: {}",
+                self.traffic.flows[failure.flow].flow, failure.error
+            ));
+        }
+        if self.relays()? != relays {
+            return Err("the relays keep changing".to_string());
+        }
+
+        let mut holders = BTreeMap::new();
+        for (address, hosts) in self.holders.since(claims) {
+            match Vec::from_iter(hosts)[..] {
+                [holder] => holders.insert(address, holder),
+                ref hosts => return Err(format!("{address} has the holders {hosts:?}")),
+            };
+        }
+        self.steady_mark = claims;
+        Ok(Layout { holders, relays })
+    }
+
+    fn relays(&self) -> Result<BTreeMap<(Name, Name), Name>, String> {
+        let topology = &self.cluster.topology;
+        let mut relays = BTreeMap::new();
+        for node in topology.select(|host| host.is_node() && topology.wireguard) {
+            let peers = wireguard_peers(node.name)?;
+            for peer in topology.select(|peer| peer.is_node() && peer.name != node.name) {
+                let path = &peers[peer.name]["path"];
+                match path["relay"].as_str() {
+                    Some(relay) => _ = relays.insert((node.name, peer.name), topology.host(relay).name),
+                    None if path["kind"] == "direct" => {}
+                    None => {
+                        return Err(format!(
+                            "{} has no path to {}: {}",
+                            node.name, peer.name, peers[peer.name]
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(relays)
+    }
+
+    fn judge_nodes(
+        &mut self,
+        fault: &Fault,
+        allowance: &Allowance,
+        excused: &mut BTreeSet<Part>,
+    ) -> Vec<String> {
+        let now = self.poll(|trial| trial.api.ready_since(NODES));
+        let mut findings = Vec::new();
+        for node in self.cluster.topology.nodes() {
+            if now[node.name] == self.ready_since[node.name] || fault.isolates(&node) {
+                continue;
+            }
+            let finding = format!("{} was NotReady until {}", node.name, now[node.name]);
+            if allowance.lease_may_expire && node.name == fault.target.name {
+                self.say(&format!("  allowed: {finding}"));
+                excused.insert(Part::Endpoints(node.name));
+            } else {
+                findings.push(finding);
+            }
+        }
+        self.ready_since = now;
+        findings
+    }
+
+    fn judge_addresses(
+        &self,
+        fault: &Fault,
+        allowance: &Allowance,
+        (before, mark): (&Layout, usize),
+        excused: &mut BTreeSet<Part>,
+    ) -> Vec<String> {
+        let mut findings = Vec::new();
+        let (failed, recovered) = (fault.failed_parts(), self.holders.since(self.steady_mark));
+        for (address, mut hosts) in self.holders.since(mark) {
+            let mut holder = before.holders[&address];
+            if failed.contains(&Part::Host(holder)) {
+                // Any node may take over, but it must then keep the address.
+                holder = self.layout.holders[&address];
+                hosts.clear();
+            }
+            // A node cannot tell its own isolation from the failure of all others, so it may answer until it has recovered.
+            // The flows show whether that does harm.
+            hosts.retain(|host| !failed.contains(&Part::Host(host)));
+            hosts.extend(&recovered[&address]);
+            hosts.remove(holder);
+            if hosts.is_empty() {
+                continue;
+            }
+
+            let finding = format!("{address}, held by {holder}, was claimed by {hosts:?}");
+            if allowance.addresses_may_move {
+                self.say(&format!("  allowed: {finding}"));
+                excused.insert(Part::Address(address));
+            } else {
+                findings.push(finding);
+            }
+        }
+        findings
+    }
+
+    fn judge_writes(&mut self) -> Option<String> {
+        let servers = self.cluster.topology.select(Host::is_server);
+        let server = servers[usize::from(self.faults) % servers.len()].name;
+        let lost = self.poll(|trial| trial.api.lost_writes(server));
+        (!lost.is_empty()).then(|| format!("{server} lacks the acknowledged ConfigMaps {lost:?}"))
+    }
+
+    fn judge_flows(&self, fault: &Fault, paths: &[BTreeSet<Part>], excused: &BTreeSet<Part>) -> Vec<String> {
+        let failures = std::mem::take(&mut *self.traffic.failures.lock().unwrap());
+        let mut by_flow: BTreeMap<(bool, usize), Vec<Failure>> = BTreeMap::new();
+        for failure in failures {
+            let is_allowed = failure.was_exposed || !paths[failure.flow].is_disjoint(excused);
+            by_flow
+                .entry((is_allowed, failure.flow))
+                .or_default()
+                .push(failure);
+        }
+
+        let (mut findings, mut allowed) = (Vec::new(), 0);
+        for ((is_allowed, index), failures) in by_flow {
+            let (flow, first) = (&self.traffic.flows[index].flow, &failures[0]);
+            let (count, time) = (failures.len(), first.begun.strftime("%T%.3f"));
+            let finding = format!("{flow}: {count} failed, first at {time}: {}", first.error);
+            if !is_allowed {
+                let hosts = paths[index].iter().filter(|part| matches!(part, Part::Host(_)));
+                findings.push(format!("{finding}; path {:?}", Vec::from_iter(hosts)));
+            } else if fault.kind.is_planned() {
+                self.say(&format!("  allowed: {finding}"));
+            } else {
+                allowed += 1;
+            }
+        }
+        self.say(&format!(
+            "  recovered; {allowed} flows failed with the fault on their path"
+        ));
+        findings
+    }
+
+    fn logged_hosts(&self) -> impl Iterator<Item = Name> {
+        let hosts = self.cluster.topology.hosts.iter();
+        hosts.filter(|host| host.runs_svcnet()).map(|host| host.name)
+    }
+
+    fn read_log(&self, host: Name) -> Vec<u8> {
+        std::fs::read(self.cluster.log(host)).unwrap()
+    }
+
+    /// Prints findings, and how each host's log continued after the start of the fault.
+    fn report(&self, findings: &[String]) {
+        let mut lines = vec![format!(
+            "VIOLATION by {} ({} findings)",
+            self.label,
+            findings.len()
+        )];
+        lines.extend(
+            findings
+                .iter()
+                .take(FINDINGS_MAX)
+                .map(|finding| format!("  ! {finding}")),
+        );
+        for host in self.logged_hosts() {
+            let log = self.read_log(host);
+            let log = String::from_utf8_lossy(&log[self.log_offsets.get(host).copied().unwrap_or(0)..]);
+            lines.extend(
+                log.lines()
+                    .take(LOG_LINES_MAX)
+                    .map(|line| format!("    {host}: {line}")),
+            );
+        }
+        self.say(&lines.join("\n"));
+    }
+
+    /// Fails if the promise was broken, or a flow carried too little traffic to tell.
+    pub(crate) fn finish(self) {
+        let violations = self.violations.join("\n");
+        assert!(
+            violations.is_empty(),
+            "{}:\n{violations}",
+            self.cluster.topology.name
+        );
+
+        let mut total = 0;
+        for running in &self.traffic.flows {
+            let successes = running.successes.load(SeqCst);
+            assert!(
+                successes > u64::from(self.faults),
+                "{}: {successes} exchanges",
+                running.flow
+            );
+            total += successes;
+        }
+        assert!(self.faults > 0, "no fault was injected");
+        let writes: usize = self.api.writes().values().sum();
+        self.say(&format!(
+            "passed: {} faults, {total} exchanges, {writes} API writes",
+            self.faults
+        ));
+    }
+}
