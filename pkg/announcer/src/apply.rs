@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::packet::arp::{self, Arp};
 use svcnet_netlink::packet::ndp::{self, Ndp};
-use svcnet_netlink::packet::{LinkSocket, Protocol};
+use svcnet_netlink::packet::{BROADCAST, LinkSocket, Mac, Protocol};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::desired::Links;
+use crate::core::{Heard, Said};
 use crate::links::AnnouncingLink;
 use crate::metrics;
-use crate::plan::Operation;
+use crate::plan::{Operation, Slot};
 
 /// Frames waiting for the announcer. More are dropped.
 const QUEUE_LENGTH: usize = 512;
@@ -43,6 +43,41 @@ pub(crate) struct Frame {
 pub(crate) enum Content {
     Arp(Arp),
     Ndp(Ndp),
+}
+
+impl Content {
+    pub(crate) fn heard(&self) -> Heard {
+        match self {
+            Self::Arp(arp) => {
+                let is_request = arp.operation == arp::Operation::Request;
+                let (sender, target) = (IpAddr::V4(arp.sender), IpAddr::V4(arp.target));
+                let said = match (is_request, sender.is_unspecified(), target.is_unspecified()) {
+                    (true, true, true) => Said::Check,
+                    (true, true, false) if arp.destination == BROADCAST => Said::Probe(target),
+                    (true, true, false) => Said::Challenge(target),
+                    (true, false, _) if sender != target => Said::Request(target, Some(arp.sender)),
+                    (false, _, true) => Said::ProbeReply(sender),
+                    _ => Said::Claim(sender),
+                };
+                Heard {
+                    mac: arp.sender_mac,
+                    said,
+                }
+            }
+            Self::Ndp(ndp) => {
+                let target = IpAddr::V6(ndp.target);
+                let is_multicast = ndp.destination_mac[0] & 1 == 1;
+                let said = match ndp.message {
+                    ndp::Message::Advertisement { .. } => Said::Claim(target),
+                    ndp::Message::Solicitation if !ndp.source.is_unspecified() => Said::Request(target, None),
+                    ndp::Message::Solicitation if is_multicast => Said::Probe(target),
+                    ndp::Message::Solicitation => Said::Challenge(target),
+                };
+                let mac = ndp.link_address.unwrap_or(ndp.source_mac);
+                Heard { mac, said }
+            }
+        }
+    }
 }
 
 struct Port {
@@ -84,22 +119,25 @@ impl Ports {
         self.ports.values().map(|port| port.link.clone()).collect()
     }
 
-    pub(crate) fn link_name(&self, index: u32) -> Option<&str> {
-        self.ports.get(&index).map(|p| p.link.name.as_str())
-    }
-
     pub(crate) fn apply(&self, operation: &Operation) {
-        match operation {
-            Operation::Probe(address, links) => self.each(links, |port| port.probe(*address)),
-            Operation::Announce(address, links) => {
-                self.each(links, |port| port.announce(*address));
-                metrics::gratuitous(*address);
+        match *operation {
+            Operation::Probe(slot) => self.send(slot.link, |port| port.probe(slot.address, None)),
+            Operation::Challenge(slot, mac) => {
+                self.send(slot.link, |port| port.probe(slot.address, Some(mac)))
             }
-            Operation::Claim(IpAddr::V6(address), links) => self.each(links, |port| {
-                self.join(*address, port.link.index);
-                Ok(())
-            }),
-            Operation::Release(IpAddr::V6(address)) => self.leave(*address),
+            Operation::Check(link, mac, address) => self.send(link, |port| port.probe_v4(address, mac)),
+            Operation::Announce(slot) => {
+                self.send(slot.link, |port| port.announce(slot.address));
+                metrics::gratuitous(slot.address);
+            }
+            Operation::Claim(Slot {
+                address: IpAddr::V6(address),
+                link,
+            }) => self.join(address, link),
+            Operation::Release(Slot {
+                address: IpAddr::V6(address),
+                link,
+            }) => self.leave(address, link),
             Operation::Claim(..) | Operation::Release(..) | Operation::Report(..) => {}
         }
     }
@@ -118,8 +156,8 @@ impl Ports {
         port.log(sent);
     }
 
-    fn each(&self, links: &Links, send: impl Fn(&Port) -> io::Result<()>) {
-        for port in self.ports.values().filter(|p| links.contains(&p.link.name)) {
+    fn send(&self, link: u32, send: impl Fn(&Port) -> io::Result<()>) {
+        if let Some(port) = self.ports.get(&link) {
             port.log(send(port));
         }
     }
@@ -136,12 +174,10 @@ impl Ports {
         }
     }
 
-    /// Leaves the group on all links. Another address in the same group joins it again with its next claim.
-    fn leave(&self, address: Ipv6Addr) {
+    /// Another address in the same group joins it again with its next claim.
+    fn leave(&self, address: Ipv6Addr, link: u32) {
         if let Some(groups) = &self.groups {
-            for &link in self.ports.keys() {
-                _ = groups.leave_multicast_v6(&ndp::solicited_node(address), link);
-            }
+            _ = groups.leave_multicast_v6(&ndp::solicited_node(address), link);
         }
     }
 }
@@ -170,13 +206,22 @@ impl Port {
         })
     }
 
-    fn probe(&self, address: IpAddr) -> io::Result<()> {
-        let mac = self.link.mac;
+    /// Sends a probe to one host, or to all.
+    fn probe(&self, address: IpAddr, host: Option<Mac>) -> io::Result<()> {
         match (address, &self.ndp) {
-            (IpAddr::V4(v4), _) => self.arp.send(&Arp::probe(v4, mac).encode()),
-            (IpAddr::V6(v6), Some(ndp)) => ndp.send(&Ndp::probe(v6, mac).encode()),
+            (IpAddr::V4(v4), _) => self.probe_v4(v4, host.unwrap_or(BROADCAST)),
+            (IpAddr::V6(v6), Some(ndp)) => {
+                let mut probe = Ndp::probe(v6, self.link.mac);
+                probe.destination_mac = host.unwrap_or(probe.destination_mac);
+                ndp.send(&probe.encode())
+            }
             (IpAddr::V6(_), None) => Ok(()),
         }
+    }
+
+    fn probe_v4(&self, address: Ipv4Addr, destination: Mac) -> io::Result<()> {
+        let probe = Arp::probe(address, self.link.mac);
+        self.arp.send(&Arp { destination, ..probe }.encode())
     }
 
     fn announce(&self, address: IpAddr) -> io::Result<()> {

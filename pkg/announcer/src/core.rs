@@ -1,20 +1,26 @@
 //! The announcer without clock and sockets: its inputs are the time, the desired state, the links and received frames,
 //! its outputs messages and operations. Tests connect many of these in simulated time.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod frames;
+
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Instant;
 
 use ipnet::IpNet;
 use svcnet_netlink::packet::Mac;
 
+pub(crate) use self::frames::{Heard, Said};
 use crate::desired::{Desired, Links, NotAnnounced};
 use crate::links::{AnnouncingLink, selected};
 use crate::membership::{Membership, Timing};
 use crate::message::{CandidateList, Message, ReceiverHealth};
 use crate::networks;
-use crate::plan::{AnnouncedAddresses, Operation};
+use crate::plan::{AnnouncedAddresses, Host, Operation, Slot};
+use crate::roles::{Fitness, Roles};
+use crate::segments::Segments;
 use crate::standby::{BestAlternative, Standby};
+use crate::tenure::{INTERIM, Possession, Ranks, Tenures};
 use crate::view::NodeFault;
 
 /// The maximum number of operations in one step, so that heartbeats and replies are not delayed.
@@ -25,14 +31,19 @@ pub(crate) struct Core {
     membership: Membership,
     announced: AnnouncedAddresses,
     standby: Standby,
+    tenures: Tenures,
+    segments: Segments,
+    roles: Roles,
     /// Whether to probe for other hosts before claiming an address.
     probe: bool,
     desired: Desired,
     links: Vec<AnnouncingLink>,
-    /// The networks of those links.
-    networks: BTreeSet<IpNet>,
-    /// When to re-evaluate the addresses that an unready node leaves to others.
-    standby_deadline: Option<Instant>,
+    /// The addresses whose election this node has won.
+    won: BTreeSet<IpAddr>,
+    /// Those of them that it has only because no other node can take them.
+    last_resort: BTreeSet<IpAddr>,
+    /// When to re-evaluate standby and tenures.
+    review_at: Option<Instant>,
     /// The membership's counters of changes and arrivals at the last step.
     seen: (u64, u64),
     is_stale: bool,
@@ -53,11 +64,16 @@ impl Core {
             membership: Membership::new(me, incarnation, timing, now),
             announced: AnnouncedAddresses::new(probe),
             standby: Standby::default(),
+            tenures: Tenures::default(),
+            // An outage that is too short to move an address for good is also too short to lose a link.
+            segments: Segments::new(timing.timeout + INTERIM),
+            roles: Roles::default(),
             probe,
             desired: Desired::default(),
             links: Vec::new(),
-            networks: BTreeSet::new(),
-            standby_deadline: None,
+            won: BTreeSet::new(),
+            last_resort: BTreeSet::new(),
+            review_at: None,
             seen: (0, 0),
             is_stale: true,
         }
@@ -83,6 +99,7 @@ impl Core {
             (name.clone(), known)
         });
         self.membership.set_health(health.collect());
+        self.segments.retain(&desired.addresses);
         self.desired = desired;
         self.is_stale = true;
     }
@@ -96,14 +113,32 @@ impl Core {
         if self.links.is_empty() {
             self.membership.settle(now);
         }
+        self.segments.set_links(&links);
+        self.segments.retain(&self.desired.addresses);
         self.links = links;
         self.announced.announce_again(now);
         self.is_stale = true;
     }
 
-    pub(crate) fn set_networks(&mut self, networks: BTreeSet<IpNet>) {
-        self.is_stale |= self.networks != networks;
-        self.networks = networks;
+    /// Sets the node's addresses on those links, by link index.
+    pub(crate) fn set_networks(&mut self, networks: &[(u32, IpNet)]) {
+        self.is_stale |= self.segments.set_networks(networks);
+    }
+
+    pub(crate) fn set_roles(&mut self, roles: Roles) {
+        self.is_stale |= self.roles != roles;
+        self.roles = roles;
+    }
+
+    /// Resumes the holdings of the previous process, unless peers have taken them over.
+    pub(crate) fn resume(&mut self, now: Instant, ranks: Ranks) {
+        self.tenures.resume(now, ranks);
+        self.is_stale = true;
+    }
+
+    /// Completes no claim before this time.
+    pub(crate) fn delay_claims(&mut self, until: Option<Instant>) {
+        self.announced.delay_claims(until);
     }
 
     /// Only listens to heartbeats for a while before taking part in elections.
@@ -122,22 +157,35 @@ impl Core {
     }
 
     pub(crate) fn receive(&mut self, now: Instant, message: Message) -> bool {
+        self.detect_stall(now);
         self.membership.receive(now, message)
     }
 
-    /// Another host claims the address.
-    pub(crate) fn claimed_by(&mut self, now: Instant, address: IpAddr, mac: Mac) {
-        if self.announced.has(address) && self.links.iter().all(|link| link.mac != mac) {
-            let node = self.membership.peer_with(mac);
-            self.announced.conflict(now, address, mac, node);
+    /// Notes that a client has contacted an address through the link with this name.
+    pub(crate) fn note_use(&mut self, now: Instant, address: IpAddr, link: &str) {
+        if let Some(link) = self.links.iter().find(|l| l.name == link).map(|l| l.index)
+            && self.has_clients(Slot { address, link })
+        {
+            self.is_stale |= self.tenures.note_use(now, address);
         }
     }
 
+    /// Whether [`note_use`](Self::note_use) may decide a conflict soon: a silent peer may hold the same addresses.
+    pub(crate) fn awaits_use(&self) -> bool {
+        let (peers, alive) = self.membership.counts();
+        alive < peers && self.tenures.has_unused()
+    }
+
     /// Whether to answer for the address on the link.
-    pub(crate) fn answers(&self, address: IpAddr, link: &str) -> bool {
-        self.announced
-            .links_of(address)
-            .is_some_and(|links| links.contains(link))
+    pub(crate) fn answers(&self, slot: Slot) -> bool {
+        self.announced.owns(slot) && !self.membership.is_settling()
+    }
+
+    /// After a stall, as by SIGSTOP, peers may hold this node's addresses.
+    fn detect_stall(&mut self, now: Instant) {
+        if self.membership.settle_after_stall(now) {
+            self.segments.restart_checks(now);
+        }
     }
 
     /// Sends a last heartbeat, so that peers wait for the whole timeout for this node to come back.
@@ -147,40 +195,155 @@ impl Core {
 
     /// When to call [`step`](Self::step) again, unless there is other input first.
     pub(crate) fn deadline(&self) -> Instant {
-        let others = [self.announced.deadline(), self.standby_deadline];
+        let others = [self.announced.deadline(), self.review_at];
         let others = others.into_iter().flatten();
         others.fold(self.membership.deadline(), Instant::min)
     }
 
     pub(crate) fn step(&mut self, now: Instant) -> CoreOutput {
+        self.detect_stall(now);
         self.membership.tick(now);
-        let is_due = self.standby_deadline.is_some_and(|at| at <= now);
+        let mut operations = Vec::new();
+        let is_live = |mac| matches!(self.membership.host_with(mac), Host::Live(_));
+        self.is_stale |= self.segments.step(now, is_live, &mut operations);
+
+        let is_due = self.review_at.is_some_and(|at| at <= now);
         let mut is_changed = std::mem::take(&mut self.is_stale) || is_due;
         if is_changed {
             self.membership.set_macs(self.macs());
         }
         if is_changed || self.seen.0 != self.membership.changes() {
-            self.update_standby(now);
-            self.membership.set_candidacies(self.candidacies());
+            self.elect(now);
             is_changed = true;
-            let won = self.won(now);
-            self.announced.set_desired(now, &won);
-            self.seen.0 = self.membership.changes();
         }
         if self.seen.1 != self.membership.arrivals() {
-            // The peer may have announced the address while it received no heartbeats from this node.
+            // The peer may have announced the address while it received no heartbeats from this node. This follows the
+            // election, so that the loser of a conflict does not attract clients once more.
             self.announced.announce_again(now);
             self.seen.1 = self.membership.arrivals();
         }
-        let operations = self.announced.operations(now, OPERATIONS_AT_ONCE);
-        let changes_owner = |o: &Operation| !matches!(o, Operation::Probe(..) | Operation::Announce(..));
-        // If no other host answered for an address, this node keeps it.
-        self.is_stale |= self.standby.is_active() && operations.iter().any(changes_owner);
+
+        operations.extend(self.announced.operations(now, OPERATIONS_AT_ONCE));
+        // A node that answers on a network without clients does no harm.
+        operations.retain(
+            |o| !matches!(o, Operation::Report(slot, by) if by.node.is_some() && !self.has_clients(*slot)),
+        );
+        let changes_owner = |o: &Operation| {
+            matches!(
+                o,
+                Operation::Claim(_) | Operation::Release(_) | Operation::Report(..)
+            )
+        };
+        if operations.iter().any(changes_owner) {
+            // If no other host answered for an address, this node keeps it.
+            self.is_stale |= self.standby.is_active();
+            is_changed = true;
+        }
+        if is_changed {
+            self.update_tenures(now);
+        }
+
+        // If a partition has just healed, the real holder must learn at once that clients were redirected.
+        let (peers, alive) = self.membership.counts();
+        if alive < peers && operations.iter().any(|o| matches!(o, Operation::Announce(_))) {
+            self.membership.send_now();
+        }
         CoreOutput {
             messages: self.membership.messages(now),
-            is_changed: is_changed || operations.iter().any(changes_owner),
+            is_changed,
             operations,
         }
+    }
+
+    /// Updates this node's candidacies, and claims or releases addresses according to the elections.
+    fn elect(&mut self, now: Instant) {
+        self.update_standby(now);
+        self.membership.set_candidacies(self.candidacies());
+        self.seen.0 = self.membership.changes();
+
+        let addresses = self.desired.addresses.keys().copied();
+        let won: BTreeSet<IpAddr> = addresses.filter(|address| self.has_won(now, *address)).collect();
+        for &address in won.difference(&self.won) {
+            if self.membership.has_lost_holder(now, address) {
+                self.tenures.take_over(address);
+            }
+        }
+        let is_last_resort = |address: &IpAddr| self.fitness(*address) != Fitness::Fit;
+        self.last_resort = won.iter().copied().filter(is_last_resort).collect();
+
+        let slots = won.iter().flat_map(|address| self.slots(*address)).collect();
+        self.announced.set_desired(now, &slots);
+        self.announced.set_majority(self.membership.has_majority());
+        self.won = won;
+    }
+
+    fn update_tenures(&mut self, now: Instant) {
+        let mut tenures = std::mem::take(&mut self.tenures);
+        tenures.observe_term(self.membership.term_max());
+        tenures.set_majority(now, self.membership.has_majority());
+        tenures.update(now, &self.won, |address| self.possession(address));
+        self.membership.set_holdings(tenures.holdings());
+        self.tenures = tenures;
+
+        self.segments.watch(now, &self.won, &self.desired.own);
+        let deadlines = [self.standby.deadline(now), self.tenures.deadline()];
+        self.review_at = deadlines.into_iter().flatten().min();
+    }
+
+    fn possession(&self, address: IpAddr) -> Possession {
+        if self.won.contains(&address) {
+            return if self.owns(address) {
+                Possession::Answering
+            } else {
+                Possession::Interrupted
+            };
+        }
+        let is_paused = match self.candidacy(address) {
+            Ok(_) => self.membership.is_settling(),
+            Err(why) => why == NotAnnounced::NoLink,
+        };
+        if is_paused && !self.membership.is_taken_over(address) {
+            Possession::Interrupted
+        } else {
+            Possession::Lost
+        }
+    }
+
+    /// The links on which this node may announce the address.
+    fn slots(&self, address: IpAddr) -> impl Iterator<Item = Slot> {
+        let links = self.candidacy(address).ok().into_iter();
+        let links = links.flat_map(|links| selected(&self.links, links));
+        links.map(move |link| Slot {
+            address,
+            link: link.index,
+        })
+    }
+
+    /// Whether the clients of the address may be on the link.
+    fn has_clients(&self, slot: Slot) -> bool {
+        let links = self.candidacy(slot.address);
+        links.is_ok_and(|links| self.segments.has_clients(slot.address, links, slot.link))
+    }
+
+    /// Whether this node answers for the address where its clients may be.
+    fn owns(&self, address: IpAddr) -> bool {
+        self.slots(address)
+            .any(|slot| self.announced.owns(slot) && self.has_clients(slot))
+    }
+
+    /// Whether this node is about to answer again for an address that it held, which takes less than a second.
+    pub(crate) fn is_resuming(&self) -> bool {
+        let is_pending = |address| {
+            matches!(
+                self.status(address),
+                Err(NotAnnounced::Settling | NotAnnounced::Probing)
+            )
+        };
+        self.tenures.interrupted().any(is_pending)
+    }
+
+    pub(crate) fn tenures(&self) -> &Tenures {
+        &self.tenures
     }
 
     /// The [status](Self::status) of every address.
@@ -203,33 +366,47 @@ impl Core {
     /// The links that the address is announced on, or why it is not.
     pub(crate) fn status(&self, address: IpAddr) -> Result<&Links, NotAnnounced> {
         let links = self.candidacy(address)?;
-        if self.announced.owns(address) {
-            return Ok(links);
+        if self.won.contains(&address) {
+            let slots = self.slots(address).filter(|slot| self.has_clients(*slot));
+            // A foreign host on any of the links is a fault. Otherwise, one link is enough.
+            let best = slots
+                .map(|slot| self.announced.status(slot))
+                .min_by_key(|status| match status {
+                    Err(NotAnnounced::AddressInUse { node: None, .. }) => 0,
+                    Ok(()) => 1,
+                    Err(NotAnnounced::AddressInUse { .. }) => 2,
+                    Err(_) => 3,
+                });
+            return best.unwrap_or(Err(NotAnnounced::Probing)).map(|()| links);
         }
         if self.membership.is_settling() {
             return Err(NotAnnounced::Settling);
         }
-        if !self.standby.competes(address) {
+        if self.segments.is_cut_off(address, links) {
+            return Err(NotAnnounced::NoLink);
+        }
+        if !self.standby.competes(address) || self.fitness(address) != Fitness::Fit {
             return Err(NotAnnounced::NodeNotReady);
         }
         match self.membership.owner(address) {
             Some(owner) if owner != self.membership.me() => Err(NotAnnounced::LostElection {
                 owner: owner.to_string(),
             }),
-            _ => self.announced.status(address),
+            _ => Err(NotAnnounced::Probing),
         }
     }
 
     /// Decides which addresses this node leaves to others because it is unready.
     fn update_standby(&mut self, now: Instant) {
         let mut standby = std::mem::take(&mut self.standby);
-        standby.set_fault(now, self.fault(), self.membership.is_settling());
+        // A node that resumes its holdings was serving a moment ago.
+        let is_starting = self.membership.is_settling() && self.tenures.is_empty();
+        standby.set_fault(now, self.fault(), is_starting);
         let addresses = self.desired.addresses.keys().copied();
         let addresses = addresses.filter(|address| self.candidacy(*address).is_ok());
         let others = |address| self.others(address);
-        let owns = |address| self.announced.owns(address);
+        let owns = |address| self.owns(address);
         standby.decide(now, addresses, others, owns);
-        self.standby_deadline = standby.deadline(now);
         self.standby = standby;
     }
 
@@ -285,49 +462,73 @@ impl Core {
         Ok(links)
     }
 
+    /// Whether this node can serve an address that it is a candidate for, by its own observations.
+    fn fitness(&self, address: IpAddr) -> Fitness {
+        let Some(desired) = self.desired.addresses.get(&address) else {
+            return Fitness::Unfit;
+        };
+        let is_kept = self.tenures.has(address)
+            && !self.last_resort.contains(&address)
+            && (self.won.contains(&address) || !self.membership.is_taken_over(address));
+        let roles = match self.roles.fitness(desired.is_ingress) {
+            _ if is_kept => Fitness::Fit,
+            fitness => fitness,
+        };
+        match &desired.verdict {
+            Ok(links) if self.segments.is_cut_off(address, links) => roles.max(Fitness::LastResort),
+            _ => roles,
+        }
+    }
+
     fn candidacies(&self) -> CandidateList {
         let addresses = self.desired.addresses.keys().copied();
         let candidate: BTreeSet<IpAddr> = addresses
             .filter(|a| self.candidacy(*a).is_ok() && self.standby.competes(*a))
+            .filter(|a| self.fitness(*a) == Fitness::Fit)
             .filter(|a| self.is_on_network(*a) || !self.membership.has_rival_on_network(*a))
             .collect();
         CandidateList::new(candidate)
     }
 
     fn is_on_network(&self, address: IpAddr) -> bool {
-        self.networks.iter().any(|network| network.contains(&address))
+        self.segments.networks().any(|network| network.contains(&address))
     }
 
     /// For heartbeats: the addresses of the links, and those of their networks that have LoadBalancer addresses.
     fn macs(&self) -> Vec<Mac> {
-        let is_used = |net: &&IpNet| {
+        let is_used = |net: &IpNet| {
             let mut inside = self.desired.addresses.range(net.network()..=net.broadcast());
             inside.next().is_some()
         };
-        let networks = self
-            .networks
-            .iter()
-            .filter(is_used)
-            .copied()
-            .map(networks::encode);
+        let networks: BTreeSet<IpNet> = self.segments.networks().filter(is_used).collect();
+        let networks = networks.into_iter().map(networks::encode);
         self.links.iter().map(|link| link.mac).chain(networks).collect()
     }
 
-    /// The addresses whose election this node has won.
-    fn won(&self, now: Instant) -> BTreeMap<IpAddr, Links> {
-        let is_won = |address: IpAddr| match self.membership.owner(address) {
-            Some(owner) => owner == self.membership.me(),
-            None => self.standby.is_reserve(now, address) && !self.membership.is_settling(),
-        };
-        let candidates = self.desired.addresses.keys().copied();
-        candidates
-            .filter_map(|a| Some((a, self.candidacy(a).ok()?)))
-            .filter(|(address, _)| is_won(*address))
-            .map(|(address, links)| (address, links.clone()))
-            .collect()
+    fn has_won(&self, now: Instant, address: IpAddr) -> bool {
+        if self.candidacy(address).is_err() || self.membership.is_settling() {
+            return false;
+        }
+        if let Some(owner) = self.membership.owner(address) {
+            return owner == self.membership.me();
+        }
+
+        // No node competes. One that is impaired steps in, unless another one has done so.
+        let is_free = self.membership.holder(address).is_none_or(|(node, rank)| {
+            let own = self.membership.own_rank(address);
+            own.is_some_and(|own| (own, node) > (rank, self.membership.me()))
+        });
+        match self.fitness(address) {
+            Fitness::Unfit => false,
+            _ if !self.standby.competes(address) => self.standby.is_reserve(now, address),
+            Fitness::Fit => false,
+            Fitness::LastResort => is_free,
+        }
     }
 }
 
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 #[path = "core_tests.rs"]
 mod tests;

@@ -1,316 +1,22 @@
-//! Several announcers in simulated time, on a simulated network segment.
+//! Several announcers in simulated time.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use svcnet_api::types::ObjectKey;
 
+use super::simulation::*;
 use super::*;
-use crate::desired::{Address, Target};
-use crate::view::NodeHealth;
 
+/// Addresses stay with their holders.
+#[path = "holder_tests.rs"]
+mod holders;
+/// Nodes with two networks.
+#[path = "segments_tests.rs"]
+mod segments;
 /// Nodes that are not ready.
 #[path = "standby_tests.rs"]
 mod standby;
-
-const TIMING: Timing = Timing {
-    interval: Duration::from_millis(200),
-    timeout: Duration::from_millis(700),
-};
-const LATENCY: Duration = Duration::from_micros(300);
-/// Duration of the probes before a claim.
-const PROBING: Duration = Duration::from_millis(80);
-
-struct Segment {
-    start: Instant,
-    now: Instant,
-    hosts: Vec<Host>,
-    in_flight: BTreeMap<(Instant, u64), (usize, Arrival)>,
-    sent: u64,
-    /// The address of a host outside the cluster.
-    foreign: Option<IpAddr>,
-    /// In the order of the API.
-    health: BTreeMap<Box<str>, NodeHealth>,
-    log: Vec<(Duration, usize, Operation)>,
-}
-
-struct Host {
-    core: Core,
-    running: bool,
-    connected: bool,
-    /// Whether only heartbeats are lost.
-    deaf: bool,
-}
-
-#[derive(Debug, Clone)]
-enum Arrival {
-    Message(Message),
-    Probe { address: IpAddr, sender: usize },
-    Claim { address: IpAddr, mac: Mac },
-}
-
-fn name(host: usize) -> String {
-    format!("n{}", host + 1)
-}
-
-fn node_address(host: usize) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(172, 30, 0, 11 + u8::try_from(host).unwrap()))
-}
-
-fn mac(host: usize) -> Mac {
-    [2, 0, 0, 0, 0, u8::try_from(host).unwrap()]
-}
-
-fn addresses(count: u8) -> Vec<IpAddr> {
-    (0..count)
-        .map(|i| IpAddr::V4(Ipv4Addr::new(172, 30, 0, 200 + i)))
-        .collect()
-}
-
-fn desired(me: usize, hosts: usize, candidate_for: &[IpAddr]) -> Desired {
-    let address = |_| Address {
-        services: vec![Target {
-            key: ObjectKey::new("default", "web"),
-            uid: "".into(),
-        }],
-        verdict: Ok(Links::All),
-        scores: BTreeMap::new(),
-        has_alternative: false,
-    };
-    let peers = (0..hosts).filter(|h| *h != me);
-    Desired {
-        addresses: candidate_for.iter().map(|a| (*a, address(a))).collect(),
-        peers: peers.map(|h| (name(h).into(), vec![node_address(h)])).collect(),
-        own: vec![node_address(me)],
-        health: BTreeMap::new(),
-    }
-}
-
-fn link(host: usize) -> Vec<AnnouncingLink> {
-    vec![AnnouncingLink {
-        index: 2,
-        name: "eth0".to_string(),
-        mac: mac(host),
-    }]
-}
-
-impl Segment {
-    fn new(hosts: usize, candidate_for: &[IpAddr]) -> Self {
-        let start = Instant::now() + Duration::from_secs(60);
-        let mut segment = Self {
-            start,
-            now: start,
-            hosts: Vec::new(),
-            in_flight: BTreeMap::new(),
-            sent: 0,
-            foreign: None,
-            health: BTreeMap::new(),
-            log: Vec::new(),
-        };
-        for host in 0..hosts {
-            let core = segment.fresh(host, hosts, candidate_for);
-            segment.hosts.push(Host {
-                core,
-                running: true,
-                connected: true,
-                deaf: false,
-            });
-        }
-        segment
-    }
-
-    fn fresh(&self, host: usize, hosts: usize, candidate_for: &[IpAddr]) -> Core {
-        let incarnation = u64::try_from((self.now - self.start).as_nanos()).unwrap();
-        let mut core = Core::new(&name(host), incarnation, TIMING, true, self.now);
-        let desired = Desired {
-            health: self.health.clone(),
-            ..desired(host, hosts, candidate_for)
-        };
-        core.set_desired(desired, false);
-        core.set_links(self.now, link(host));
-        core.listen(self.now);
-        core
-    }
-
-    /// The API reports the node as ready or not, to the nodes that it reaches.
-    fn report(&mut self, host: usize, fault: Option<NodeFault>, to: impl IntoIterator<Item = usize>) {
-        let revision = self.health.values().map(|health| health.revision).max();
-        let revision = revision.unwrap_or_default() + 1;
-        self.health
-            .insert(name(host).into(), NodeHealth { fault, revision });
-        for to in to {
-            let desired = Desired {
-                health: self.health.clone(),
-                ..self.hosts[to].core.desired().clone()
-            };
-            self.hosts[to].core.set_desired(desired, false);
-        }
-    }
-
-    /// Runs, and checks at each millisecond that no two hosts answer for an address.
-    fn run_in_steps(&mut self, milliseconds: u64, addresses: &[IpAddr]) {
-        for _ in 0..milliseconds {
-            self.run(Duration::from_millis(1));
-            assert!(addresses.iter().all(|address| self.owners(*address).len() <= 1));
-        }
-    }
-
-    fn all_owners(&self, addresses: &[IpAddr]) -> Vec<usize> {
-        addresses.iter().map(|address| self.owner(*address)).collect()
-    }
-
-    fn restart(&mut self, host: usize, candidate_for: &[IpAddr]) {
-        let core = self.fresh(host, self.hosts.len(), candidate_for);
-        self.hosts[host].core = core;
-        self.hosts[host].running = true;
-    }
-
-    fn kill(&mut self, host: usize) {
-        self.hosts[host].running = false;
-    }
-
-    /// Cuts the cable at the node, which notices, or behind a switch.
-    fn cut(&mut self, host: usize, noticed: bool) {
-        self.hosts[host].connected = false;
-        if noticed {
-            self.hosts[host].core.set_links(self.now, Vec::new());
-        }
-    }
-
-    fn heal(&mut self, host: usize) {
-        self.hosts[host].connected = true;
-        self.hosts[host].core.set_links(self.now, link(host));
-    }
-
-    fn run(&mut self, time: Duration) {
-        let end = self.now + time;
-        loop {
-            self.step();
-            let deadlines = self.hosts.iter().filter(|h| h.running).map(|h| h.core.deadline());
-            let arrivals = self.in_flight.keys().next().map(|(at, _)| *at);
-            let next = deadlines
-                .chain(arrivals)
-                .min()
-                .unwrap_or(end + LATENCY)
-                .max(self.now);
-            if next > end {
-                self.now = end;
-                return;
-            }
-            self.now = next;
-            while let Some(entry) = self.in_flight.first_entry()
-                && entry.key().0 <= self.now
-            {
-                let (host, arrival) = entry.remove();
-                self.deliver(host, arrival);
-            }
-        }
-    }
-
-    fn step(&mut self) {
-        for host in 0..self.hosts.len() {
-            // Operations come in batches.
-            while self.hosts[host].running {
-                let step = self.hosts[host].core.step(self.now);
-                for (to, message) in step.messages {
-                    let to = (0..self.hosts.len()).find(|h| node_address(*h) == to).unwrap();
-                    self.send(host, to, Arrival::Message(message));
-                }
-                let idle = step.operations.is_empty();
-                for operation in step.operations {
-                    self.apply(host, &operation);
-                    self.log.push((self.now - self.start, host, operation));
-                }
-                if idle {
-                    break;
-                }
-            }
-        }
-    }
-
-    fn apply(&mut self, host: usize, operation: &Operation) {
-        match *operation {
-            Operation::Probe(address, _) => {
-                if self.foreign == Some(address) {
-                    let mac = [6; 6];
-                    self.send(host, host, Arrival::Claim { address, mac });
-                }
-                self.broadcast(
-                    host,
-                    &Arrival::Probe {
-                        address,
-                        sender: host,
-                    },
-                );
-            }
-            Operation::Announce(address, _) => {
-                let mac = mac(host);
-                self.broadcast(host, &Arrival::Claim { address, mac });
-            }
-            _ => {}
-        }
-    }
-
-    fn broadcast(&mut self, from: usize, arrival: &Arrival) {
-        for to in (0..self.hosts.len()).filter(|to| *to != from) {
-            self.send(from, to, arrival.clone());
-        }
-    }
-
-    fn send(&mut self, from: usize, to: usize, arrival: Arrival) {
-        if self.hosts[from].connected && self.hosts[to].connected {
-            self.sent += 1;
-            self.in_flight
-                .insert((self.now + LATENCY, self.sent), (to, arrival));
-        }
-    }
-
-    fn deliver(&mut self, host: usize, arrival: Arrival) {
-        if !self.hosts[host].running || !self.hosts[host].connected {
-            return;
-        }
-        let Host { core, deaf, .. } = &mut self.hosts[host];
-        match arrival {
-            Arrival::Message(_) if *deaf => {}
-            Arrival::Message(message) => _ = core.receive(self.now, message),
-            Arrival::Claim { address, mac } => core.claimed_by(self.now, address, mac),
-            Arrival::Probe { address, sender } => {
-                if core.answers(address, "eth0") {
-                    let mac = mac(host);
-                    self.send(host, sender, Arrival::Claim { address, mac });
-                }
-            }
-        }
-    }
-
-    /// The hosts that answer for the address.
-    fn owners(&self, address: IpAddr) -> Vec<usize> {
-        let answers = |h: &Host| h.running && h.connected && h.core.answers(address, "eth0");
-        (0..self.hosts.len())
-            .filter(|h| answers(&self.hosts[*h]))
-            .collect()
-    }
-
-    fn owner(&self, address: IpAddr) -> usize {
-        let owners = self.owners(address);
-        assert_eq!(owners.len(), 1, "{address} is answered by {owners:?}");
-        owners[0]
-    }
-
-    /// When the host last claimed the address.
-    fn claimed_at(&self, host: usize, address: IpAddr) -> Duration {
-        let claims = |(_, h, o): &&(Duration, usize, Operation)| {
-            *h == host && matches!(o, Operation::Claim(a, _) if *a == address)
-        };
-        self.log.iter().rev().find(claims).expect("a claim").0
-    }
-
-    fn status(&self, host: usize, address: IpAddr) -> Result<(), NotAnnounced> {
-        self.hosts[host].core.status(address).map(drop)
-    }
-}
 
 #[test]
 fn a_cluster_that_starts_agrees_within_moments() {
@@ -339,7 +45,7 @@ fn a_node_alone_listens_before_it_claims() {
 }
 
 #[test]
-fn a_dead_owner_is_replaced_within_the_timeout_and_gets_its_addresses_back() {
+fn a_dead_owner_is_replaced_within_the_timeout_and_takes_nothing_when_it_returns() {
     let all = addresses(20);
     let mut segment = Segment::new(3, &all);
     segment.run(Duration::from_secs(10));
@@ -355,10 +61,10 @@ fn a_dead_owner_is_replaced_within_the_timeout_and_gets_its_addresses_back() {
             "{address} took {took:?}"
         );
     }
+    let after = segment.all_owners(&all);
     segment.restart(1, &all);
-    segment.run(Duration::from_millis(500));
-    let back: Vec<IpAddr> = all.iter().copied().filter(|a| segment.owner(*a) == 1).collect();
-    assert_eq!(back, lost);
+    segment.run_in_steps(2000, &all);
+    assert_eq!(segment.all_owners(&all), after);
 }
 
 /// Nodes learn of a preference one after the other, and one of an earlier release never does.
@@ -400,7 +106,8 @@ fn nodes_on_the_network_of_an_address_are_preferred() {
     let mut segment = Segment::new(3, &all);
     let settle = |segment: &mut Segment, networks: [&str; 3]| {
         for (host, network) in segment.hosts.iter_mut().zip(networks) {
-            host.core.set_networks(network.parse().into_iter().collect());
+            let network = network.parse().map(|network| (ETH0, network));
+            host.core.set_networks(&Vec::from_iter(network));
         }
         segment.run_in_steps(1500, &all);
         segment.all_owners(&all)
@@ -445,7 +152,7 @@ fn a_preference_of_the_advertisement_outweighs_the_network() {
     }
     segment.hosts[0]
         .core
-        .set_networks(["172.30.0.0/24".parse().unwrap()].into());
+        .set_networks(&[(ETH0, "172.30.0.0/24".parse().unwrap())]);
     segment.run(Duration::from_secs(2));
     assert_eq!(segment.all_owners(&all), [1; 5]);
 }
@@ -466,7 +173,7 @@ fn a_restart_within_the_timeout_moves_nothing() {
         segment.run(Duration::from_millis(1));
         segment.kill(2);
         segment.run(Duration::from_millis(690));
-        segment.restart(2, &all);
+        segment.resume(2, &all);
         segment.run(Duration::from_secs(2));
         let after: Vec<usize> = all.iter().map(|a| segment.owner(*a)).collect();
         assert_eq!(after, before);
@@ -509,7 +216,7 @@ fn a_node_whose_link_comes_back_listens_before_it_answers() {
         segment.run(Duration::from_millis(5));
         assert!(all.iter().all(|a| segment.owners(*a).len() <= 1));
     }
-    assert!(all.iter().any(|a| segment.owner(*a) == 0));
+    assert!(all.iter().all(|a| segment.owner(*a) != 0));
 }
 
 #[test]
@@ -520,14 +227,14 @@ fn after_a_cut_behind_a_switch_owners_announce_again() {
     segment.cut(0, false);
     segment.run(Duration::from_secs(20));
     // It seems to be alone.
-    assert!(all.iter().all(|a| segment.hosts[0].core.answers(*a, "eth0")));
+    assert!(all.iter().all(|a| segment.hosts[0].core.status(*a).is_ok()));
     segment.heal(0);
     let healed = segment.now - segment.start;
     segment.run(TIMING.interval + PROBING);
     for address in &all {
         let owner = segment.owner(*address);
         let announced = |(at, h, o): &(Duration, usize, Operation)| {
-            *at >= healed && *h == owner && matches!(o, Operation::Announce(a, _) if a == address)
+            *at >= healed && *h == owner && matches!(o, Operation::Announce(slot) if slot.address == *address)
         };
         assert!(
             segment.log.iter().any(announced),
@@ -614,6 +321,7 @@ fn an_address_without_endpoints_is_released_by_all() {
 enum Disruption {
     Kill(usize),
     Restart(usize),
+    Resume(usize),
     Cut(usize, bool),
     Heal(usize),
     Forget(usize, u8),
@@ -626,6 +334,7 @@ fn disruption() -> impl Strategy<Value = Disruption> {
     prop_oneof![
         host.clone().prop_map(Disruption::Kill),
         host.clone().prop_map(Disruption::Restart),
+        host.clone().prop_map(Disruption::Resume),
         (host.clone(), any::<bool>()).prop_map(|(h, noticed)| Disruption::Cut(h, noticed)),
         host.clone().prop_map(Disruption::Heal),
         (host.clone(), 0..3u8).prop_map(|(h, fault)| {
@@ -649,6 +358,7 @@ proptest! {
             match disruption {
                 Disruption::Kill(host) => segment.kill(host),
                 Disruption::Restart(host) => segment.restart(host, &all),
+                Disruption::Resume(host) => segment.resume(host, &all),
                 Disruption::Cut(host, noticed) => segment.cut(host, noticed),
                 Disruption::Heal(host) => segment.heal(host),
                 Disruption::Forget(host, known) => {
@@ -671,7 +381,7 @@ proptest! {
         for address in all {
             let candidates = (0..4).filter(|host| {
                 let h = &segment.hosts[*host];
-                h.running && h.connected && h.core.desired().addresses.contains_key(&address)
+                h.running && h.cut.is_empty() && h.core.desired().addresses.contains_key(&address)
             });
             let candidates: Vec<usize> = candidates.collect();
             let owners = segment.owners(address);

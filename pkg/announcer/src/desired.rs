@@ -33,6 +33,10 @@ pub(crate) struct Address {
     pub(crate) scores: Scores,
     /// While this node is not ready: whether the API names a ready one that may announce it.
     pub(crate) has_alternative: bool,
+    /// Whether the ingress serves one of its Services.
+    pub(crate) is_ingress: bool,
+    /// Whether this node forwards its traffic to other nodes.
+    pub(crate) needs_peers: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,7 +132,11 @@ impl Desired {
                     verdict: verdict.clone(),
                     scores: Scores::new(),
                     has_alternative: false,
+                    is_ingress: false,
+                    needs_peers: false,
                 });
+                entry.is_ingress |= service.is_ingress;
+                entry.needs_peers |= service.is_ingress || (reach.elsewhere && !service.local);
                 entry.has_alternative |= has_alternative;
                 // One of the Services that share an address is enough to announce it.
                 if entry.verdict.is_err() && verdict.is_ok() {

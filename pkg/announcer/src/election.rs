@@ -1,5 +1,5 @@
-//! Elects the node that announces an address. All nodes with the same candidates elect the same one, addresses are spread
-//! evenly, and an address moves only when its owner appears or disappears, or another node is preferred.
+//! Elects the node that announces an address. All nodes with the same candidates elect the same one. Free addresses are
+//! spread evenly, and an address moves only when its holder stops being a candidate, or another node is preferred.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,8 +7,42 @@ use std::net::IpAddr;
 
 use sha2::{Digest, Sha256};
 
+use crate::holdings::Rank;
+
 /// The preference for each node, 0 by default.
 pub(crate) type Scores = BTreeMap<Box<str>, i64>;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) node: &'a str,
+    /// Set if it holds the address.
+    pub(crate) rank: Option<Rank>,
+    /// Whether it runs a release that does not know holders.
+    pub(crate) is_legacy: bool,
+}
+
+/// Of the candidates with the highest score, the best holder, or else the winner of [`elect`].
+///
+/// A node of an earlier release claims an address exactly if [`elect`] chooses it. So it wins in that case, and otherwise the
+/// remaining nodes decide among themselves.
+pub(crate) fn owner<'a>(
+    address: IpAddr,
+    scores: Option<&Scores>,
+    candidates: &[Candidate<'a>],
+) -> Option<&'a str> {
+    let by_hash = || elect(address, scores, candidates.iter().map(|c| c.node));
+    if candidates.iter().any(|c| c.is_legacy) {
+        let winner = by_hash()?;
+        if candidates.iter().any(|c| c.is_legacy && c.node == winner) {
+            return Some(winner);
+        }
+    }
+
+    let top = candidates.iter().map(|c| score(scores, c.node)).max()?;
+    let preferred = candidates.iter().filter(|c| score(scores, c.node) == top);
+    let holder = preferred.filter_map(|c| Some((c.rank?, Reverse(c.node)))).max();
+    holder.map(|(_, Reverse(node))| node).or_else(by_hash)
+}
 
 /// Of the candidates with the highest score, the one with the lowest `sha256(NODE#ADDRESS)`, as in MetalLB.
 pub(crate) fn elect<'a>(
@@ -16,13 +50,16 @@ pub(crate) fn elect<'a>(
     scores: Option<&Scores>,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    let score = |node: &str| scores.and_then(|all| all.get(node)).copied().unwrap_or_default();
     candidates
         .into_iter()
-        .min_by_key(|node| (Reverse(score(node)), rank(node, address)))
+        .min_by_key(|node| (Reverse(score(scores, node)), hash(node, address)))
 }
 
-fn rank(node: &str, address: IpAddr) -> [u8; 32] {
+fn score(scores: Option<&Scores>, node: &str) -> i64 {
+    scores.and_then(|all| all.get(node)).copied().unwrap_or_default()
+}
+
+fn hash(node: &str, address: IpAddr) -> [u8; 32] {
     Sha256::digest(format!("{node}#{address}")).into()
 }
 

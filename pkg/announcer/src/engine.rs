@@ -9,31 +9,35 @@ use std::time::{Duration, Instant, SystemTime};
 use k8s_openapi::api::core::v1::Service;
 use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
 use svcnet_netlink::monitor::{Event, Group, Monitor};
-use svcnet_netlink::packet::{arp, ndp};
 use svcnet_netlink::{Rtnl, rt};
-use svcnet_runtime::Component;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::servers::MovedNodes;
+use svcnet_runtime::{Component, Health};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::apply::{Content, Frame, Ports};
+use crate::apply::{Frame, Ports};
 use crate::config::Config;
-use crate::core::Core;
+use crate::core::{Core, Said};
 use crate::desired::{Desired, Target};
 use crate::heartbeats::{self, HeartbeatSocket};
 use crate::links;
 use crate::membership::Timing;
 use crate::message::{DATAGRAM_LENGTH_MAX, Message};
 use crate::metrics;
-use crate::ping::Announced;
 use crate::plan::Operation;
 use crate::publish;
+use crate::resume::HoldingsFile;
+use crate::roles::Roles;
+use crate::rules::{DesiredRules, ObservedRules};
 use crate::statuses::{self, Statuses};
 use crate::trust::{TrustedKeys, Untrusted};
 
 /// Pause before another attempt to open a socket or to list the links.
 const RETRY: Duration = Duration::from_millis(500);
+/// How long a takeover waits for the rule that protects the previous holder's connections. With the default timeout, a failover
+/// still takes less than a second.
+const RULES_WAIT_MAX: Duration = Duration::from_millis(200);
 
 pub(crate) struct Engine {
     pub(crate) config: Config,
@@ -41,7 +45,12 @@ pub(crate) struct Engine {
     /// `None` until the API has answered.
     pub(crate) desired: watch::Receiver<Option<Arc<Desired>>>,
     pub(crate) recorder: Recorder,
-    pub(crate) announced: watch::Sender<Announced>,
+    /// `None` until the first election.
+    pub(crate) rules: watch::Sender<Option<DesiredRules>>,
+    pub(crate) observed_rules: watch::Receiver<ObservedRules>,
+    pub(crate) holdings_file: HoldingsFile,
+    /// The health of the process's other roles.
+    pub(crate) roles: Health,
     /// `None` until the first election.
     pub(crate) statuses: watch::Sender<Option<Statuses>>,
     pub(crate) trust: watch::Receiver<TrustedKeys>,
@@ -59,7 +68,8 @@ struct Running {
     socket_error: String,
     retry_at: Option<Instant>,
     alive: BTreeSet<Box<str>>,
-    /// The Services in the metrics of announced addresses, which may be deleted before an address is released.
+    roles: Roles,
+    /// The announced addresses and their Services, which may be deleted before an address is released.
     measured: BTreeMap<IpAddr, Vec<Target>>,
     /// Nodes with unsigned heartbeats, each of which is logged once.
     unsigned: BTreeSet<Box<str>>,
@@ -94,6 +104,7 @@ impl Engine {
             socket_error: String::new(),
             retry_at: Some(Instant::now()),
             alive: BTreeSet::new(),
+            roles: Roles::STARTING,
             measured: BTreeMap::new(),
             unsigned: BTreeSet::new(),
         };
@@ -143,6 +154,7 @@ impl Running {
                 }
                 Some(frame) = frames.recv() => self.receive_frame(&frame),
                 Ok(()) = self.engine.desired.changed() => self.update_desired(),
+                Ok(()) = self.engine.observed_rules.changed() => self.observe_rules(),
                 () = links_changed(monitor.as_mut(), affects) => self.update_links().await,
                 () = tokio::time::sleep_until(deadline.into()) => {}
             }
@@ -169,10 +181,17 @@ impl Running {
         if self.socket.is_none() {
             return;
         }
-        let step = self.core.step(now);
+        self.roles = self.roles.observe(&self.engine.roles);
+        self.core.set_roles(self.roles);
+
+        let step = self.core.step(Instant::now());
         for operation in &step.operations {
             self.ports.apply(operation);
             self.report(operation);
+        }
+        if step.is_changed {
+            // Before peers learn of the holdings, so that a process that is killed never resumes fewer.
+            self.engine.holdings_file.write(self.core.tenures().ranks());
         }
         self.send(&step.messages).await;
         if step.is_changed {
@@ -251,31 +270,25 @@ impl Running {
     }
 
     fn receive_frame(&mut self, frame: &Frame) {
-        let now = Instant::now();
-        let requested = match &frame.content {
-            Content::Arp(arp) => {
-                if !arp.sender.is_unspecified() {
-                    self.core.claimed_by(now, IpAddr::V4(arp.sender), arp.sender_mac);
-                }
-                let is_request = arp.operation == arp::Operation::Request && arp.sender != arp.target;
-                is_request.then_some(IpAddr::V4(arp.target))
-            }
-            Content::Ndp(ndp) => match ndp.message {
-                ndp::Message::Advertisement { .. } => {
-                    let mac = ndp.link_address.unwrap_or(ndp.source_mac);
-                    self.core.claimed_by(now, IpAddr::V6(ndp.target), mac);
-                    None
-                }
-                ndp::Message::Solicitation => Some(IpAddr::V6(ndp.target)),
-            },
-        };
-        let (Some(address), Some(link)) = (requested, self.ports.link_name(frame.link)) else {
+        let heard = frame.content.heard();
+        if !self.core.hear(Instant::now(), frame.link, heard) {
             return;
-        };
-        if self.core.answers(address, link) {
+        }
+        self.ports.answer(frame.link, &frame.content);
+        if let Said::Request(address, _) | Said::Probe(address) | Said::Challenge(address) = heard.said {
             metrics::request(address);
-            self.ports.answer(frame.link, &frame.content);
             metrics::response(address);
+        }
+    }
+
+    fn observe_rules(&mut self) {
+        let observed = self.engine.observed_rules.borrow_and_update();
+        if observed.takeovers.is_superset(self.core.tenures().takeovers()) {
+            self.core.delay_claims(None);
+        }
+        let now = Instant::now();
+        for (address, link) in &observed.used {
+            self.core.note_use(now, *address, link);
         }
     }
 
@@ -311,7 +324,10 @@ impl Running {
         match HeartbeatSocket::open(address) {
             Ok(socket) => {
                 tracing::info!(src.addr = %address, "exchanging heartbeats");
-                self.socket = Some(socket);
+                // The previous process has closed its socket, so the file is final.
+                if self.socket.replace(socket).is_none() {
+                    self.core.resume(now, self.engine.holdings_file.read());
+                }
                 self.socket_error.clear();
                 self.core.listen(now);
                 self.engine.health.ready();
@@ -332,22 +348,22 @@ impl Running {
         let read = async {
             let mut rtnl = Rtnl::shared()?;
             let links = links::announcing(&rtnl.links().await?, &self.engine.config);
-            let mut networks = BTreeSet::new();
+            let mut networks = Vec::new();
             for link in &links {
                 let addresses = rtnl.addresses(Some(link.index)).await?;
-                networks.extend(addresses.iter().map(|address| address.net.trunc()));
+                networks.extend(addresses.iter().map(|address| (link.index, address.net)));
             }
             Ok::<_, rt::Error>((links, networks))
         };
         match read.await {
             Ok((links, networks)) => {
-                self.core.set_networks(networks);
                 if links != self.core.links() {
                     let names: Vec<&str> = links.iter().map(|link| link.name.as_str()).collect();
                     tracing::info!(links = names.join(","), "selected links to announce on");
                     let open = self.ports.set_links(links);
                     self.core.set_links(Instant::now(), open);
                 }
+                self.core.set_networks(&networks);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot list the links, retrying");
@@ -357,36 +373,44 @@ impl Running {
     }
 
     /// Reports an operation in logs, metrics and Events.
-    fn report(&mut self, operation: &Operation) {
-        match operation {
-            Operation::Claim(address, links) => {
-                tracing::info!(%address, %links, "announcing");
-                metrics::takeover();
-                let services = self.services(*address).to_vec();
-                metrics::announced(&self.engine.node, *address, &services, true);
-                self.measured.insert(*address, services);
-                // MetalLB's text.
-                let node = &self.engine.node;
-                let message = format!("announcing from node {node:?} with protocol \"layer2\"");
-                self.notify(*address, false, "nodeAssigned", &message);
-            }
-            Operation::Release(address) => {
+    fn report(&self, operation: &Operation) {
+        let Operation::Report(slot, conflict) = operation else {
+            return tracing::debug!(%operation, "applied");
+        };
+        let address = slot.address;
+        let link = self.core.links().iter().find(|link| link.index == slot.link);
+        let link = link.map(|link| link.name.as_str());
+        tracing::warn!(%address, link, reason = %conflict, "address in use");
+        metrics::conflict(address);
+        self.notify(address, true, "AddressInUse", &format!("{address} is {conflict}"));
+    }
+
+    /// Reports the addresses that this node has started or stopped to announce.
+    fn report_changes(&mut self, announced: &BTreeMap<IpAddr, String>) {
+        let node = &self.engine.node;
+        self.measured.retain(|address, services| {
+            let is_announced = announced.contains_key(address);
+            if !is_announced {
                 let reason = self.core.status(*address).err().map(|r| r.to_string());
                 tracing::info!(%address, reason, "no longer announcing");
-                let services = self.measured.remove(address).unwrap_or_default();
-                metrics::announced(&self.engine.node, *address, &services, false);
+                metrics::announced(node, *address, services, false);
             }
-            Operation::Report(address, conflict) => {
-                tracing::warn!(%address, reason = %conflict, "address in use");
-                metrics::conflict(*address);
-                self.notify(
-                    *address,
-                    true,
-                    "AddressInUse",
-                    &format!("{address} is {conflict}"),
-                );
+            is_announced
+        });
+
+        for &address in announced.keys() {
+            if self.measured.contains_key(&address) {
+                continue;
             }
-            Operation::Probe(..) | Operation::Announce(..) => tracing::debug!(%operation, "sent"),
+            let links = self.core.status(address).ok().map(ToString::to_string);
+            tracing::info!(%address, links, "announcing");
+            metrics::takeover();
+            let services = self.services(address).to_vec();
+            metrics::announced(node, address, &services, true);
+            self.measured.insert(address, services);
+            // MetalLB's text.
+            let message = format!("announcing from node {node:?} with protocol \"layer2\"");
+            self.notify(address, false, "nodeAssigned", &message);
         }
     }
 
@@ -406,8 +430,12 @@ impl Running {
         }
     }
 
-    fn publish(&self) {
-        let (mut announced, mut statuses) = (Announced::new(), Statuses::new());
+    fn publish(&mut self) {
+        // Rules and statuses stay as they are until it is clear whether an interrupted tenure continues.
+        if self.core.is_resuming() {
+            return;
+        }
+        let (mut announced, mut statuses) = (BTreeMap::new(), Statuses::new());
         for (address, desired) in &self.core.desired().addresses {
             let Ok(links) = self.core.status(*address) else {
                 continue;
@@ -420,8 +448,24 @@ impl Running {
                 status.or_insert_with(|| statuses::interfaces(links));
             }
         }
-        publish(&self.engine.announced, announced);
+        self.report_changes(&announced);
         publish(&self.engine.statuses, Some(statuses));
+        self.publish_rules(announced);
+    }
+
+    fn publish_rules(&mut self, announced: BTreeMap<IpAddr, String>) {
+        let rules = DesiredRules {
+            announced,
+            takeovers: self.core.tenures().takeovers().clone(),
+            awaits_use: self.core.awaits_use(),
+        };
+        let is_known = |before: &DesiredRules| before.takeovers.is_superset(&rules.takeovers);
+        let is_known =
+            rules.takeovers.is_empty() || self.engine.rules.borrow().as_ref().is_some_and(is_known);
+        if !is_known && !self.engine.rules.is_closed() {
+            self.core.delay_claims(Some(Instant::now() + RULES_WAIT_MAX));
+        }
+        publish(&self.engine.rules, Some(rules));
     }
 
     fn log_peers(&mut self) {

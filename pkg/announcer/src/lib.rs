@@ -4,13 +4,16 @@
 //! - `view`: the objects of the API that matter for announcements.
 //! - `desired`: the addresses that this node is a candidate for, and why it is not one for others.
 //! - `standby`: leaves the addresses of a node that is not ready to others.
+//! - `roles`: keeps a node whose proxy or ingress does not work from taking addresses.
+//! - `segments`: the links that the clients of an address are on, and whether they work.
 //! - `networks`: leaves an address to the nodes on its network.
 //! - `membership`, `election`, `message`: which nodes are alive, which candidate wins, and the heartbeat protocol.
+//! - `holdings`, `tenure`, `resume`: which node holds an address, so that it stays there, also across a restart.
 //! - `trust`, `signature`: authentication of heartbeats.
 //! - `plan`: probes, claims and announcements for the addresses won, and their timing.
 //! - `core`: all of these together, without clock and sockets. `engine` adds both, on a thread of its own.
 //! - `links`, `apply`, `heartbeats`: the links to announce on, their frames, and the heartbeat socket.
-//! - `ping`: makes the owner of an address answer its pings. `statuses`, `metrics`: reports to users and tools.
+//! - `rules`: nftables rules for pings and takeovers. `statuses`, `metrics`: reports to users and tools.
 //!
 //! Elections need only the nodes: if the API is down, an address still moves when its owner dies.
 
@@ -21,16 +24,21 @@ mod desired;
 mod election;
 mod engine;
 mod heartbeats;
+mod holdings;
 mod links;
 mod membership;
 mod message;
 mod metrics;
 mod networks;
-mod ping;
 mod plan;
+mod resume;
+mod roles;
+mod rules;
+mod segments;
 mod signature;
 mod standby;
 mod statuses;
+mod tenure;
 mod trust;
 mod view;
 
@@ -39,7 +47,8 @@ pub use config::{
     PatternError,
 };
 pub use desired::NotAnnounced;
-pub use ping::TABLE as NFT_TABLE;
+pub use resume::holdings_file;
+pub use rules::TABLE as NFT_TABLE;
 
 use std::sync::Arc;
 use std::thread;
@@ -58,6 +67,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::desired::Desired;
 use crate::engine::Engine;
+use crate::resume::HoldingsFile;
 use crate::trust::TrustedKeys;
 use crate::view::{Event, View};
 
@@ -131,7 +141,8 @@ impl Announcer {
         } = self;
         let (desired, receiver) = watch::channel(None);
         let (recorder, notices) = Recorder::new("svcnet-announcer");
-        let (announced, announced_receiver) = watch::channel(ping::Announced::new());
+        let (rules, rules_receiver) = watch::channel(None);
+        let observed_rules = watch::Sender::default();
         let (statuses, statuses_receiver) = watch::channel(None);
         let class = config.load_balancer_class.clone();
         let has_own_key = !config.key.is_empty();
@@ -145,7 +156,10 @@ impl Announcer {
             node: context.node_name.clone(),
             desired: receiver,
             recorder,
-            announced,
+            rules,
+            observed_rules: observed_rules.subscribe(),
+            holdings_file: HoldingsFile::new(&context.run_dir),
+            roles: context.health.clone(),
             statuses,
             trust: trust.subscribe(),
             moved,
@@ -172,7 +186,7 @@ impl Announcer {
             context.node_name.clone(),
             statuses_receiver,
         ));
-        let pings = tokio::spawn(ping::follow(announced_receiver));
+        let rules = tokio::spawn(rules::follow(rules_receiver, observed_rules));
         let view = View::new(&context.node_name);
         let stopped = || anyhow!("announcer: stopped unexpectedly");
         let result = tokio::select! {
@@ -183,7 +197,7 @@ impl Announcer {
         event_writer.abort();
         status_writer.abort();
         // Ends when the engine drops its sender.
-        _ = pings.await;
+        _ = rules.await;
         result
     }
 }

@@ -8,12 +8,16 @@
 //! heartbeat has a version of the list, and peers without that version get the list. So all nodes elect among the same
 //! candidates even while their views of the API differ, and a stale view never leaves an address without an owner.
 //!
+//! The addresses that an announcer holds are reported in the same way (`holdings`).
+//!
 //! An announcer that stops sends a last heartbeat and no farewell. Its node still forwards client traffic, and if it
 //! restarts within the timeout, as in an upgrade, no address moves and no connection breaks.
 //!
 //! An announcer that starts, or whose links come back, listens first (`Phase::Settling`): until it has heard every peer, or
 //! for two intervals. Live peers answer its first heartbeat at once. Without this phase, it would briefly claim all
 //! addresses. Peers that considered it up wait until it has settled.
+
+mod peer;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,9 +26,13 @@ use std::time::{Duration, Instant};
 
 use svcnet_netlink::packet::Mac;
 
-use crate::election::{Scores, elect};
-use crate::message::{Body, CandidateChunk, CandidateList, Heartbeat, Message, Phase, ReceiverHealth};
+use self::peer::{Peer, PeerState};
+use crate::config::DEFAULT_TIMEOUT;
+use crate::election::{self, Candidate, Scores};
+use crate::holdings::{Holdings, Rank, Standing, Versions};
+use crate::message::{Body, CandidateList, Heartbeat, Message, Phase, ReceiverHealth};
 use crate::networks;
+use crate::plan::Host;
 
 /// Chunks of a list that a peer gets with one heartbeat.
 const CHUNKS_AT_ONCE: usize = 64;
@@ -33,6 +41,8 @@ const CHUNKS_AT_ONCE: usize = 64;
 const SETTLING_INTERVALS: u32 = 2;
 /// Peers wait this many intervals for an announcer to settle, longer than it takes.
 const GRACE_INTERVALS: u32 = 3;
+/// A claim within this time after a peer went down replaces that peer.
+const RECENTLY_DOWN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
@@ -47,8 +57,9 @@ pub(crate) struct Membership {
     number: u64,
     timing: Timing,
     phase: Phase,
-    settled_at: Instant,
+    settling_since: Instant,
     list: Arc<CandidateList>,
+    holdings: Holdings,
     macs: Vec<Mac>,
     peers: BTreeMap<Box<str>, Peer>,
     /// Only for addresses with preferred nodes.
@@ -56,37 +67,10 @@ pub(crate) struct Membership {
     /// The health of the peers according to the API.
     health: BTreeMap<Box<str>, ReceiverHealth>,
     next_heartbeat: Instant,
+    last_heartbeat: Instant,
     is_urgent: bool,
     changes: u64,
     arrivals: u64,
-}
-
-#[derive(Debug, Default)]
-struct Peer {
-    address: Option<IpAddr>,
-    alive: bool,
-    state: Option<PeerState>,
-    /// It was active and is settling again without having been down, and stays a candidate until then.
-    grace: Option<Instant>,
-    /// Its candidacies. The previous list stays until the new one is complete.
-    list: Option<Arc<CandidateList>>,
-    incoming: Option<Incoming>,
-}
-
-#[derive(Debug)]
-struct PeerState {
-    at: Instant,
-    incarnation: u64,
-    number: u64,
-    beat: Heartbeat,
-}
-
-/// An incomplete list.
-#[derive(Debug)]
-struct Incoming {
-    version: u64,
-    count: u16,
-    chunks: BTreeMap<u16, Vec<IpAddr>>,
 }
 
 impl Membership {
@@ -97,13 +81,15 @@ impl Membership {
             number: 0,
             timing,
             phase: Phase::Settling,
-            settled_at: now + timing.interval * SETTLING_INTERVALS,
+            settling_since: now,
             list: Arc::new(CandidateList::new(Default::default())),
+            holdings: Holdings::default(),
             macs: Vec::new(),
             peers: BTreeMap::new(),
             scores: BTreeMap::new(),
             health: BTreeMap::new(),
             next_heartbeat: now,
+            last_heartbeat: now,
             is_urgent: false,
             changes: 0,
             arrivals: 0,
@@ -115,7 +101,7 @@ impl Membership {
         self.changes
     }
 
-    /// Grows whenever a peer comes up.
+    /// Grows whenever a peer has come up and its holdings are known.
     pub(crate) fn arrivals(&self) -> u64 {
         self.arrivals
     }
@@ -140,24 +126,85 @@ impl Membership {
             .map(|(name, _)| &**name)
     }
 
+    /// Whether this node and the peers that are up are more than half of all nodes.
+    pub(crate) fn has_majority(&self) -> bool {
+        let (peers, alive) = self.counts();
+        (alive + 1) * 2 > peers + 1
+    }
+
     /// The elected candidate.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
-        let me = (self.phase == Phase::Active && self.list.contains(address)).then_some(&*self.me);
-        elect(
-            address,
-            self.scores.get(&address),
-            self.competitors(address).chain(me),
-        )
+        let peers = self
+            .competing(address)
+            .map(|(name, peer)| peer.candidate(name, address));
+        let mut candidates: Vec<Candidate<'_>> = peers.collect();
+        if self.phase == Phase::Active && self.competes(address) {
+            candidates.push(Candidate {
+                node: &self.me,
+                rank: self.own_rank(address),
+                is_legacy: false,
+            });
+        }
+        election::owner(address, self.scores.get(&address), &candidates)
+    }
+
+    /// Whether this node reports itself as a candidate for the address.
+    fn competes(&self, address: IpAddr) -> bool {
+        self.list.contains(address)
     }
 
     /// The other nodes that compete for the address.
     pub(crate) fn competitors(&self, address: IpAddr) -> impl Iterator<Item = &str> {
+        self.competing(address).map(|(name, _)| name)
+    }
+
+    fn competing(&self, address: IpAddr) -> impl Iterator<Item = (&str, &Peer)> {
         let competitors = self.peers.iter().filter(move |(name, peer)| {
             // A node that is not ready withdraws its candidacies. If it does not receive this node's
             // heartbeats, its new list never arrives.
-            peer.is_candidate(address) && (peer.is_listed() || self.is_ready(name))
+            let is_current = peer.is_listed() || self.is_ready(name);
+            // A restarted node that is still settling competes for what it held, unless that has moved.
+            let resumes = || peer.rank(address).is_some() && !self.is_answered(address);
+            peer.is_candidate(address) && is_current && (peer.is_active() || resumes())
         });
-        competitors.map(|(name, _)| &**name)
+        competitors.map(|(name, peer)| (&**name, peer))
+    }
+
+    pub(crate) fn own_rank(&self, address: IpAddr) -> Option<Rank> {
+        self.holdings.rank(address)
+    }
+
+    /// The best of the live peers that hold the address, whether or not they compete for it.
+    pub(crate) fn holder(&self, address: IpAddr) -> Option<(&str, Rank)> {
+        let holders = self
+            .peers
+            .iter()
+            .filter_map(|(name, peer)| Some((&**name, peer.rank(address)?)));
+        holders.max_by_key(|(_, rank)| *rank)
+    }
+
+    /// Whether a peer answers for the address.
+    pub(crate) fn is_taken_over(&self, address: IpAddr) -> bool {
+        self.holder(address)
+            .is_some_and(|(_, rank)| rank.standing != Standing::Resuming)
+    }
+
+    fn is_answered(&self, address: IpAddr) -> bool {
+        let own = self.own_rank(address);
+        own.is_some_and(|rank| rank.standing != Standing::Resuming) || self.is_taken_over(address)
+    }
+
+    /// Whether a peer that has just gone down may have held the address.
+    pub(crate) fn has_lost_holder(&self, now: Instant, address: IpAddr) -> bool {
+        let is_recent = |state: &PeerState| now < state.at + self.timing.timeout + RECENTLY_DOWN;
+        let mut down = self.peers.values().filter(|peer| !peer.alive);
+        down.any(|peer| peer.state.as_ref().is_some_and(is_recent) && peer.may_have_held(address))
+    }
+
+    /// The highest term in the last holdings of all peers.
+    pub(crate) fn term_max(&self) -> u32 {
+        let terms = self.peers.values().map(|peer| peer.holdings.complete.term_max());
+        terms.max().unwrap_or_default()
     }
 
     /// Whether a competitor is on the address's network, and is not less preferred than this node.
@@ -183,21 +230,31 @@ impl Membership {
             .max_by_key(|health| health.revision)
     }
 
-    /// The live peer with a link of this MAC address.
-    pub(crate) fn peer_with(&self, mac: Mac) -> Option<&str> {
-        let has = |p: &Peer| p.alive && p.state.as_ref().is_some_and(|h| h.beat.macs.contains(&mac));
-        self.peers.iter().find(|(_, p)| has(p)).map(|(name, _)| &**name)
+    /// The host with a link of this MAC address.
+    pub(crate) fn host_with(&self, mac: Mac) -> Host {
+        let has = |peer: &Peer| {
+            peer.state
+                .as_ref()
+                .is_some_and(|state| state.beat.macs.contains(&mac))
+        };
+        let peers = self.peers.iter().filter(|(_, peer)| has(peer));
+        match peers.max_by_key(|(_, peer)| peer.alive) {
+            Some((name, peer)) if peer.alive => Host::Live(name.to_string()),
+            Some((name, _)) => Host::Silent(name.to_string()),
+            None => Host::Foreign,
+        }
     }
 
     /// Sets the other nodes, with their addresses for heartbeats. Messages of all others are ignored.
     pub(crate) fn set_peers(&mut self, nodes: BTreeMap<Box<str>, Option<IpAddr>>) {
         let mut before = std::mem::take(&mut self.peers);
         for (name, address) in nodes {
-            let peer = before.remove(&name).unwrap_or_else(|| {
+            let mut peer = before.remove(&name).unwrap_or_else(|| {
                 self.is_urgent = true;
                 Peer::default()
             });
-            self.peers.insert(name, Peer { address, ..peer });
+            peer.address = address;
+            self.peers.insert(name, peer);
         }
         self.changes += u64::from(!before.is_empty());
     }
@@ -207,6 +264,13 @@ impl Membership {
         if *self.list != list {
             self.list = Arc::new(list);
             self.resolve_lists();
+            self.changed();
+        }
+    }
+
+    pub(crate) fn set_holdings(&mut self, holdings: Holdings) {
+        if self.holdings != holdings {
+            self.holdings = holdings;
             self.changed();
         }
     }
@@ -232,8 +296,24 @@ impl Membership {
     /// Listens again before taking part in elections, as the state of peers may be outdated.
     pub(crate) fn settle(&mut self, now: Instant) {
         self.phase = Phase::Settling;
-        self.settled_at = now + self.timing.interval * SETTLING_INTERVALS;
+        self.settling_since = now;
         self.changed();
+    }
+
+    /// Settles again if this process has sent no heartbeat for so long that peers may have replaced it. Their timeout may be
+    /// shorter than this node's. Returns whether it did.
+    pub(crate) fn settle_after_stall(&mut self, now: Instant) -> bool {
+        let limit = self
+            .timing
+            .timeout
+            .min(DEFAULT_TIMEOUT)
+            .max(self.timing.interval * 2);
+        let has_stalled = !self.peers.is_empty() && now >= self.last_heartbeat + limit;
+        if has_stalled {
+            self.last_heartbeat = now;
+            self.settle(now);
+        }
+        has_stalled
     }
 
     /// Sends the next heartbeat at once.
@@ -243,58 +323,79 @@ impl Membership {
 
     /// False for a message that is outdated or from an unknown node.
     pub(crate) fn receive(&mut self, now: Instant, message: Message) -> bool {
-        let is_ready = self.is_ready(&message.node);
         let Some(peer) = self.peers.get_mut(&message.node) else {
             return false;
         };
         match message.body {
-            Body::Chunk(chunk) => {
-                if peer.add_chunk(chunk) {
-                    self.changes += 1;
-                }
+            Body::Chunk(chunk) => self.changes += u64::from(peer.add_chunk(chunk)),
+            Body::Holdings(chunk) => {
+                let is_expected = peer
+                    .versions()
+                    .is_some_and(|versions| versions.own == chunk.version);
+                self.changes += u64::from(is_expected && peer.holdings.add(chunk));
             }
-            Body::Heartbeat(beat) => {
+            Body::Heartbeat(mut beat) => {
                 let state = PeerState {
                     at: now,
                     incarnation: message.incarnation,
                     number: message.number,
+                    versions: Versions::take(&mut beat.macs),
                     beat,
                 };
                 if !peer.is_newer(&state) {
                     return false;
                 }
-                let (was_alive, was_phase) = (peer.alive, peer.phase());
-                let (former_report, was_listed) = (peer.report(), peer.is_listed());
-                let has_other_links = peer
-                    .state
-                    .as_ref()
-                    .is_some_and(|h| h.beat.macs != state.beat.macs);
-                let is_restarted = peer
-                    .state
-                    .as_ref()
-                    .is_none_or(|h| h.incarnation != state.incarnation);
-                peer.grace = match state.beat.phase {
-                    Phase::Active => None,
-                    Phase::Settling if was_alive && was_phase == Some(Phase::Active) => {
-                        Some(now + self.timing.interval * GRACE_INTERVALS)
-                    }
-                    Phase::Settling => peer.grace,
-                };
-                peer.alive = true;
-                peer.state = Some(state);
-                let is_changed = peer.phase() != was_phase
-                    || has_other_links
-                    || peer.report() != former_report
-                    || (!is_ready && peer.is_listed() != was_listed);
-                self.changes += u64::from(!was_alive || is_changed);
-                self.arrivals += u64::from(!was_alive);
-                // A peer that has just started waits for this node.
-                self.is_urgent |= is_restarted || !was_alive;
-                self.resolve_lists();
+                self.receive_heartbeat(&message.node, state);
             }
+        }
+
+        if let Some(peer) = self.peers.get_mut(&message.node)
+            && peer.is_returning
+            && peer.has_current_holdings()
+        {
+            peer.is_returning = false;
+            self.arrivals += 1;
+            self.changes += 1;
         }
         self.end_settling(now);
         true
+    }
+
+    fn receive_heartbeat(&mut self, node: &str, state: PeerState) {
+        let is_ready = self.is_ready(node);
+        let Some(peer) = self.peers.get_mut(node) else {
+            return;
+        };
+        let (was_alive, was_phase) = (peer.alive, peer.phase());
+        let (former_report, was_listed) = (peer.report(), peer.is_listed());
+        let before = peer.state.as_ref();
+        let has_other_links = before.is_some_and(|h| h.beat.macs != state.beat.macs);
+        let is_restarted = before.is_none_or(|h| h.incarnation != state.incarnation);
+
+        peer.grace = match state.beat.phase {
+            Phase::Active => None,
+            Phase::Settling if was_alive && was_phase == Some(Phase::Active) => {
+                Some(state.at + self.timing.interval * GRACE_INTERVALS)
+            }
+            Phase::Settling => peer.grace,
+        };
+        let is_emptied = peer.holdings.expect(state.versions.map(|versions| versions.own));
+        peer.is_returning |= !was_alive;
+        peer.alive = true;
+        peer.state = Some(state);
+
+        let is_changed = peer.phase() != was_phase
+            || is_restarted
+            || is_emptied
+            || has_other_links
+            || peer.report() != former_report
+            || (!is_ready && peer.is_listed() != was_listed);
+        self.changes += u64::from(!was_alive || is_changed);
+        // A peer that has just started waits for this node.
+        self.is_urgent |= is_restarted
+            || !was_alive
+            || (peer.phase() == Some(Phase::Settling) && was_phase != peer.phase());
+        self.resolve_lists();
     }
 
     pub(crate) fn tick(&mut self, now: Instant) {
@@ -324,7 +425,7 @@ impl Membership {
             .filter(|p| p.alive)
             .filter_map(|p| Some(p.state.as_ref()?.at + self.timing.timeout));
         let graces = self.peers.values().filter_map(|p| p.grace);
-        let settled = (self.phase == Phase::Settling).then_some(self.settled_at);
+        let settled = (self.phase == Phase::Settling).then_some(self.settled_at());
         let earliest = deaths
             .chain(graces)
             .chain(settled)
@@ -347,33 +448,60 @@ impl Membership {
                 (self.next_heartbeat + self.timing.interval).max(now + self.timing.interval / 2);
         }
         self.is_urgent = false;
+        self.last_heartbeat = now;
         self.number += 1;
+
         let chunks = self.list.chunks();
+        let is_lacking = self
+            .peers
+            .values()
+            .any(|peer| peer.lacks_holdings(&self.holdings));
+        let holdings = if is_lacking {
+            self.holdings.chunks()
+        } else {
+            Vec::new()
+        };
         let mut messages = Vec::new();
         for (name, peer) in &self.peers {
             let Some(address) = peer.address else { continue };
+            let versions = Versions {
+                own: self.holdings.version(),
+                known: peer.holdings.complete.version(),
+            };
             let beat = Heartbeat {
                 phase: self.phase,
                 list: self.list.version(),
                 held: peer.list.as_ref().map_or(0, |l| l.version()),
-                macs: self.macs.clone(),
+                macs: [&versions.macs()[..], &self.macs].concat(),
                 receiver: self.health.get(name).copied(),
             };
             messages.push((address, self.message(Body::Heartbeat(beat))));
             // A large list waits for the next regular heartbeat. By then, the peer may have computed the same
             // list itself.
             if peer.lacks(&self.list) && (due || chunks.len() == 1) {
-                // Start with another chunk each time, because it is unknown which ones were lost.
-                let from = usize::try_from(self.number).unwrap_or(0) * CHUNKS_AT_ONCE % chunks.len();
-                let some = chunks
-                    .iter()
-                    .cycle()
-                    .skip(from)
-                    .take(CHUNKS_AT_ONCE.min(chunks.len()));
-                messages.extend(some.map(|p| (address, self.message(Body::Chunk(p.clone())))));
+                messages.extend(
+                    self.some(&chunks)
+                        .map(|c| (address, self.message(Body::Chunk(c)))),
+                );
+            }
+            if peer.lacks_holdings(&self.holdings) {
+                messages.extend(
+                    self.some(&holdings)
+                        .map(|c| (address, self.message(Body::Holdings(c)))),
+                );
             }
         }
         messages
+    }
+
+    /// The chunks for one heartbeat. They start with another one each time, because it is unknown which ones were lost.
+    fn some<T: Clone>(&self, chunks: &[T]) -> impl Iterator<Item = T> {
+        let from = usize::try_from(self.number)
+            .unwrap_or(0)
+            .wrapping_mul(CHUNKS_AT_ONCE)
+            % chunks.len().max(1);
+        let some = chunks.iter().cycle().skip(from);
+        some.take(CHUNKS_AT_ONCE.min(chunks.len())).cloned()
     }
 
     fn message(&self, body: Body) -> Message {
@@ -390,9 +518,20 @@ impl Membership {
         self.is_urgent = true;
     }
 
+    fn settled_at(&self) -> Instant {
+        self.settling_since + self.timing.interval * SETTLING_INTERVALS
+    }
+
     fn end_settling(&mut self, now: Instant) {
-        let all_heard = || self.peers.values().all(|p| p.alive && p.is_listed());
-        if self.phase == Phase::Settling && (now >= self.settled_at || all_heard()) {
+        let is_heard = |peer: &Peer| {
+            let is_recent = peer
+                .state
+                .as_ref()
+                .is_some_and(|state| state.at >= self.settling_since);
+            peer.alive && is_recent && peer.is_listed() && peer.has_current_holdings()
+        };
+        let all_heard = || self.peers.values().all(is_heard);
+        if self.phase == Phase::Settling && (now >= self.settled_at() || all_heard()) {
             self.phase = Phase::Active;
             self.changed();
         }
@@ -416,68 +555,6 @@ impl Membership {
                 self.changes += 1;
             }
         }
-    }
-}
-
-impl Peer {
-    fn phase(&self) -> Option<Phase> {
-        self.state.as_ref().map(|h| h.beat.phase)
-    }
-
-    /// The peer's knowledge of this node.
-    fn report(&self) -> Option<ReceiverHealth> {
-        self.state.as_ref()?.beat.receiver
-    }
-
-    fn is_candidate(&self, address: IpAddr) -> bool {
-        self.alive
-            && (self.phase() == Some(Phase::Active) || self.grace.is_some())
-            && self.list.as_ref().is_some_and(|l| l.contains(address))
-    }
-
-    /// Whether its current list is known.
-    fn is_listed(&self) -> bool {
-        let version = self.state.as_ref().map(|h| h.beat.list);
-        version.is_some() && self.list.as_ref().map(|l| l.version()) == version
-    }
-
-    /// Whether it is up and does not have this list.
-    fn lacks(&self, list: &CandidateList) -> bool {
-        self.alive && self.state.as_ref().is_some_and(|h| h.beat.held != list.version())
-    }
-
-    /// Datagrams may arrive out of order. After downtime, a peer may restart with lower numbers if its clock
-    /// was set back.
-    fn is_newer(&self, new: &PeerState) -> bool {
-        let newer = |old: &PeerState| (new.incarnation, new.number) > (old.incarnation, old.number);
-        !self.alive || self.state.as_ref().is_none_or(newer)
-    }
-
-    /// True if this completes the list.
-    fn add_chunk(&mut self, chunk: CandidateChunk) -> bool {
-        let expected = self.state.as_ref().map(|h| h.beat.list);
-        if expected != Some(chunk.version) || self.is_listed() {
-            return false;
-        }
-        let incoming = match &mut self.incoming {
-            Some(incoming) if (incoming.version, incoming.count) == (chunk.version, chunk.count) => incoming,
-            other => other.insert(Incoming {
-                version: chunk.version,
-                count: chunk.count,
-                chunks: BTreeMap::new(),
-            }),
-        };
-        incoming.chunks.insert(chunk.index, chunk.addresses);
-        if incoming.chunks.len() < usize::from(incoming.count) {
-            return false;
-        }
-        let chunks = self.incoming.take().map(|i| i.chunks).unwrap_or_default();
-        let list = CandidateList::new(chunks.into_values().flatten().collect());
-        let is_valid = list.version() == chunk.version;
-        if is_valid {
-            self.list = Some(Arc::new(list));
-        }
-        is_valid
     }
 }
 

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::*;
+use crate::message::CandidateChunk;
 
 const TIMING: Timing = Timing {
     interval: Duration::from_millis(200),
@@ -53,7 +54,7 @@ fn a_silent_peer_is_dead() {
     assert!(membership.deadline() <= start + ms(700));
     membership.tick(start + ms(700));
     assert_eq!(membership.counts(), (1, 0));
-    assert_eq!(membership.peer_with([2; 6]), None);
+    assert_eq!(membership.host_with([2; 6]), Host::Silent("n2".to_string()));
 }
 
 #[test]

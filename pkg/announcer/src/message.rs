@@ -14,10 +14,13 @@ use ring::hmac;
 use sha2::{Digest, Sha256};
 use svcnet_netlink::packet::Mac;
 
+use crate::holdings::{HoldingsChunk, Rank, Standing};
+
 const MAGIC: &[u8; 4] = b"svca";
 const VERSION: u8 = 1;
 const KIND_BEAT: u8 = 0;
 const KIND_CHUNK: u8 = 1;
+const KIND_HOLDINGS: u8 = 2;
 pub(crate) const TAG_LENGTH: usize = 16;
 /// The minimum MTU of IPv6 without headers, so that datagrams are never fragmented.
 pub(crate) const DATAGRAM_LENGTH_MAX: usize = 1232;
@@ -45,6 +48,8 @@ pub(crate) struct Message {
 pub(crate) enum Body {
     Heartbeat(Heartbeat),
     Chunk(CandidateChunk),
+    /// Earlier releases do not decode it.
+    Holdings(HoldingsChunk),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,6 +165,7 @@ impl Message {
         data.push(match self.body {
             Body::Heartbeat(_) => KIND_BEAT,
             Body::Chunk(_) => KIND_CHUNK,
+            Body::Holdings(_) => KIND_HOLDINGS,
         });
         // Names of nodes are at most 253 bytes long.
         data.push(u8::try_from(self.node.len()).unwrap_or(u8::MAX));
@@ -183,6 +189,17 @@ impl Message {
                 data.extend(chunk.count.to_be_bytes());
                 data.push(u8::try_from(chunk.addresses.len()).unwrap_or(u8::MAX));
                 data.extend(chunk.addresses.iter().flat_map(|a| address_bytes(*a)));
+            }
+            Body::Holdings(chunk) => {
+                data.extend(chunk.version.to_be_bytes());
+                data.extend(chunk.index.to_be_bytes());
+                data.extend(chunk.count.to_be_bytes());
+                data.push(u8::try_from(chunk.entries.len()).unwrap_or(u8::MAX));
+                for (address, rank) in &chunk.entries {
+                    data.extend(address_bytes(*address));
+                    data.push(rank.standing.code());
+                    data.extend(rank.term.to_be_bytes());
+                }
             }
         }
         data.extend(tag(key, &data));
@@ -266,6 +283,7 @@ impl Reader<'_> {
             body: match kind {
                 KIND_BEAT => Body::Heartbeat(self.beat()?),
                 KIND_CHUNK => Body::Chunk(self.chunk()?),
+                KIND_HOLDINGS => Body::Holdings(self.holdings()?),
                 _ => return None,
             },
         })
@@ -306,6 +324,25 @@ impl Reader<'_> {
         })
     }
 
+    fn holdings(&mut self) -> Option<HoldingsChunk> {
+        let version = u32::from_be_bytes(self.bytes()?);
+        let index = u16::from_be_bytes(self.bytes()?);
+        let count = u16::from_be_bytes(self.bytes()?);
+        let mut entries = Vec::new();
+        for _ in 0..self.byte()? {
+            let address = self.address()?;
+            let standing = Standing::from_code(self.byte()?)?;
+            let term = u32::from_be_bytes(self.bytes()?);
+            entries.push((address, Rank { standing, term }));
+        }
+        (index < count).then_some(HoldingsChunk {
+            version,
+            index,
+            count,
+            entries,
+        })
+    }
+
     fn address(&mut self) -> Option<IpAddr> {
         match self.byte()? {
             4 => self.bytes::<4>().map(IpAddr::from),
@@ -315,7 +352,7 @@ impl Reader<'_> {
     }
 }
 
-fn address_bytes(address: IpAddr) -> Vec<u8> {
+pub(crate) fn address_bytes(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => [4].into_iter().chain(v4.octets()).collect(),
         IpAddr::V6(v6) => [6].into_iter().chain(v6.octets()).collect(),

@@ -2,11 +2,11 @@
 //!
 //! An address is probed first, and not claimed while another host answers. Then it is announced immediately and a few
 //! more times, because hosts may miss an announcement. While this node owns the address, it watches for conflicting
-//! claims.
+//! claims. All of this happens on each link separately: a host that answers on one network says nothing about another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use svcnet_api::types::MacAddr;
@@ -23,6 +23,8 @@ const ANNOUNCEMENTS: u8 = 5;
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(1100);
 /// Pause before probing again while a node of the cluster still answers, which will stop soon.
 const RETRY_NODE: Duration = Duration::from_millis(100);
+/// The same while a node without heartbeats answers. Only probes reveal its death.
+const RETRY_SILENT: Duration = Duration::from_millis(500);
 /// The same while another host answers.
 const RETRY_FOREIGN: Duration = Duration::from_secs(3);
 /// A node that answers for longer than this is not just handing over the address.
@@ -31,19 +33,49 @@ const HANDOVER_MAX: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(300);
 /// Minimum time between two defences of an address (RFC 5227, section 2.4 (c)).
 const DEFENCE_INTERVAL: Duration = Duration::from_secs(10);
+/// A node that answers for this long without heartbeats is asked to give the address up.
+const CHALLENGE_AFTER: Duration = Duration::from_secs(2);
+/// How long a node that has given an address up waits before it probes again.
+const YIELD: Duration = Duration::from_secs(1);
+/// Claims of a silent node that are further apart than this are separate disputes.
+const DISPUTE_GAP: Duration = Duration::from_secs(2);
+/// Interval of checks whether a delayed claim may proceed.
+const DELAY_STEP: Duration = Duration::from_millis(10);
+
+/// An address on one link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Slot {
+    pub(crate) address: IpAddr,
+    /// The index of the link.
+    pub(crate) link: u32,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// Probe whether another host has the address.
-    Probe(IpAddr, Links),
+    Probe(Slot),
+    /// Send a probe to one node. It tells that node that the sender hears a majority of the nodes, but not the receiver.
+    Challenge(Slot, Mac),
     /// Start to answer for the address.
-    Claim(IpAddr, Links),
+    Claim(Slot),
     /// Send a gratuitous announcement.
-    Announce(IpAddr, Links),
+    Announce(Slot),
     /// Stop answering for the address.
-    Release(IpAddr),
+    Release(Slot),
     /// Report another host that answers for the address.
-    Report(IpAddr, Conflict),
+    Report(Slot, Conflict),
+    /// Test a link with an ARP probe to this MAC address. Announcers answer probes for the unspecified address.
+    Check(u32, Mac, Ipv4Addr),
+}
+
+/// The sender of a frame.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Host {
+    /// A node whose heartbeats arrive.
+    Live(String),
+    /// A node whose heartbeats have stopped.
+    Silent(String),
+    Foreign,
 }
 
 /// Another host claims an address of this node.
@@ -60,19 +92,24 @@ pub(crate) struct Conflict {
 #[derive(Debug)]
 pub(crate) struct AnnouncedAddresses {
     probe: bool,
-    claims: BTreeMap<IpAddr, Claim>,
+    claims: BTreeMap<Slot, Claim>,
     /// The next step of each claim, by time.
-    due: BTreeSet<(Instant, IpAddr)>,
+    due: BTreeSet<(Instant, Slot)>,
     urgent: Vec<Operation>,
+    /// Whether this node hears a majority of the nodes.
+    has_majority: bool,
+    /// No claim completes before this time.
+    not_before: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Claim {
-    links: Links,
     stage: Stage,
     /// The entry in `AnnouncedAddresses::due`.
     due: Option<Instant>,
     reported: Option<Instant>,
+    /// The first and the last time that a silent node claimed the owned address too.
+    dispute: Option<(Instant, Instant)>,
 }
 
 #[derive(Debug)]
@@ -86,7 +123,16 @@ enum Stage {
 struct Blocked {
     since: Instant,
     mac: Mac,
-    node: Option<String>,
+    host: Host,
+}
+
+impl Host {
+    pub(crate) fn node(&self) -> Option<&str> {
+        match self {
+            Self::Live(node) | Self::Silent(node) => Some(node),
+            Self::Foreign => None,
+        }
+    }
 }
 
 impl AnnouncedAddresses {
@@ -96,90 +142,102 @@ impl AnnouncedAddresses {
             claims: BTreeMap::new(),
             due: BTreeSet::new(),
             urgent: Vec::new(),
+            has_majority: false,
+            not_before: None,
         }
     }
 
     /// Sets the addresses to announce, and their links.
-    pub(crate) fn set_desired(&mut self, now: Instant, desired: &BTreeMap<IpAddr, Links>) {
-        let undesired: Vec<IpAddr> = self
+    pub(crate) fn set_desired(&mut self, now: Instant, desired: &BTreeSet<Slot>) {
+        let undesired: Vec<Slot> = self
             .claims
             .keys()
-            .filter(|a| !desired.contains_key(a))
+            .filter(|s| !desired.contains(s))
             .copied()
             .collect();
-        for address in undesired {
-            self.release(address);
+        for slot in undesired {
+            self.release(slot);
         }
-        for (&address, links) in desired {
-            match self.claims.get(&address) {
-                Some(claim) if claim.links == *links => {}
-                claim => {
-                    // The new links must be probed too.
-                    if claim.is_some() {
-                        self.release(address);
-                    }
-                    self.start(now, address, links.clone());
-                }
+        for &slot in desired {
+            if !self.claims.contains_key(&slot) {
+                self.start(now, slot);
             }
         }
     }
 
-    pub(crate) fn has(&self, address: IpAddr) -> bool {
-        self.claims.contains_key(&address)
+    pub(crate) fn set_majority(&mut self, has_majority: bool) {
+        self.has_majority = has_majority;
     }
 
-    pub(crate) fn owns(&self, address: IpAddr) -> bool {
-        self.links_of(address).is_some()
+    pub(crate) fn delay_claims(&mut self, until: Option<Instant>) {
+        self.not_before = until;
     }
 
-    /// The links on which this node answers for the address.
-    pub(crate) fn links_of(&self, address: IpAddr) -> Option<&Links> {
+    /// Whether this node answers for the address on the link.
+    pub(crate) fn owns(&self, slot: Slot) -> bool {
         self.claims
-            .get(&address)
-            .filter(|c| matches!(c.stage, Stage::Owned { .. }))
-            .map(|c| &c.links)
+            .get(&slot)
+            .is_some_and(|claim| matches!(claim.stage, Stage::Owned { .. }))
     }
 
-    /// The links of an address, or why it is not announced yet.
-    pub(crate) fn status(&self, address: IpAddr) -> Result<&Links, NotAnnounced> {
-        let claim = self.claims.get(&address).ok_or(NotAnnounced::Probing)?;
+    pub(crate) fn is_probing(&self, slot: Slot) -> bool {
+        self.claims
+            .get(&slot)
+            .is_some_and(|claim| matches!(claim.stage, Stage::Probing { .. }))
+    }
+
+    /// Why the address is not announced on the link yet.
+    pub(crate) fn status(&self, slot: Slot) -> Result<(), NotAnnounced> {
+        let claim = self.claims.get(&slot).ok_or(NotAnnounced::Probing)?;
         match &claim.stage {
-            Stage::Owned { .. } => Ok(&claim.links),
+            Stage::Owned { .. } => Ok(()),
             Stage::Probing { blocked: None, .. } => Err(NotAnnounced::Probing),
             Stage::Blocked(b) | Stage::Probing { blocked: Some(b), .. } => Err(NotAnnounced::AddressInUse {
                 mac: b.mac,
-                node: b.node.clone(),
+                node: b.host.node().map(str::to_string),
             }),
         }
     }
 
-    /// Another host claims the address. `node` is set if it is a live node of the cluster.
-    pub(crate) fn conflict(&mut self, now: Instant, address: IpAddr, mac: Mac, node: Option<&str>) {
-        let Some(claim) = self.claims.get_mut(&address) else {
+    /// Another host claims the address.
+    pub(crate) fn conflict(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
+        let Some(claim) = self.claims.get_mut(&slot) else {
             return;
         };
-        let node = node.map(str::to_string);
+        let report = |is_defended| {
+            let node = host.node().map(str::to_string);
+            Operation::Report(
+                slot,
+                Conflict {
+                    mac,
+                    node,
+                    is_defended,
+                },
+            )
+        };
         let next = match &mut claim.stage {
             Stage::Probing { blocked, .. } => {
-                let since = blocked.as_ref().map_or(now, |b| b.since);
-                let retry = if node.is_some() { RETRY_NODE } else { RETRY_FOREIGN };
-                let is_reported = node.is_none() || now >= since + HANDOVER_MAX;
+                let since = blocked
+                    .as_ref()
+                    .filter(|b| b.host == host)
+                    .map_or(now, |b| b.since);
+                let is_reported = host == Host::Foreign || now >= since + HANDOVER_MAX;
                 if is_reported && claim.reported.is_none() {
                     claim.reported = Some(now);
-                    let conflict = Conflict {
-                        mac,
-                        node: node.clone(),
-                        is_defended: false,
-                    };
-                    self.urgent.push(Operation::Report(address, conflict));
+                    self.urgent.push(report(false));
                 }
-                claim.stage = Stage::Blocked(Blocked { since, mac, node });
+                let retry = match host {
+                    Host::Live(_) => RETRY_NODE,
+                    Host::Silent(_) => RETRY_SILENT,
+                    Host::Foreign => RETRY_FOREIGN,
+                };
+                claim.stage = Stage::Blocked(Blocked { since, mac, host });
                 now + retry
             }
             Stage::Blocked(_) => return,
             // The other node has just lost the address, or had won it briefly. Announce again afterwards, to
             // update the caches of hosts.
-            Stage::Owned { left } if node.is_some() => {
+            Stage::Owned { left } if host != Host::Foreign => {
                 *left = ANNOUNCEMENTS;
                 now + GRACE
             }
@@ -189,33 +247,53 @@ impl AnnouncedAddresses {
                 }
                 claim.reported = Some(now);
                 *left = (*left).max(1);
-                let conflict = Conflict {
-                    mac,
-                    node,
-                    is_defended: true,
-                };
-                self.urgent.push(Operation::Report(address, conflict));
+                self.urgent.push(report(true));
                 now
             }
         };
-        self.schedule(address, Some(next));
+        self.schedule(slot, Some(next));
+    }
+
+    /// Notes that a silent node claims an owned address, and returns for how long it has done so.
+    pub(crate) fn dispute(&mut self, now: Instant, slot: Slot) -> Duration {
+        let Some(claim) = self.claims.get_mut(&slot) else {
+            return Duration::ZERO;
+        };
+        let ongoing = claim.dispute.filter(|(_, last)| now < *last + DISPUTE_GAP);
+        let first = ongoing.map_or(now, |(first, _)| first);
+        claim.dispute = Some((first, now));
+        now - first
+    }
+
+    /// Leaves an owned address to another host. Later probes show whether that host answers.
+    pub(crate) fn give_way(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
+        if let Some(claim) = self.claims.get_mut(&slot) {
+            claim.stage = Stage::Blocked(Blocked {
+                since: now,
+                mac,
+                host,
+            });
+            claim.dispute = None;
+            self.urgent.push(Operation::Release(slot));
+            self.schedule(slot, Some(now + YIELD));
+        }
     }
 
     /// Announces all owned addresses again, because the caches of other hosts may be outdated.
     pub(crate) fn announce_again(&mut self, now: Instant) {
-        let owned: Vec<IpAddr> = self
+        let owned: Vec<Slot> = self
             .claims
             .iter_mut()
-            .filter_map(|(address, claim)| match &mut claim.stage {
+            .filter_map(|(slot, claim)| match &mut claim.stage {
                 Stage::Owned { left } => {
                     *left = ANNOUNCEMENTS;
-                    Some(*address)
+                    Some(*slot)
                 }
                 _ => None,
             })
             .collect();
-        for address in owned {
-            self.schedule(address, Some(now));
+        for slot in owned {
+            self.schedule(slot, Some(now));
         }
     }
 
@@ -228,21 +306,24 @@ impl AnnouncedAddresses {
         let mut operations = std::mem::take(&mut self.urgent);
         while operations.len() < limit {
             match self.due.first() {
-                Some(&(at, address)) if at <= now => self.step(now, address, &mut operations),
+                Some(&(at, slot)) if at <= now => self.step(now, slot, &mut operations),
                 _ => break,
             }
         }
         operations
     }
 
-    fn step(&mut self, now: Instant, address: IpAddr, operations: &mut Vec<Operation>) {
-        let Some(claim) = self.claims.get_mut(&address) else {
-            self.schedule(address, None);
+    fn step(&mut self, now: Instant, slot: Slot, operations: &mut Vec<Operation>) {
+        let Some(claim) = self.claims.get_mut(&slot) else {
+            self.schedule(slot, None);
             return;
         };
-        let links = claim.links.clone();
         let next = match &mut claim.stage {
             Stage::Blocked(blocked) => {
+                let is_silent = matches!(blocked.host, Host::Silent(_));
+                if is_silent && self.has_majority && now >= blocked.since + CHALLENGE_AFTER {
+                    operations.push(Operation::Challenge(slot, blocked.mac));
+                }
                 let blocked = Some(blocked.clone());
                 claim.stage = Stage::Probing {
                     left: PROBES,
@@ -250,70 +331,81 @@ impl AnnouncedAddresses {
                 };
                 Some(now)
             }
+            Stage::Probing { left: 0, .. } if self.not_before.is_some_and(|at| now < at) => {
+                Some(now + DELAY_STEP)
+            }
             Stage::Probing { left: 0, .. } => {
                 claim.stage = Stage::Owned { left: ANNOUNCEMENTS };
                 claim.reported = None;
-                operations.push(Operation::Claim(address, links));
+                operations.push(Operation::Claim(slot));
                 Some(now)
             }
             Stage::Probing { left, .. } => {
                 *left -= 1;
-                operations.push(Operation::Probe(address, links));
+                operations.push(Operation::Probe(slot));
                 Some(now + PROBE_WAIT)
             }
             Stage::Owned { left } => {
                 *left = left.saturating_sub(1);
                 let more = *left > 0;
-                operations.push(Operation::Announce(address, links));
+                operations.push(Operation::Announce(slot));
                 more.then(|| now + ANNOUNCEMENT_INTERVAL)
             }
         };
-        self.schedule(address, next);
+        self.schedule(slot, next);
     }
 
-    fn start(&mut self, now: Instant, address: IpAddr, links: Links) {
+    fn start(&mut self, now: Instant, slot: Slot) {
         let left = if self.probe { PROBES } else { 0 };
         let claim = Claim {
-            links,
             stage: Stage::Probing { left, blocked: None },
             due: None,
             reported: None,
+            dispute: None,
         };
-        self.claims.insert(address, claim);
-        self.schedule(address, Some(now));
+        self.claims.insert(slot, claim);
+        self.schedule(slot, Some(now));
     }
 
-    fn release(&mut self, address: IpAddr) {
-        self.schedule(address, None);
-        if let Some(claim) = self.claims.remove(&address)
+    fn release(&mut self, slot: Slot) {
+        self.schedule(slot, None);
+        if let Some(claim) = self.claims.remove(&slot)
             && matches!(claim.stage, Stage::Owned { .. })
         {
-            self.urgent.push(Operation::Release(address));
+            self.urgent.push(Operation::Release(slot));
         }
     }
 
-    fn schedule(&mut self, address: IpAddr, at: Option<Instant>) {
-        match self.claims.get_mut(&address) {
+    fn schedule(&mut self, slot: Slot, at: Option<Instant>) {
+        match self.claims.get_mut(&slot) {
             Some(claim) => {
                 if let Some(before) = claim.due.take() {
-                    self.due.remove(&(before, address));
+                    self.due.remove(&(before, slot));
                 }
                 claim.due = at;
-                self.due.extend(at.map(|at| (at, address)));
+                self.due.extend(at.map(|at| (at, slot)));
             }
-            None => self.due.retain(|(_, a)| *a != address),
+            None => self.due.retain(|(_, s)| *s != slot),
         }
+    }
+}
+
+impl fmt::Display for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on link {}", self.address, self.link)
     }
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Probe(address, links) => write!(f, "probe {address} on {links}"),
-            Self::Claim(address, links) => write!(f, "claim {address} on {links}"),
-            Self::Announce(address, links) => write!(f, "announce {address} on {links}"),
-            Self::Release(address) => write!(f, "release {address}"),
-            Self::Report(address, conflict) => write!(f, "report {address} {conflict}"),
+            Self::Probe(slot) => write!(f, "probe {slot}"),
+            Self::Challenge(slot, mac) => write!(f, "challenge {} for {slot}", MacAddr::new(*mac)),
+            Self::Claim(slot) => write!(f, "claim {slot}"),
+            Self::Announce(slot) => write!(f, "announce {slot}"),
+            Self::Release(slot) => write!(f, "release {slot}"),
+            Self::Report(slot, conflict) => write!(f, "report {slot} {conflict}"),
+            Self::Check(link, mac, _) => write!(f, "check link {link} with {}", MacAddr::new(*mac)),
         }
     }
 }

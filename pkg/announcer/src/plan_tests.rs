@@ -1,11 +1,16 @@
 use super::*;
 
-fn address() -> IpAddr {
-    "172.30.0.240".parse().unwrap()
+fn slot() -> Slot {
+    let address = "172.30.0.240".parse().unwrap();
+    Slot { address, link: 2 }
 }
 
-fn desired() -> BTreeMap<IpAddr, Links> {
-    BTreeMap::from([(address(), Links::All)])
+fn desired() -> BTreeSet<Slot> {
+    BTreeSet::from([slot()])
+}
+
+fn n2() -> Host {
+    Host::Live("n2".to_string())
 }
 
 const FOREIGN: Mac = [6, 0, 0, 0, 0, 6];
@@ -31,22 +36,22 @@ fn an_address_is_probed_claimed_and_announced() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
     announced.set_desired(start, &desired());
-    assert_eq!(announced.status(address()), Err(NotAnnounced::Probing));
+    assert_eq!(announced.status(slot()), Err(NotAnnounced::Probing));
     let text = run(&mut announced, start, Duration::from_secs(10));
     assert_eq!(
         text,
         [
-            "0 probe 172.30.0.240 on all links",
-            "40 probe 172.30.0.240 on all links",
-            "80 claim 172.30.0.240 on all links",
-            "80 announce 172.30.0.240 on all links",
-            "1180 announce 172.30.0.240 on all links",
-            "2280 announce 172.30.0.240 on all links",
-            "3380 announce 172.30.0.240 on all links",
-            "4480 announce 172.30.0.240 on all links",
+            "0 probe 172.30.0.240 on link 2",
+            "40 probe 172.30.0.240 on link 2",
+            "80 claim 172.30.0.240 on link 2",
+            "80 announce 172.30.0.240 on link 2",
+            "1180 announce 172.30.0.240 on link 2",
+            "2280 announce 172.30.0.240 on link 2",
+            "3380 announce 172.30.0.240 on link 2",
+            "4480 announce 172.30.0.240 on link 2",
         ]
     );
-    assert!(announced.owns(address()));
+    assert!(announced.owns(slot()));
     assert_eq!(announced.deadline(), None);
 }
 
@@ -65,18 +70,18 @@ fn an_address_that_is_no_longer_desired_is_released_at_once() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
     announced.set_desired(start, &desired());
-    announced.set_desired(start, &BTreeMap::new());
+    announced.set_desired(start, &BTreeSet::new());
     assert!(
         run(&mut announced, start, Duration::from_secs(1)).is_empty(),
         "it was not claimed yet"
     );
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(1));
-    announced.set_desired(start, &BTreeMap::new());
-    assert!(!announced.owns(address()));
+    announced.set_desired(start, &BTreeSet::new());
+    assert!(!announced.owns(slot()));
     assert_eq!(
         run(&mut announced, start, Duration::from_secs(9)),
-        ["0 release 172.30.0.240"]
+        ["0 release 172.30.0.240 on link 2"]
     );
 }
 
@@ -86,17 +91,16 @@ fn other_links_are_probed_before_an_address_moves_there() {
     let start = Instant::now();
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(9));
-    let other = Links::Named(BTreeSet::from(["eth1".to_string()]));
-    announced.set_desired(start, &BTreeMap::from([(address(), other)]));
+    announced.set_desired(start, &BTreeSet::from([Slot { link: 3, ..slot() }]));
     let text = run(&mut announced, start, Duration::from_millis(100));
     assert_eq!(
         text,
         [
-            "0 release 172.30.0.240",
-            "0 probe 172.30.0.240 on eth1",
-            "40 probe 172.30.0.240 on eth1",
-            "80 claim 172.30.0.240 on eth1",
-            "80 announce 172.30.0.240 on eth1",
+            "0 release 172.30.0.240 on link 2",
+            "0 probe 172.30.0.240 on link 3",
+            "40 probe 172.30.0.240 on link 3",
+            "80 claim 172.30.0.240 on link 3",
+            "80 announce 172.30.0.240 on link 3",
         ]
     );
 }
@@ -107,10 +111,10 @@ fn a_node_may_answer_for_a_moment_without_a_report() {
     let start = Instant::now();
     announced.set_desired(start, &desired());
     announced.operations(start, 9);
-    announced.conflict(start, address(), [2; 6], Some("n2"));
+    announced.conflict(start, slot(), [2; 6], n2());
     let text = run(&mut announced, start, Duration::from_millis(250));
-    assert_eq!(text[0], "100 probe 172.30.0.240 on all links");
-    assert_eq!(text[2], "180 claim 172.30.0.240 on all links");
+    assert_eq!(text[0], "100 probe 172.30.0.240 on link 2");
+    assert_eq!(text[2], "180 claim 172.30.0.240 on link 2");
 }
 
 #[test]
@@ -128,11 +132,11 @@ fn a_node_that_keeps_answering_is_reported() {
                 .filter(|o| matches!(o, Operation::Report(..)))
                 .map(|o| o.to_string()),
         );
-        announced.conflict(now, address(), [2; 6], Some("n2"));
+        announced.conflict(now, slot(), [2; 6], n2());
     }
     assert_eq!(
         reports,
-        ["report 172.30.0.240 answered by node n2 (02:02:02:02:02:02), not claimed"]
+        ["report 172.30.0.240 on link 2 answered by node n2 (02:02:02:02:02:02), not claimed"]
     );
 }
 
@@ -143,16 +147,16 @@ fn an_owner_defends_its_address_at_intervals() {
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(9));
     let now = start + Duration::from_secs(20);
-    announced.conflict(now, address(), FOREIGN, None);
+    announced.conflict(now, slot(), FOREIGN, Host::Foreign);
     let text = run(&mut announced, now, Duration::from_secs(1));
     assert_eq!(
         text,
         [
-            "0 report 172.30.0.240 answered by 06:00:00:00:00:06, defended",
-            "0 announce 172.30.0.240 on all links",
+            "0 report 172.30.0.240 on link 2 answered by 06:00:00:00:00:06, defended",
+            "0 announce 172.30.0.240 on link 2",
         ]
     );
-    announced.conflict(now + Duration::from_secs(9), address(), FOREIGN, None);
+    announced.conflict(now + Duration::from_secs(9), slot(), FOREIGN, Host::Foreign);
     assert!(
         run(
             &mut announced,
@@ -167,8 +171,11 @@ fn an_owner_defends_its_address_at_intervals() {
 fn many_addresses_are_claimed_in_batches() {
     let mut announced = AnnouncedAddresses::new(true);
     let start = Instant::now();
-    let many: BTreeMap<IpAddr, Links> = (0..1000u32)
-        .map(|i| (IpAddr::V4((0x0a00_0000 + i).into()), Links::All))
+    let many: BTreeSet<Slot> = (0..1000u32)
+        .map(|i| Slot {
+            address: IpAddr::V4((0x0a00_0000 + i).into()),
+            link: 2,
+        })
         .collect();
     announced.set_desired(start, &many);
     let mut batches = 0;
@@ -181,7 +188,7 @@ fn many_addresses_are_claimed_in_batches() {
         run(&mut announced, start, Duration::from_secs(20)).len(),
         1000 * 7
     );
-    announced.set_desired(start, &BTreeMap::new());
+    announced.set_desired(start, &BTreeSet::new());
     assert_eq!(
         announced.operations(start, 256).len(),
         1000,

@@ -19,12 +19,12 @@ const SIGNATURE_MACS: usize = 3;
 pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
     match &mut message.body {
         Body::Heartbeat(beat) => beat.macs.truncate(MACS_MAX - SIGNATURE_MACS - HEALTH_MACS),
-        Body::Chunk(_) => (message.incarnation, message.number) = (0, 0),
+        Body::Chunk(_) | Body::Holdings(_) => (message.incarnation, message.number) = (0, 0),
     }
     let signature = tag(key, &message.encode(&[]));
     match &mut message.body {
         Body::Heartbeat(beat) => beat.macs.extend(macs(signature)),
-        Body::Chunk(_) => (message.incarnation, message.number) = numbers(signature),
+        Body::Chunk(_) | Body::Holdings(_) => (message.incarnation, message.number) = numbers(signature),
     }
     message
 }
@@ -41,7 +41,7 @@ pub(crate) fn verify(mut message: Message, keys: &[Vec<u8>]) -> (Message, bool) 
             let bytes: Vec<u8> = macs.into_iter().flatten().skip(MARK.len()).collect();
             bytes
         }
-        Body::Chunk(_) => {
+        Body::Chunk(_) | Body::Holdings(_) => {
             let numbers = [message.incarnation, message.number];
             (message.incarnation, message.number) = (0, 0);
             numbers.iter().flat_map(|number| number.to_be_bytes()).collect()

@@ -29,8 +29,15 @@ fn a_node_without_a_pod_network_leaves_its_addresses_to_others_until_it_has_reco
     segment.report(1, None, 0..3);
     segment.run(Duration::from_secs(14));
     assert_eq!(segment.all_owners(&all), during);
+    assert_eq!(segment.status(1, all[lost]), Err(NotAnnounced::NodeNotReady));
+    // Then it is a candidate again, but the holders keep their addresses.
     segment.run(Duration::from_secs(2));
-    assert_eq!(segment.all_owners(&all), before);
+    let status = segment.status(1, all[lost]);
+    assert!(
+        matches!(status, Err(NotAnnounced::LostElection { .. })),
+        "{status:?}"
+    );
+    assert_eq!(segment.all_owners(&all), during);
 }
 
 #[test]
@@ -88,6 +95,7 @@ fn a_node_that_has_lost_the_api_learns_from_its_peers_that_it_counts_as_down() {
     assert!(!segment.all_owners(&all).contains(&1));
     // Now the others lose the API, and do not know that it is ready again.
     segment.report(1, None, [1]);
+    segment.configure(|address| address.scores = [(name(1).into(), 1)].into());
     segment.run(Duration::from_secs(16));
     assert!(segment.all_owners(&all).contains(&1));
 }
@@ -144,4 +152,60 @@ fn a_deaf_node_that_is_not_ready_does_not_keep_the_others_from_claiming() {
     assert!(!segment.all_owners(&all).contains(&1));
     segment.run(Duration::from_secs(60));
     assert!(!segment.all_owners(&all).contains(&1));
+}
+
+#[test]
+fn a_node_whose_ingress_is_not_ready_takes_only_other_addresses() {
+    let all = addresses(2);
+    let mut segment = Segment::new(3, &all);
+    for host in &mut segment.hosts {
+        for (address, desired) in &mut host.core.desired.addresses {
+            desired.is_ingress = *address == all[0];
+        }
+    }
+    segment.configure(|address| address.scores = [(name(1).into(), 100)].into());
+    let without_ingress = Roles {
+        ingress: Fitness::Unfit,
+        ..Roles::default()
+    };
+    segment.hosts[1].core.set_roles(Roles::STARTING);
+    segment.run_in_steps(1000, &all);
+    assert!(!segment.all_owners(&all).contains(&1));
+
+    segment.hosts[1].core.set_roles(without_ingress);
+    segment.run_in_steps(1000, &all);
+    assert_ne!(segment.owner(all[0]), 1);
+    assert_eq!(segment.owner(all[1]), 1);
+    assert_eq!(segment.status(1, all[0]), Err(NotAnnounced::NodeNotReady));
+
+    segment.kill(0);
+    segment.kill(2);
+    segment.run(Duration::from_secs(30));
+    assert!(segment.owners(all[0]).is_empty());
+    segment.hosts[1].core.set_roles(Roles::default());
+    segment.run(Duration::from_secs(1));
+    assert_eq!(segment.all_owners(&all), [1, 1]);
+}
+
+#[test]
+fn a_node_with_a_failing_role_keeps_its_addresses_and_takes_others_only_as_a_last_resort() {
+    let all = addresses(20);
+    let mut segment = Segment::new(3, &all);
+    segment.run(Duration::from_secs(2));
+    let before = segment.all_owners(&all);
+    for host in &mut segment.hosts[..2] {
+        host.core.set_roles(Roles {
+            proxy: Fitness::LastResort,
+            ..Roles::default()
+        });
+    }
+    segment.run_in_steps(500, &all);
+    assert_eq!(segment.all_owners(&all), before);
+
+    segment.kill(2);
+    segment.run_in_steps(3000, &all);
+    assert!(!segment.all_owners(&all).contains(&2));
+    segment.restart(2, &all);
+    segment.run_in_steps(1000, &all);
+    assert_eq!(segment.all_owners(&all), before);
 }

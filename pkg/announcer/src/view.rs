@@ -15,6 +15,14 @@ use svcnet_api::types::{Family, ObjectKey};
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, LABEL_EXCLUDE_LB};
 use svcnet_runtime::{Change, Index, Update};
 
+/// The labels by which a Service selects the Pods that represent the ingress.
+const INGRESS_LABELS: [(&str, &str); 2] = [
+    ("app.kubernetes.io/name", "ingress-nginx"),
+    ("app.kubernetes.io/component", "controller"),
+];
+/// The label of a Gateway's Service (GEP-1762).
+const LABEL_GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
+
 pub(crate) enum Event {
     Service(Change<core::Service>),
     Slice(Change<EndpointSlice>),
@@ -46,6 +54,8 @@ pub(crate) struct Service {
     pub(crate) addresses: Vec<IpAddr>,
     /// `externalTrafficPolicy: Local`.
     pub(crate) local: bool,
+    /// Whether its endpoints are the ingress of the nodes.
+    pub(crate) is_ingress: bool,
     pub(crate) class: Option<Box<str>>,
     pub(crate) labels: Labels,
     pub(crate) uid: Box<str>,
@@ -89,6 +99,8 @@ struct Slice {
     is_ipv6: bool,
     /// Whether an endpoint is on this node.
     is_local: bool,
+    /// Whether an endpoint is not.
+    is_remote: bool,
 }
 
 /// Where a Service has usable endpoints of one address family.
@@ -96,6 +108,7 @@ struct Slice {
 pub(crate) struct ServingEndpoints {
     pub(crate) anywhere: bool,
     pub(crate) here: bool,
+    pub(crate) elsewhere: bool,
 }
 
 impl View {
@@ -177,6 +190,7 @@ impl View {
             if let Some(reach) = reach.get_mut(&(key.namespace.as_str(), &*slice.service, slice.is_ipv6)) {
                 reach.anywhere = true;
                 reach.here |= slice.is_local;
+                reach.elsewhere |= slice.is_remote;
             }
         }
         reach
@@ -190,10 +204,25 @@ impl Service {
         (!addresses.is_empty()).then(|| Self {
             addresses,
             local: service::is_external_local(service),
+            is_ingress: is_ingress(service),
             class: service::load_balancer_class(service).map(Into::into),
             labels: service.metadata.labels.clone().unwrap_or_default(),
             uid: service.metadata.uid.as_deref().unwrap_or_default().into(),
         })
+    }
+}
+
+/// The Service of a Gateway has no selector, unless it belongs to another implementation.
+fn is_ingress(service: &core::Service) -> bool {
+    match service::selector(service) {
+        Some(selector) => {
+            let selects = |(label, value): &(&str, &str)| selector.get(*label).is_some_and(|v| v == value);
+            INGRESS_LABELS.iter().all(selects)
+        }
+        None => {
+            let labels = service.metadata.labels.as_ref();
+            labels.is_some_and(|labels| labels.contains_key(LABEL_GATEWAY))
+        }
     }
 }
 
@@ -261,6 +290,7 @@ impl Slice {
             service: service.into(),
             is_ipv6,
             is_local: is_local.contains(&true),
+            is_remote: is_local.contains(&false),
         })
     }
 }

@@ -69,7 +69,8 @@ fn endpoints_count_by_family_and_node() {
         reach(&view, v4()),
         ServingEndpoints {
             anywhere: true,
-            here: false
+            here: false,
+            elsewhere: true
         }
     );
     assert_eq!(reach(&view, v6()), ServingEndpoints::default());
@@ -79,7 +80,9 @@ fn endpoints_count_by_family_and_node() {
         std::slice::from_ref(&here)
     )))));
     assert!(reach(&view, v4()).here);
-    let more = [here, there];
+    let both = [here.clone(), there.clone()];
+    assert!(view.observe(Event::Slice(Change::Apply(slice("web-b", "IPv4", &both)))));
+    let more = [here, there.clone(), there];
     assert!(
         !view.observe(Event::Slice(Change::Apply(slice("web-b", "IPv4", &more)))),
         "nothing relevant"
@@ -111,6 +114,7 @@ fn an_endpoint_counts_if_it_is_ready_or_serving() {
         view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[endpoint]))));
         let expected = ServingEndpoints {
             anywhere: counts,
+            elsewhere: false,
             here: counts,
         };
         assert_eq!(reach(&view, v4()), expected, "{conditions}");

@@ -260,8 +260,16 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
             .iter()
             .flat_map(|dir| wireguard::control_sockets(dir)),
     );
+    let holdings = record
+        .run_dirs
+        .iter()
+        .map(|dir| svcnet_announcer::holdings_file(dir));
     let ingress = record.run_dirs.iter().flat_map(|dir| svcnet_ingress::files(dir));
-    let left: Vec<PathBuf> = sockets.filter(|socket| socket.exists()).chain(ingress).collect();
+    let left: Vec<PathBuf> = sockets
+        .chain(holdings)
+        .filter(|file| file.exists())
+        .chain(ingress)
+        .collect();
     let written = records.iter().map(|record| record.path().to_path_buf());
     let in_run_dirs: Vec<PathBuf> = written.chain(left.iter().cloned()).collect();
     // Any pair of former directories may have been in use together.

@@ -1,11 +1,13 @@
 //! The announcer: its flags, and the announcer alone as a command.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::time::Duration;
 use std::{fmt, fs};
 
 use clap::Args;
 use svcnet_announcer::{Announcer, Config, LinkPattern};
-use svcnet_api::types::NodeIps;
+use svcnet_api::types::{GoDuration, NodeIps};
 use svcnet_runtime::Context;
 use svcnet_runtime::servers::MovedNodes;
 use tokio::sync::watch;
@@ -18,6 +20,8 @@ use crate::settings::{GivenSettings, Problems};
 const OPS_PORT: u16 = 7472;
 /// Shorter keys can be guessed.
 const KEY_BYTES_MIN: usize = 16;
+/// Heartbeats are 200 ms apart on all nodes, and one may be lost.
+const FAILURE_TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Announcer")]
@@ -34,6 +38,9 @@ pub(crate) struct AnnouncerFlags {
     /// [default: the key that a svcnet server hands out; none under another Kubernetes]
     #[arg(long, value_name = "FILE", value_parser = read_key)]
     announcer_key_file: Option<Key>,
+    /// Take over the LoadBalancer addresses of a node after this time without its heartbeats, from 500ms to 1m
+    #[arg(long, value_name = "TIME", default_value = "700ms", value_parser = failure_timeout)]
+    announcer_failure_timeout: Duration,
 }
 
 #[derive(Clone)]
@@ -43,6 +50,14 @@ impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(…)")
     }
+}
+
+fn failure_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = GoDuration::with_days(text.trim())
+        .ok()
+        .and_then(GoDuration::positive);
+    let timeout = timeout.filter(|timeout| FAILURE_TIMEOUT.contains(timeout));
+    timeout.ok_or_else(|| "must be a duration from 500ms to 1m, such as 700ms or 3s".to_string())
 }
 
 fn read_key(path: &str) -> Result<Key, String> {
@@ -65,6 +80,7 @@ pub(super) fn start(
 ) -> anyhow::Result<watch::Receiver<MovedNodes>> {
     let config = Config {
         node_ips: node_ips.into_iter().flat_map(NodeIps::iter).collect(),
+        timeout: flags.announcer_failure_timeout,
         interfaces: flags.announce_on.clone(),
         load_balancer_class: flags.load_balancer_class.clone(),
         key: flags
@@ -98,4 +114,18 @@ pub(crate) fn run(args: &AnnouncerArgs, given: &GivenSettings) -> anyhow::Result
         .run(OPS_PORT, Problems::new(given), |process, ctx| {
             start(process, ctx, &args.announcer, node_ips).map(drop)
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failure_timeout_has_limits() {
+        assert_eq!(failure_timeout("700ms"), Ok(svcnet_announcer::DEFAULT_TIMEOUT));
+        assert_eq!(failure_timeout("1.5s"), Ok(Duration::from_millis(1500)));
+        for wrong in ["", "3", "0", "-1s", "499ms", "61s"] {
+            assert!(failure_timeout(wrong).is_err(), "{wrong}");
+        }
+    }
 }

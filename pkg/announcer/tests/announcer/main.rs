@@ -7,10 +7,10 @@
 )]
 
 mod api;
+mod holders;
 mod node;
 mod segment;
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -42,10 +42,6 @@ fn exactly_one_node_answers_for_each_address_and_says_so() {
     let segment = Segment::new(3, &all);
     let _nodes = [segment.start(1), segment.start(2), segment.start(3)];
     let owners = segment.owners(&all, &[1, 2, 3]);
-    assert!(
-        owners.iter().collect::<BTreeSet<_>>().len() > 1,
-        "all on one node: {owners:?}"
-    );
 
     // The same with a real client.
     let arping = segment.run("client", &["arping", "-c", "3", "-i", "eth0", "172.30.0.200"]);
@@ -116,12 +112,10 @@ fn a_killed_owner_is_replaced_and_clients_learn_of_it_without_asking() {
         .collect();
     assert_eq!(operations, [Operation::Request, Operation::Reply]);
 
-    // The node comes back and gets its address back.
+    // The node comes back and takes nothing.
     let _again = segment.start(owner);
-    wait(
-        || (segment.owners(&all, &[1, 2, 3])[0] == owner).then_some(()),
-        || format!("n{owner} to own {} again", all[0]),
-    );
+    segment.await_heartbeats(owner);
+    assert_eq!(segment.owners(&all, &[1, 2, 3]), [next]);
 }
 
 #[test]
@@ -208,11 +202,8 @@ fn a_node_that_stops_hands_its_addresses_over() {
     let all = service_addresses(6);
     let segment = Segment::new(2, &all);
     let first = segment.start(1);
+    segment.owners(&all, &[1]);
     let _second = segment.start(2);
-    wait(
-        || segment.owners(&all, &[1, 2]).contains(&1).then_some(()),
-        || "n1 to own an address".to_string(),
-    );
     first.stop();
     assert!(segment.owners(&all, &[2]).iter().all(|n| *n == 2));
 }
@@ -220,27 +211,22 @@ fn a_node_that_stops_hands_its_addresses_over() {
 #[test]
 fn a_cut_node_is_replaced_and_takes_part_again_when_healed() {
     let all = service_addresses(6);
-    let segment = Segment::new(3, &all);
-    let _nodes = [1, 2, 3].map(|n| segment.start(n));
-    let before = wait(
-        || Some(segment.owners(&all, &[1, 2, 3])).filter(|o| o.contains(&1)),
-        || "n1 to own an address".to_string(),
-    );
+    let segment = Segment::new(2, &all);
+    let _first = segment.start(1);
+    segment.owners(&all, &[1]);
+    let _second = segment.start(2);
     segment.plug("n1", false);
-    segment.owners(&all, &[2, 3]);
+    segment.owners(&all, &[2]);
     segment.plug("n1", true);
-    wait(
-        || (segment.owners(&all, &[1, 2, 3]) == before).then_some(()),
-        || format!("the owners to be {before:?} again"),
-    );
+    segment.await_heartbeats(1);
+    segment.owners(&all, &[2]);
+
     // The nodes do not notice a failed switch between them.
-    segment.bridge("n1", false);
-    segment.owners(&all, &[2, 3]);
-    segment.bridge("n1", true);
-    wait(
-        || (segment.owners(&all, &[1, 2, 3]) == before).then_some(()),
-        || format!("the owners to be {before:?} once more"),
-    );
+    segment.bridge("n2", false);
+    segment.owners(&all, &[1]);
+    segment.bridge("n2", true);
+    segment.await_heartbeats(2);
+    segment.owners(&all, &[1, 2]);
 }
 
 #[test]
@@ -319,19 +305,13 @@ fn failover_and_restart_work_without_the_api() {
     let all = service_addresses(4);
     let segment = Segment::new(2, &all);
     let first = segment.start(1);
+    segment.owners(&all, &[1]);
     let second = segment.start(2);
-    wait(
-        || Some(segment.owners(&all, &[1, 2])).filter(|o| o.contains(&1) && o.contains(&2)),
-        || "both to own addresses".to_string(),
-    );
+    segment.await_heartbeats(2);
     segment.unpublish();
     first.kill();
     segment.owners(&all, &[2]);
     let _first = segment.start(1);
-    wait(
-        || segment.owners(&all, &[1, 2]).contains(&1).then_some(()),
-        || "n1 to own an address again".to_string(),
-    );
     drop(second);
     segment.owners(&all, &[1]);
 }

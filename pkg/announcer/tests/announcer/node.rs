@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -31,10 +32,11 @@ impl Node {
         address: IpAddr,
         objects: &Path,
         directory: &Path,
+        timeout: Duration,
     ) -> Self {
         let setup = json!({
             "name": name, "address": address, "objects": objects, "events": events(directory, name),
-            "data": directory.join(name),
+            "data": directory.join(name), "timeout": timeout,
         });
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
@@ -53,9 +55,12 @@ impl Node {
 
     /// Terminates it gracefully, and waits for the end.
     pub(crate) fn stop(mut self) {
-        let pid = Pid::from_raw(i32::try_from(self.child.id()).unwrap());
-        kill(pid, Signal::SIGTERM).unwrap();
+        self.signal(Signal::SIGTERM);
         assert!(self.child.wait().unwrap().success());
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(i32::try_from(self.child.id()).unwrap()), signal).unwrap();
     }
 
     fn end(&mut self) {
@@ -102,6 +107,7 @@ pub(crate) fn main() {
         };
         let config = Config {
             node_ips: vec![text("address").parse().unwrap()],
+            timeout: serde_json::from_value(setup["timeout"].clone()).unwrap(),
             ..Config::default()
         };
         let announcer = Announcer::new(config, &context).unwrap();

@@ -28,6 +28,8 @@ pub(crate) struct Segment {
     lan: OwnedNetNs,
     members: Vec<(String, OwnedNetNs)>,
     pub(crate) objects: Value,
+    /// The failure timeout of nodes that start later.
+    pub(crate) timeout: Duration,
     directory: TempDir,
 }
 
@@ -53,6 +55,7 @@ impl Segment {
             lan,
             members: Vec::new(),
             objects: objects(nodes, addresses),
+            timeout: svcnet_announcer::DEFAULT_TIMEOUT,
             directory,
         };
         for node in 1..=nodes {
@@ -118,6 +121,7 @@ impl Segment {
             own,
             &self.objects_file(),
             self.directory.path(),
+            self.timeout,
         )
     }
 
@@ -139,6 +143,42 @@ impl Segment {
             ..Change::default()
         };
         lan.change_link(port, &change).unwrap();
+    }
+
+    /// Connects two members with a cable of their own, at `eth1`.
+    pub(crate) fn connect(&self, first: &str, second: &str) {
+        let end = |netns| VethEnd {
+            name: "eth1",
+            mac: None,
+            master: None,
+            netns,
+        };
+        let mut rtnl = Rtnl::open_in(self.netns(first)).unwrap();
+        rtnl.add_veth(end(None), end(Some(self.netns(second))), None)
+            .unwrap();
+        for name in [first, second] {
+            assert!(
+                self.run(name, &["ip", "link", "set", "eth1", "up"])
+                    .status
+                    .success()
+            );
+        }
+    }
+
+    /// Waits until the node has received enough further heartbeats to take part in elections, and to claim what it wins.
+    pub(crate) fn await_heartbeats(&self, node: u8) {
+        const HEARTBEATS: u64 = 15;
+        let received = || {
+            let read = || std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap();
+            let text = self.netns(&format!("n{node}")).run(read).unwrap();
+            let counters = text.lines().rfind(|line| line.starts_with("Udp:")).unwrap();
+            counters.split(' ').nth(1).unwrap().parse::<u64>().unwrap()
+        };
+        let before = received();
+        wait(
+            || (received() >= before + HEARTBEATS).then_some(()),
+            || format!("n{node} to receive heartbeats"),
+        );
     }
 
     /// The Events that a node has written.

@@ -214,6 +214,16 @@ impl Rule {
             .cmp(CmpOp::Eq, &port.to_be_bytes())
     }
 
+    /// `tcp flags ! syn`: a segment that does not open a connection.
+    pub fn tcp_without_syn(self) -> Self {
+        const FLAGS_OFFSET: u32 = 13;
+        const SYN: u8 = 0x02;
+        self.l4proto(TCP)
+            .payload(header::TRANSPORT, FLAGS_OFFSET, 1, REG)
+            .mask(&[SYN])
+            .cmp(CmpOp::Eq, &[0])
+    }
+
     /// `icmp type echo-request` or `icmpv6 type echo-request`
     pub fn echo_request(self, family: Family) -> Self {
         match family {

@@ -1,0 +1,144 @@
+//! Reacts to the ARP and neighbour discovery frames of other hosts.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::{Duration, Instant};
+
+use svcnet_netlink::packet::Mac;
+
+use super::Core;
+use crate::plan::{Host, Slot};
+
+/// How long two nodes without each other's heartbeats both announce an address before the first one gives way. Normally
+/// heartbeats return within this time, and the election decides.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// A frame of another host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Heard {
+    pub(crate) mac: Mac,
+    pub(crate) said: Said,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Said {
+    /// The sender has this address.
+    Claim(IpAddr),
+    /// The same, in reply to an ARP probe of this node.
+    ProbeReply(IpAddr),
+    /// A request for an address, with the sender's own address in the case of ARP.
+    Request(IpAddr, Option<Ipv4Addr>),
+    /// A request without a sender address: the sender wants to claim the address.
+    Probe(IpAddr),
+    /// A probe that was sent to this node only.
+    Challenge(IpAddr),
+    /// A peer tests its link.
+    Check,
+}
+
+impl Core {
+    /// Processes a frame from the link with this index, and returns whether to answer it.
+    pub(crate) fn hear(&mut self, now: Instant, link: u32, Heard { mac, said }: Heard) -> bool {
+        self.detect_stall(now);
+        // Several links of this node may be on one network.
+        if self.links.iter().any(|own| own.mac == mac) {
+            let Said::Request(address, _) = said else {
+                return false;
+            };
+            return self.answers(Slot { address, link });
+        }
+        self.is_stale |= self.segments.note_frame(now, link);
+
+        let slot = |address| Slot { address, link };
+        match said {
+            Said::Claim(address) => self.hear_claim(now, slot(address), mac),
+            Said::ProbeReply(address) => {
+                let is_node = self.membership.host_with(mac) != Host::Foreign;
+                self.segments.note_answer(now, link, mac, is_node);
+                self.hear_claim(now, slot(address), mac);
+            }
+            Said::Request(address, sender) => {
+                if let Some(sender) = sender {
+                    self.hear_claim(now, slot(sender.into()), mac);
+                }
+                self.hear_request(now, slot(address), mac, sender);
+                return self.answers(slot(address));
+            }
+            Said::Probe(address) => {
+                self.hear_probe(now, slot(address), mac);
+                return self.answers(slot(address));
+            }
+            Said::Challenge(address) => {
+                self.hear_challenge(now, slot(address), mac);
+                return self.answers(slot(address));
+            }
+            Said::Check => return self.membership.host_with(mac) != Host::Foreign,
+        }
+        false
+    }
+
+    fn hear_claim(&mut self, now: Instant, slot: Slot, mac: Mac) {
+        if !self.won.contains(&slot.address) {
+            return;
+        }
+        let host = self.membership.host_with(mac);
+        if matches!(host, Host::Silent(_)) && self.announced.owns(slot) {
+            self.membership.send_now();
+            // The node that clients have used waits longest. Among equals, the lower MAC address does.
+            let is_used = self.tenures.is_used(slot.address);
+            let patience = PATIENCE * (1 + 2 * u32::from(is_used) + u32::from(self.precedes(slot, mac)));
+            if self.announced.dispute(now, slot) >= patience {
+                return self.announced.give_way(now, slot, mac, host);
+            }
+        }
+        self.announced.conflict(now, slot, mac, host);
+    }
+
+    fn hear_request(&mut self, now: Instant, slot: Slot, mac: Mac, sender: Option<Ipv4Addr>) {
+        if !self.desired.addresses.contains_key(&slot.address)
+            || self.membership.host_with(mac) != Host::Foreign
+        {
+            return;
+        }
+        let client = sender.map(|address| (mac, address));
+        self.is_stale |= self.segments.note_request(now, slot.link, slot.address, client);
+        if self.announced.owns(slot) && self.has_clients(slot) {
+            self.is_stale |= self.tenures.note_use(now, slot.address);
+        }
+    }
+
+    /// If two nodes probe at the same time, neither gets an answer. The one with the higher MAC address tries again later.
+    fn hear_probe(&mut self, now: Instant, slot: Slot, mac: Mac) {
+        if !self.announced.is_probing(slot) || self.tenures.has(slot.address) || self.precedes(slot, mac) {
+            return;
+        }
+        let node = match self.membership.host_with(mac) {
+            Host::Silent(node) => node,
+            // Otherwise the election decides between live nodes.
+            Host::Live(node) if self.last_resort.contains(&slot.address) => node,
+            Host::Live(_) | Host::Foreign => return,
+        };
+        // As a live node, for the short pause before the next attempt.
+        self.announced.conflict(now, slot, mac, Host::Live(node));
+    }
+
+    /// The sender is among a majority of nodes that this node cannot reach, although it shares the link with them. So this
+    /// node has lost the cluster's network, and with it the endpoints on other nodes.
+    fn hear_challenge(&mut self, now: Instant, slot: Slot, mac: Mac) {
+        let host = self.membership.host_with(mac);
+        let desired = self.desired.addresses.get(&slot.address);
+        if matches!(host, Host::Silent(_))
+            && self.announced.owns(slot)
+            && !self.membership.has_majority()
+            && desired.is_some_and(|desired| desired.needs_peers)
+        {
+            self.announced.give_way(now, slot, mac, host);
+        }
+    }
+
+    /// Whether this node's MAC address on the link is lower than the other one.
+    fn precedes(&self, slot: Slot, other: Mac) -> bool {
+        self.links
+            .iter()
+            .any(|link| link.index == slot.link && link.mac < other)
+    }
+}

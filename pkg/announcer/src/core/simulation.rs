@@ -1,0 +1,458 @@
+//! Connects announcers in simulated time, on one or two simulated network segments.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use svcnet_api::types::ObjectKey;
+use svcnet_netlink::packet::BROADCAST;
+
+use super::*;
+use crate::desired::{Address, Target};
+use crate::holdings::Versions;
+use crate::message::Body;
+use crate::view::NodeHealth;
+
+/// The index of the link that carries heartbeats.
+pub(super) const ETH0: u32 = 2;
+pub(super) const ETH1: u32 = 3;
+pub(super) const CLIENT_MAC: Mac = [6, 0, 0, 0, 0, 100];
+pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 100);
+pub(super) const TIMING: Timing = Timing {
+    interval: Duration::from_millis(200),
+    timeout: Duration::from_millis(700),
+};
+pub(super) const LATENCY: Duration = Duration::from_micros(300);
+/// Duration of the probes before a claim.
+pub(super) const PROBING: Duration = Duration::from_millis(80);
+
+pub(super) struct Segment {
+    pub(super) start: Instant,
+    pub(super) now: Instant,
+    pub(super) hosts: Vec<Node>,
+    /// Timeouts other than the default, for nodes that start later.
+    pub(super) timeouts: BTreeMap<usize, Duration>,
+    /// The link on which clients are.
+    lan: u32,
+    /// Whether the nodes have the link `ETH1`.
+    has_eth1: bool,
+    /// The neighbour cache of a client.
+    pub(super) cache: BTreeMap<IpAddr, usize>,
+    in_flight: BTreeMap<(Instant, u64), (usize, Arrival)>,
+    sent: u64,
+    /// The address of a host outside the cluster.
+    pub(super) foreign: Option<IpAddr>,
+    /// In the order of the API.
+    pub(super) health: BTreeMap<Box<str>, NodeHealth>,
+    pub(super) log: Vec<(Duration, usize, Operation)>,
+}
+
+pub(super) struct Node {
+    pub(super) core: Core,
+    pub(super) running: bool,
+    /// The links whose frames are lost.
+    pub(super) cut: BTreeSet<u32>,
+    /// Whether only heartbeats are lost.
+    pub(super) deaf: bool,
+    /// Whether it behaves like an earlier release: it neither sends nor reads holdings, and so elects by the hash alone.
+    pub(super) is_legacy: bool,
+}
+
+#[derive(Debug, Clone)]
+enum Arrival {
+    Message(Message),
+    Frame(u32, Heard),
+}
+
+pub(super) fn name(host: usize) -> String {
+    format!("n{}", host + 1)
+}
+
+pub(super) fn node_address(host: usize) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(172, 30, 0, 11 + u8::try_from(host).unwrap()))
+}
+
+pub(super) fn mac(host: usize) -> Mac {
+    [2, 0, 0, 0, 0, u8::try_from(host).unwrap()]
+}
+
+pub(super) fn link_mac(host: usize, link: u32) -> Mac {
+    let mut mac = mac(host);
+    mac[4] = u8::try_from(link - ETH0).unwrap();
+    mac
+}
+
+pub(super) fn addresses(count: u8) -> Vec<IpAddr> {
+    (0..count)
+        .map(|i| IpAddr::V4(Ipv4Addr::new(172, 30, 0, 200 + i)))
+        .collect()
+}
+
+pub(super) fn desired(me: usize, hosts: usize, candidate_for: &[IpAddr]) -> Desired {
+    let address = |_| Address {
+        services: vec![Target {
+            key: ObjectKey::new("default", "web"),
+            uid: "".into(),
+        }],
+        verdict: Ok(Links::All),
+        scores: BTreeMap::new(),
+        has_alternative: false,
+        is_ingress: false,
+        needs_peers: true,
+    };
+    let peers = (0..hosts).filter(|h| *h != me);
+    Desired {
+        addresses: candidate_for.iter().map(|a| (*a, address(a))).collect(),
+        peers: peers.map(|h| (name(h).into(), vec![node_address(h)])).collect(),
+        own: vec![node_address(me)],
+        health: BTreeMap::new(),
+    }
+}
+
+impl Segment {
+    pub(super) fn new(hosts: usize, candidate_for: &[IpAddr]) -> Self {
+        let start = Instant::now() + Duration::from_secs(60);
+        let mut segment = Self {
+            start,
+            now: start,
+            hosts: Vec::new(),
+            timeouts: BTreeMap::new(),
+            lan: ETH0,
+            has_eth1: false,
+            cache: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            sent: 0,
+            foreign: None,
+            health: BTreeMap::new(),
+            log: Vec::new(),
+        };
+        for host in 0..hosts {
+            let core = segment.fresh(host, hosts, candidate_for);
+            segment.hosts.push(Node {
+                core,
+                running: true,
+                cut: BTreeSet::new(),
+                deaf: false,
+                is_legacy: false,
+            });
+        }
+        segment
+    }
+
+    /// Gives the nodes a second link. Clients are on `lan`, whose network contains the addresses.
+    pub(super) fn add_eth1(&mut self, lan: u32) {
+        (self.has_eth1, self.lan) = (true, lan);
+        for host in 0..self.hosts.len() {
+            let links = self.links(host);
+            let core = &mut self.hosts[host].core;
+            core.set_links(self.now, links);
+            let last = 11 + host;
+            let (eth0, eth1) = if lan == ETH0 {
+                (format!("172.30.0.{last}/24"), format!("198.51.100.{last}/24"))
+            } else {
+                (
+                    format!("172.30.0.{last}/25"),
+                    format!("172.30.0.{}/25", 128 + last),
+                )
+            };
+            core.set_networks(&[(ETH0, eth0.parse().unwrap()), (ETH1, eth1.parse().unwrap())]);
+        }
+    }
+
+    pub(super) fn links(&self, host: usize) -> Vec<AnnouncingLink> {
+        let link = |index| AnnouncingLink {
+            index,
+            name: format!("eth{}", index - ETH0),
+            mac: link_mac(host, index),
+        };
+        (ETH0..=ETH0 + u32::from(self.has_eth1)).map(link).collect()
+    }
+
+    /// Changes the desired state of all addresses on all nodes.
+    pub(super) fn configure(&mut self, change: impl Fn(&mut Address)) {
+        for host in &mut self.hosts {
+            let mut desired = host.core.desired().clone();
+            desired.addresses.values_mut().for_each(&change);
+            host.core.set_desired(desired, false);
+        }
+    }
+
+    /// The client resolves the address.
+    pub(super) fn request(&mut self, address: IpAddr) {
+        let said = Said::Request(address, Some(CLIENT));
+        for host in 0..self.hosts.len() {
+            self.deliver(
+                host,
+                Arrival::Frame(
+                    self.lan,
+                    Heard {
+                        mac: CLIENT_MAC,
+                        said,
+                    },
+                ),
+            );
+        }
+    }
+
+    /// The client opens a connection to each address, at the node in its cache.
+    fn connect(&mut self) {
+        for (address, host) in &self.cache {
+            let host = &mut self.hosts[*host];
+            if host.running && !host.cut.contains(&self.lan) {
+                host.core
+                    .note_use(self.now, *address, &format!("eth{}", self.lan - ETH0));
+            }
+        }
+    }
+
+    /// Runs while the client opens connections.
+    pub(super) fn run_with_client(&mut self, milliseconds: u64) {
+        for _ in 0..milliseconds / 100 {
+            self.connect();
+            self.run(Duration::from_millis(100));
+        }
+    }
+
+    fn fresh(&self, host: usize, hosts: usize, candidate_for: &[IpAddr]) -> Core {
+        let incarnation = u64::try_from((self.now - self.start).as_nanos()).unwrap();
+        let timeout = self.timeouts.get(&host).copied().unwrap_or(TIMING.timeout);
+        let timing = Timing { timeout, ..TIMING };
+        let mut core = Core::new(&name(host), incarnation, timing, true, self.now);
+        let desired = Desired {
+            health: self.health.clone(),
+            ..desired(host, hosts, candidate_for)
+        };
+        core.set_desired(desired, false);
+        core.set_links(self.now, self.links(host));
+        core.listen(self.now);
+        core
+    }
+
+    /// The API reports the node as ready or not, to the nodes that it reaches.
+    pub(super) fn report(
+        &mut self,
+        host: usize,
+        fault: Option<NodeFault>,
+        to: impl IntoIterator<Item = usize>,
+    ) {
+        let revision = self.health.values().map(|health| health.revision).max();
+        let revision = revision.unwrap_or_default() + 1;
+        self.health
+            .insert(name(host).into(), NodeHealth { fault, revision });
+        for to in to {
+            let desired = Desired {
+                health: self.health.clone(),
+                ..self.hosts[to].core.desired().clone()
+            };
+            self.hosts[to].core.set_desired(desired, false);
+        }
+    }
+
+    /// Runs, and checks at each millisecond that no two hosts answer for an address.
+    pub(super) fn run_in_steps(&mut self, milliseconds: u64, addresses: &[IpAddr]) {
+        for _ in 0..milliseconds {
+            self.run(Duration::from_millis(1));
+            assert!(addresses.iter().all(|address| self.owners(*address).len() <= 1));
+        }
+    }
+
+    pub(super) fn all_owners(&self, addresses: &[IpAddr]) -> Vec<usize> {
+        addresses.iter().map(|address| self.owner(*address)).collect()
+    }
+
+    pub(super) fn restart(&mut self, host: usize, candidate_for: &[IpAddr]) {
+        let core = self.fresh(host, self.hosts.len(), candidate_for);
+        self.hosts[host].core = core;
+        self.hosts[host].running = true;
+    }
+
+    /// Restarts the process within one boot.
+    pub(super) fn resume(&mut self, host: usize, candidate_for: &[IpAddr]) {
+        let ranks = self.hosts[host].core.tenures().ranks();
+        self.restart(host, candidate_for);
+        self.hosts[host].core.resume(self.now, ranks);
+    }
+
+    pub(super) fn kill(&mut self, host: usize) {
+        self.hosts[host].running = false;
+    }
+
+    /// Cuts the cable at the node, which notices, or behind a switch.
+    pub(super) fn cut(&mut self, host: usize, noticed: bool) {
+        self.hosts[host].cut.insert(ETH0);
+        if noticed {
+            self.hosts[host].core.set_links(self.now, Vec::new());
+        }
+    }
+
+    pub(super) fn heal(&mut self, host: usize) {
+        self.hosts[host].cut.clear();
+        let links = self.links(host);
+        self.hosts[host].core.set_links(self.now, links);
+    }
+
+    pub(super) fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        loop {
+            self.step();
+            let deadlines = self.hosts.iter().filter(|h| h.running).map(|h| h.core.deadline());
+            let arrivals = self.in_flight.keys().next().map(|(at, _)| *at);
+            let next = deadlines
+                .chain(arrivals)
+                .min()
+                .unwrap_or(end + LATENCY)
+                .max(self.now);
+            if next > end {
+                self.now = end;
+                return;
+            }
+            self.now = next;
+            while let Some(entry) = self.in_flight.first_entry()
+                && entry.key().0 <= self.now
+            {
+                let (host, arrival) = entry.remove();
+                self.deliver(host, arrival);
+            }
+        }
+    }
+
+    fn step(&mut self) {
+        for host in 0..self.hosts.len() {
+            // Operations come in batches.
+            while self.hosts[host].running {
+                let step = self.hosts[host].core.step(self.now);
+                for (to, message) in step.messages {
+                    let to = (0..self.hosts.len()).find(|h| node_address(*h) == to).unwrap();
+                    self.send_message(host, to, message);
+                }
+                let idle = step.operations.is_empty();
+                for operation in step.operations {
+                    self.apply(host, &operation);
+                    self.log.push((self.now - self.start, host, operation));
+                }
+                if idle {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn send_message(&mut self, from: usize, to: usize, mut message: Message) {
+        if self.hosts[from].is_legacy || self.hosts[to].is_legacy {
+            match &mut message.body {
+                Body::Heartbeat(beat) => _ = Versions::take(&mut beat.macs),
+                Body::Holdings(_) => return,
+                Body::Chunk(_) => {}
+            }
+        }
+        self.send(from, to, ETH0, Arrival::Message(message));
+    }
+
+    fn apply(&mut self, host: usize, operation: &Operation) {
+        match *operation {
+            Operation::Probe(Slot { address, link }) => {
+                if self.foreign == Some(address) {
+                    let said = Said::ProbeReply(address);
+                    self.send(
+                        host,
+                        host,
+                        link,
+                        Arrival::Frame(link, Heard { mac: [6; 6], said }),
+                    );
+                }
+                self.send_frame(host, link, BROADCAST, Said::Probe(address));
+            }
+            Operation::Challenge(Slot { address, link }, mac) => {
+                self.send_frame(host, link, mac, Said::Challenge(address))
+            }
+            Operation::Announce(Slot { address, link }) => {
+                if link == self.lan && !self.hosts[host].cut.contains(&link) {
+                    self.cache.insert(address, host);
+                }
+                self.send_frame(host, link, BROADCAST, Said::Claim(address));
+            }
+            Operation::Check(link, CLIENT_MAC, address) => {
+                let said = Said::ProbeReply(address.into());
+                self.send(
+                    host,
+                    host,
+                    link,
+                    Arrival::Frame(
+                        link,
+                        Heard {
+                            mac: CLIENT_MAC,
+                            said,
+                        },
+                    ),
+                );
+            }
+            Operation::Check(link, mac, _) => self.send_frame(host, link, mac, Said::Check),
+            Operation::Claim(_) | Operation::Release(_) | Operation::Report(..) => {}
+        }
+    }
+
+    fn send_frame(&mut self, from: usize, link: u32, destination: Mac, said: Said) {
+        let mac = link_mac(from, link);
+        for to in (0..self.hosts.len()).filter(|to| *to != from) {
+            if [BROADCAST, link_mac(to, link)].contains(&destination) {
+                self.send(from, to, link, Arrival::Frame(link, Heard { mac, said }));
+            }
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, link: u32, arrival: Arrival) {
+        if !self.hosts[from].cut.contains(&link) && !self.hosts[to].cut.contains(&link) {
+            self.sent += 1;
+            self.in_flight
+                .insert((self.now + LATENCY, self.sent), (to, arrival));
+        }
+    }
+
+    fn deliver(&mut self, host: usize, arrival: Arrival) {
+        let node = &mut self.hosts[host];
+        match arrival {
+            _ if !node.running => {}
+            Arrival::Message(_) if node.deaf || node.cut.contains(&ETH0) => {}
+            Arrival::Message(message) => _ = node.core.receive(self.now, message),
+            Arrival::Frame(link, heard) => {
+                if node.cut.contains(&link) || !node.core.hear(self.now, link, heard) {
+                    return;
+                }
+                let address = match heard.said {
+                    Said::Probe(address) | Said::Challenge(address) => address,
+                    Said::Check => Ipv4Addr::UNSPECIFIED.into(),
+                    _ => return,
+                };
+                self.send_frame(host, link, heard.mac, Said::ProbeReply(address));
+            }
+        }
+    }
+
+    /// The hosts that answer clients for the address.
+    pub(super) fn owners(&self, address: IpAddr) -> Vec<usize> {
+        let link = self.lan;
+        let answers =
+            |h: &Node| h.running && !h.cut.contains(&link) && h.core.answers(Slot { address, link });
+        (0..self.hosts.len())
+            .filter(|h| answers(&self.hosts[*h]))
+            .collect()
+    }
+
+    pub(super) fn owner(&self, address: IpAddr) -> usize {
+        let owners = self.owners(address);
+        assert_eq!(owners.len(), 1, "{address} is answered by {owners:?}");
+        owners[0]
+    }
+
+    /// When the host last claimed the address.
+    pub(super) fn claimed_at(&self, host: usize, address: IpAddr) -> Duration {
+        let claims = |(_, h, o): &&(Duration, usize, Operation)| {
+            *h == host && matches!(o, Operation::Claim(slot) if slot.address == address)
+        };
+        self.log.iter().rev().find(claims).expect("a claim").0
+    }
+
+    pub(super) fn status(&self, host: usize, address: IpAddr) -> Result<(), NotAnnounced> {
+        self.hosts[host].core.status(address).map(drop)
+    }
+}

@@ -1,0 +1,241 @@
+//! An address stays with its holder.
+
+use super::*;
+
+/// Three or two nodes, all of which hold some of the addresses and have served a client.
+fn cluster(nodes: usize) -> (Segment, Vec<IpAddr>, Vec<usize>) {
+    let all = addresses(12);
+    let mut segment = Segment::new(nodes, &all);
+    segment.run_with_client(6000);
+    let owners = segment.all_owners(&all);
+    assert!((0..nodes).all(|host| owners.contains(&host)));
+    (segment, all, owners)
+}
+
+fn cached(segment: &Segment) -> Vec<usize> {
+    segment.cache.values().copied().collect()
+}
+
+#[test]
+fn a_holder_that_was_cut_off_briefly_gets_its_addresses_back() {
+    for (nodes, outage) in [(2, 1000), (3, 1000), (3, 2300)] {
+        let (mut segment, all, before) = cluster(nodes);
+        segment.cut(1, false);
+        segment.run_with_client(outage);
+        for (address, _) in all.iter().zip(&before).filter(|(_, owner)| **owner == 1) {
+            let interim = &segment.hosts[segment.owner(*address)].core;
+            assert!(interim.tenures().takeovers().contains(address), "{address}");
+        }
+
+        segment.heal(1);
+        segment.run_with_client(300);
+        assert_eq!(segment.all_owners(&all), before, "{nodes} nodes, {outage} ms");
+        assert_eq!(cached(&segment), before);
+        assert!(
+            segment
+                .hosts
+                .iter()
+                .all(|host| host.core.tenures().takeovers().is_empty())
+        );
+    }
+}
+
+#[test]
+fn after_a_long_partition_the_node_that_clients_use_keeps_an_address() {
+    for nodes in [2, 3] {
+        for cut in 0..nodes {
+            let (mut segment, all, _) = cluster(nodes);
+            segment.cut(cut, false);
+            segment.run_with_client(10_000);
+            let during = segment.all_owners(&all);
+
+            segment.heal(cut);
+            segment.log.clear();
+            segment.run_with_client(5000);
+            assert_eq!(segment.all_owners(&all), during, "n{} of {nodes}", cut + 1);
+            let announces = |(_, host, o): &(Duration, usize, Operation)| {
+                *host == cut && matches!(o, Operation::Announce(_))
+            };
+            assert!(!segment.log.iter().any(announces), "clients were redirected");
+        }
+    }
+}
+
+#[test]
+fn without_clients_the_majority_keeps_an_address_after_a_partition() {
+    let all = addresses(12);
+    let mut segment = Segment::new(3, &all);
+    segment.run(Duration::from_secs(3));
+    segment.cut(0, false);
+    segment.run(Duration::from_secs(10));
+    let during = segment.all_owners(&all);
+    segment.heal(0);
+    segment.run(Duration::from_secs(5));
+    assert_eq!(segment.all_owners(&all), during);
+}
+
+#[test]
+fn a_restart_keeps_addresses_that_the_hash_would_give_to_others() {
+    for down in [false, true] {
+        let all = addresses(12);
+        let mut segment = Segment::new(3, &all);
+        segment.kill(0);
+        segment.kill(2);
+        segment.run(Duration::from_secs(1));
+        segment.restart(0, &all);
+        if !down {
+            segment.restart(2, &all);
+        }
+        segment.run(Duration::from_secs(2));
+
+        segment.log.clear();
+        segment.kill(1);
+        segment.run(Duration::from_millis(450));
+        segment.resume(1, &all);
+        segment.hosts[1].core.set_roles(Roles::STARTING);
+        segment.run_in_steps(2000, &all);
+        assert_eq!(segment.all_owners(&all), [1; 12]);
+        assert!(
+            segment.log.iter().all(|(_, host, _)| *host == 1),
+            "{:?}",
+            segment.log
+        );
+    }
+}
+
+#[test]
+fn a_restarted_node_does_not_resume_what_a_peer_has_taken_over() {
+    for is_preferred in [false, true] {
+        let (mut segment, all, _) = cluster(3);
+        segment.kill(1);
+        segment.run(Duration::from_secs(1));
+        let during = segment.all_owners(&all);
+        segment.resume(1, &all);
+        if is_preferred {
+            segment.configure(|address| address.scores = [(name(1).into(), 100)].into());
+            segment.hosts[1].core.set_roles(Roles::STARTING);
+        }
+        segment.log.clear();
+        segment.run_in_steps(2000, &all);
+        assert_eq!(segment.all_owners(&all), during);
+        assert!(
+            !segment
+                .log
+                .iter()
+                .any(|(.., o)| matches!(o, Operation::Release(_)))
+        );
+    }
+}
+
+#[test]
+fn a_process_that_was_paused_does_not_answer_with_its_old_state() {
+    let (mut segment, all, before) = cluster(3);
+    segment.kill(1);
+    segment.run(Duration::from_secs(1));
+    let during = segment.all_owners(&all);
+
+    let address = all[before.iter().position(|owner| *owner == 1).unwrap()];
+    let queued = Heard {
+        mac: CLIENT_MAC,
+        said: Said::Request(address, Some(CLIENT)),
+    };
+    assert!(!segment.hosts[1].core.hear(segment.now, ETH0, queued));
+    segment.hosts[1].running = true;
+    segment.run_in_steps(2000, &all);
+    assert_eq!(segment.all_owners(&all), during);
+}
+
+#[test]
+fn a_short_loss_of_the_carrier_moves_nothing() {
+    let (mut segment, all, _) = cluster(2);
+    segment.kill(0);
+    segment.run(Duration::from_secs(1));
+    segment.restart(0, &all);
+    segment.run(Duration::from_secs(3));
+    segment.cut(1, true);
+    segment.run(Duration::from_millis(300));
+    segment.heal(1);
+    segment.run_in_steps(1000, &all);
+    assert_eq!(segment.all_owners(&all), [1; 12]);
+}
+
+#[test]
+fn nodes_with_different_timeouts_never_both_answer() {
+    let all = addresses(12);
+    let mut segment = Segment::new(3, &all);
+    for (host, timeout) in [(0, 500), (1, 5000)] {
+        segment.timeouts.insert(host, Duration::from_millis(timeout));
+        segment.restart(host, &all);
+    }
+    segment.run(Duration::from_secs(2));
+    for (host, pause) in [(1, 1000), (0, 1000), (2, 6000)] {
+        segment.kill(host);
+        segment.run_in_steps(pause, &all);
+        segment.hosts[host].running = true;
+        segment.run_in_steps(1000, &all);
+        segment.all_owners(&all);
+    }
+}
+
+/// Replaces the nodes one by one, in an order and with pauses that depend on the seed.
+fn roll(seed: u64) {
+    let mut state = seed;
+    // SplitMix64.
+    let mut random = move |limit: u64| {
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) % limit
+    };
+    let all = addresses(6);
+    let mut segment = Segment::new(4, &all);
+    segment.hosts.iter_mut().for_each(|host| host.is_legacy = true);
+    segment.run(Duration::from_secs(1));
+
+    let mut answered = vec![segment.now; all.len()];
+    let mut run = |segment: &mut Segment, milliseconds: u64| {
+        for _ in 0..milliseconds / 10 {
+            segment.run(Duration::from_millis(10));
+            for (address, answered) in all.iter().zip(&mut answered) {
+                match segment.owners(*address).len() {
+                    0 => assert!(
+                        segment.now - *answered < Duration::from_millis(1400),
+                        "seed {seed}: no holder"
+                    ),
+                    1 => *answered = segment.now,
+                    _ => panic!("seed {seed}: two holders of {address}"),
+                }
+            }
+        }
+    };
+    for is_legacy in [false, true] {
+        let mut rest: Vec<usize> = (0..4).collect();
+        while !rest.is_empty() {
+            let host = rest.remove(usize::try_from(random(rest.len() as u64)).unwrap());
+            segment.kill(host);
+            run(&mut segment, random(1500));
+            segment.hosts[host].is_legacy = is_legacy;
+            segment.restart(host, &all);
+            run(&mut segment, 600 + random(600));
+            segment.all_owners(&all);
+
+            // Another node crashes at this step.
+            let other = usize::try_from(random(4)).unwrap();
+            segment.kill(other);
+            run(&mut segment, random(1500));
+            if segment.hosts[other].is_legacy {
+                segment.restart(other, &all);
+            } else {
+                segment.resume(other, &all);
+            }
+            run(&mut segment, 600);
+            segment.all_owners(&all);
+        }
+    }
+}
+
+#[test]
+fn rolling_upgrades_and_downgrades_never_have_two_holders() {
+    let seeds = std::env::var("SVCNET_SEEDS").map_or(10, |count| count.parse().unwrap());
+    (0..seeds).for_each(roll);
+}

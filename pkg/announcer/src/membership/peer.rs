@@ -1,0 +1,146 @@
+//! What this node knows about another one.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::election::Candidate;
+use crate::holdings::{Holdings, PeerHoldings, Rank, Versions};
+use crate::message::{CandidateChunk, CandidateList, Heartbeat, Phase, ReceiverHealth};
+
+#[derive(Debug, Default)]
+pub(super) struct Peer {
+    pub(super) address: Option<IpAddr>,
+    pub(super) alive: bool,
+    pub(super) state: Option<PeerState>,
+    /// It was active and is settling again without having been down, and stays a candidate until then.
+    pub(super) grace: Option<Instant>,
+    /// Its candidacies. The previous list stays until the new one is complete.
+    pub(super) list: Option<Arc<CandidateList>>,
+    incoming: Option<Incoming>,
+    pub(super) holdings: PeerHoldings,
+    /// It was down, and its present holdings have not arrived yet. The stored ones are outdated.
+    pub(super) is_returning: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct PeerState {
+    pub(super) at: Instant,
+    pub(super) incarnation: u64,
+    pub(super) number: u64,
+    pub(super) beat: Heartbeat,
+    /// `None` for an earlier release.
+    pub(super) versions: Option<Versions>,
+}
+
+/// An incomplete list.
+#[derive(Debug)]
+struct Incoming {
+    version: u64,
+    count: u16,
+    chunks: BTreeMap<u16, Vec<IpAddr>>,
+}
+
+impl Peer {
+    pub(super) fn phase(&self) -> Option<Phase> {
+        self.state.as_ref().map(|h| h.beat.phase)
+    }
+
+    /// The peer's knowledge of this node.
+    pub(super) fn report(&self) -> Option<ReceiverHealth> {
+        self.state.as_ref()?.beat.receiver
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.phase() == Some(Phase::Active) || self.grace.is_some()
+    }
+
+    pub(super) fn is_candidate(&self, address: IpAddr) -> bool {
+        self.alive && self.list.as_ref().is_some_and(|l| l.contains(address))
+    }
+
+    pub(super) fn candidate<'a>(&self, node: &'a str, address: IpAddr) -> Candidate<'a> {
+        Candidate {
+            node,
+            rank: self.rank(address),
+            is_legacy: self.versions().is_none(),
+        }
+    }
+
+    pub(super) fn versions(&self) -> Option<Versions> {
+        self.state.as_ref()?.versions
+    }
+
+    /// Set if it is up and holds the address.
+    pub(super) fn rank(&self, address: IpAddr) -> Option<Rank> {
+        let rank = self.holdings.complete.rank(address);
+        rank.filter(|_| self.alive && !self.is_returning)
+    }
+
+    /// Whether it may have held the address when it was last heard. Earlier releases report only candidacies.
+    pub(super) fn may_have_held(&self, address: IpAddr) -> bool {
+        match self.versions() {
+            Some(_) => self.holdings.complete.rank(address).is_some(),
+            None => self.list.as_ref().is_some_and(|l| l.contains(address)),
+        }
+    }
+
+    pub(super) fn has_current_holdings(&self) -> bool {
+        self.versions()
+            .is_none_or(|versions| versions.own == self.holdings.complete.version())
+    }
+
+    /// Whether it is up, understands holdings, and does not have these.
+    pub(super) fn lacks_holdings(&self, holdings: &Holdings) -> bool {
+        self.alive
+            && self
+                .versions()
+                .is_some_and(|versions| versions.known != holdings.version())
+    }
+
+    /// Whether its current list is known.
+    pub(super) fn is_listed(&self) -> bool {
+        let version = self.state.as_ref().map(|h| h.beat.list);
+        version.is_some() && self.list.as_ref().map(|l| l.version()) == version
+    }
+
+    /// Whether it is up and does not have this list.
+    pub(super) fn lacks(&self, list: &CandidateList) -> bool {
+        self.alive && self.state.as_ref().is_some_and(|h| h.beat.held != list.version())
+    }
+
+    /// Datagrams may arrive out of order. After downtime, a peer may restart with lower numbers if its clock
+    /// was set back.
+    pub(super) fn is_newer(&self, new: &PeerState) -> bool {
+        let newer = |old: &PeerState| (new.incarnation, new.number) > (old.incarnation, old.number);
+        !self.alive || self.state.as_ref().is_none_or(newer)
+    }
+
+    /// True if this completes the list.
+    pub(super) fn add_chunk(&mut self, chunk: CandidateChunk) -> bool {
+        let expected = self.state.as_ref().map(|h| h.beat.list);
+        if expected != Some(chunk.version) || self.is_listed() {
+            return false;
+        }
+        let incoming = match &mut self.incoming {
+            Some(incoming) if (incoming.version, incoming.count) == (chunk.version, chunk.count) => incoming,
+            other => other.insert(Incoming {
+                version: chunk.version,
+                count: chunk.count,
+                chunks: BTreeMap::new(),
+            }),
+        };
+        incoming.chunks.insert(chunk.index, chunk.addresses);
+        if incoming.chunks.len() < usize::from(incoming.count) {
+            return false;
+        }
+        let chunks = self.incoming.take().map(|i| i.chunks).unwrap_or_default();
+        let list = CandidateList::new(chunks.into_values().flatten().collect());
+        let is_valid = list.version() == chunk.version;
+        if is_valid {
+            self.list = Some(Arc::new(list));
+        }
+        is_valid
+    }
+}

@@ -1,0 +1,338 @@
+//! The announcer's nftables tables. Their chains have the type nat, so only the first packet of a connection passes them.
+//!
+//! - The proxy only translates the ports of Services, and an echo request has none, so a rule redirects it to this host.
+//! - Just after a takeover, segments of the previous holder's connections are dropped. An endpoint would reset them, but that
+//!   holder may return, and clients retransmit.
+//! - A set records through which links clients have contacted an address, which decides between holders after a partition.
+//!
+//! An nftables transaction may wait for another one, such as the initial ruleset of a large proxy. So this runs as a
+//! separate task, and does not delay the engine's heartbeats.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use svcnet_netlink::nft::{
+    self, Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Fields, Hook, PRIORITY_DSTNAT,
+    Rule, Ruleset, Set, Socket, Table,
+};
+use svcnet_runtime::backoff::Backoff;
+use tokio::sync::watch;
+
+use crate::publish;
+
+/// Name of the tables, one per family.
+pub const TABLE: &str = "svcnet-announcer";
+const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
+const ANNOUNCED: &str = "announced";
+const TAKEOVERS: &str = "takeovers";
+const USED: &str = "used";
+const USED_SIZE_MAX: u32 = 65_535;
+const CHAIN: &str = "prerouting";
+/// Precedes the proxy's chains, because a translation ends the hook.
+const EARLY_CHAIN: &str = "before-services";
+
+/// Interval of checks that no other program has removed the tables.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while the engine waits for clients.
+const USE_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DesiredRules {
+    /// Announced addresses with the names of their Services.
+    pub(crate) announced: BTreeMap<IpAddr, String>,
+    pub(crate) takeovers: BTreeSet<IpAddr>,
+    pub(crate) awaits_use: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ObservedRules {
+    pub(crate) takeovers: BTreeSet<IpAddr>,
+    /// Addresses, and the links through which clients have contacted them. Empty unless the engine waits for that.
+    pub(crate) used: BTreeSet<(IpAddr, String)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Operation {
+    /// Recreates the tables, without addresses.
+    Replace,
+    Add(IpAddr, String),
+    Remove(IpAddr),
+    BeginTakeover(IpAddr),
+    EndTakeover(IpAddr),
+    Clear,
+}
+
+impl DesiredRules {
+    fn is_empty(&self) -> bool {
+        self.announced.is_empty() && self.takeovers.is_empty()
+    }
+}
+
+/// Follows the desired rules until the engine stops. They stay, because the node may keep its addresses. For the same reason,
+/// the rules of the previous process stay while `desired` is `None`.
+pub(crate) async fn follow(
+    mut desired: watch::Receiver<Option<DesiredRules>>,
+    observed: watch::Sender<ObservedRules>,
+) {
+    if desired.wait_for(Option::is_some).await.is_err() {
+        return;
+    }
+    // The content of the kernel. Unknown at first, because an earlier process may have left some.
+    let mut applied: Option<DesiredRules> = None;
+    let mut backoff = Backoff::default();
+    loop {
+        let rules = desired.borrow_and_update().clone().unwrap_or_default();
+        let (before, after) = (applied.take(), rules.clone());
+        let synced =
+            tokio::task::spawn_blocking(move || sync(before.as_ref(), &after).map_err(|e| e.to_string()));
+
+        let pause = match synced.await.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(found) => {
+                publish(&observed, found);
+                if backoff.reset() {
+                    tracing::info!("updated the rules for announced addresses");
+                }
+                let interval = if rules.awaits_use {
+                    USE_INTERVAL
+                } else {
+                    CHECK_INTERVAL
+                };
+                let pause = (!rules.is_empty()).then_some(interval);
+                applied = Some(rules);
+                pause
+            }
+            Err(reason) => Some(backoff.failed(
+                "cannot update the rules for announced addresses, retrying",
+                &reason,
+            )),
+        };
+        tokio::select! {
+            changed = desired.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+    }
+}
+
+fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<ObservedRules, nft::Error> {
+    let mut socket = Socket::open()?;
+    let mut used = BTreeSet::new();
+    if applied.is_some_and(|applied| !applied.is_empty()) {
+        for family in FAMILIES {
+            if !ruleset(family).holds(&mut socket, |_| false)? {
+                applied = None;
+                break;
+            }
+            used.extend(read_used(&mut socket, family)?);
+        }
+    }
+
+    apply(&mut socket, &plan(applied, desired), &used)?;
+    used.retain(|(address, _)| desired.awaits_use && desired.announced.contains_key(address));
+    Ok(ObservedRules {
+        takeovers: desired.takeovers.clone(),
+        used,
+    })
+}
+
+fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<(IpAddr, String)>, nft::Error> {
+    let mut used = Vec::new();
+    // Only this task removes elements, so those of a dump that restarts stay valid.
+    socket.elements(
+        &Table::new(family, TABLE),
+        USED,
+        || {},
+        |element| {
+            let mut fields = Fields(element.key);
+            if let Some(address) = fields.ip(family == Family::Ip6) {
+                let name = fields.0.split(|byte| *byte == 0).next().unwrap_or_default();
+                used.extend(str::from_utf8(name).map(|name| (address, name.to_string())));
+            }
+        },
+    )?;
+    Ok(used)
+}
+
+/// `applied` is `None` if the state of the kernel is unknown.
+fn plan(applied: Option<&DesiredRules>, desired: &DesiredRules) -> Vec<Operation> {
+    // A node that announces nothing needs no tables.
+    if desired.is_empty() {
+        return match applied {
+            Some(applied) if applied.is_empty() => Vec::new(),
+            _ => vec![Operation::Clear],
+        };
+    }
+    let nothing = DesiredRules::default();
+    let (replace, applied) = match applied {
+        Some(applied) if !applied.is_empty() => (None, applied),
+        _ => (Some(Operation::Replace), &nothing),
+    };
+
+    let gone = applied
+        .announced
+        .keys()
+        .filter(|a| !desired.announced.contains_key(a));
+    let new = desired
+        .announced
+        .iter()
+        .filter(|(a, _)| !applied.announced.contains_key(a));
+    let ended = applied.takeovers.difference(&desired.takeovers);
+    let begun = desired.takeovers.difference(&applied.takeovers);
+    replace
+        .into_iter()
+        .chain(gone.map(|a| Operation::Remove(*a)))
+        .chain(new.map(|(a, services)| Operation::Add(*a, services.clone())))
+        .chain(ended.map(|a| Operation::EndTakeover(*a)))
+        .chain(begun.map(|a| Operation::BeginTakeover(*a)))
+        .collect()
+}
+
+fn apply(
+    socket: &mut Socket,
+    operations: &[Operation],
+    used: &BTreeSet<(IpAddr, String)>,
+) -> Result<(), nft::Error> {
+    let mut batch = Batch::new();
+    for operation in operations {
+        tracing::debug!(%operation, "update the rules for announced addresses");
+        match operation {
+            Operation::Replace => {
+                for ruleset in FAMILIES.map(ruleset) {
+                    batch.remove_table(ruleset.table());
+                    ruleset.create(&mut batch);
+                }
+            }
+            Operation::Clear => {
+                for family in FAMILIES {
+                    socket.remove(&Table::new(family, TABLE))?;
+                }
+            }
+            Operation::Add(address, services) => {
+                let (table, key) = element(*address);
+                let element = Element::key(key.as_bytes()).comment(services);
+                batch.add_element(&table, ANNOUNCED, &element);
+            }
+            Operation::Remove(address) => {
+                let (table, key) = element(*address);
+                batch.delete_element(&table, ANNOUNCED, key.as_bytes(), None);
+                for (_, link) in used
+                    .range((*address, String::new())..)
+                    .take_while(|(a, _)| a == address)
+                {
+                    batch.delete_element(&table, USED, key.link(link).as_bytes(), None);
+                }
+            }
+            Operation::BeginTakeover(address) => {
+                let (table, key) = element(*address);
+                batch.add_element(&table, TAKEOVERS, &Element::key(key.as_bytes()));
+            }
+            Operation::EndTakeover(address) => {
+                let (table, key) = element(*address);
+                batch.delete_element(&table, TAKEOVERS, key.as_bytes(), None);
+            }
+        }
+    }
+    if batch.is_empty() {
+        Ok(())
+    } else {
+        socket.commit(batch)
+    }
+}
+
+fn element(address: IpAddr) -> (Table, Concat) {
+    (Table::new(Family::of(address), TABLE), Concat::new().ip(address))
+}
+
+fn ruleset(family: Family) -> Ruleset {
+    let (key, with_link): (&'static [DataType], &'static [DataType]) = match family {
+        Family::Ip => (&[DataType::Ipv4], &[DataType::Ipv4, DataType::IfName]),
+        Family::Ip6 => (&[DataType::Ipv6], &[DataType::Ipv6, DataType::IfName]),
+    };
+    // With a timeout of 0, elements do not expire.
+    let record = Rule::new(EARLY_CHAIN)
+        .in_set(family, &[Field::Daddr], ANNOUNCED)
+        .update_set(family, USED, &[Field::Daddr, Field::InLink], 0)
+        .comment("record that clients use an announced address");
+    let unknown = Rule::new(EARLY_CHAIN)
+        .in_set(family, &[Field::Daddr], TAKEOVERS)
+        .tcp_without_syn()
+        .drop()
+        .comment("do not reset connections of the previous holder yet");
+    let pings = Rule::new(CHAIN)
+        .in_set(family, &[Field::Daddr], ANNOUNCED)
+        .echo_request(family)
+        .redirect()
+        .comment("answer pings to announced addresses");
+
+    let chain = |name, priority| Chain::base(name, ChainKind::Nat, Hook::Prerouting, priority);
+    Ruleset::new(Table::new(family, TABLE), "svcnet announcer")
+        .set(Set::of(ANNOUNCED, key).comment("LoadBalancer addresses that this node announces"))
+        .set(Set::of(TAKEOVERS, key).comment("addresses whose previous holder may return"))
+        .set(
+            Set::of(USED, with_link)
+                .dynamic(USED_SIZE_MAX)
+                .comment("where clients have arrived"),
+        )
+        .chain(chain(EARLY_CHAIN, PRIORITY_DSTNAT - 20))
+        .chain(chain(CHAIN, PRIORITY_DSTNAT))
+        .rule(record)
+        .rule(unknown)
+        .rule(pings)
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Replace => f.write_str("replace the tables"),
+            Self::Clear => f.write_str("remove the tables"),
+            Self::Add(address, services) => write!(f, "add {address} for {services}"),
+            Self::Remove(address) => write!(f, "remove {address}"),
+            Self::BeginTakeover(address) => write!(f, "begin the takeover of {address}"),
+            Self::EndTakeover(address) => write!(f, "end the takeover of {address}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn announced(last: &[u8]) -> DesiredRules {
+        let address = |l: &u8| (IpAddr::from([172, 30, 0, *l]), "default/web".to_string());
+        DesiredRules {
+            announced: last.iter().map(address).collect(),
+            ..DesiredRules::default()
+        }
+    }
+
+    fn text(held: Option<&[u8]>, wanted: &[u8]) -> Vec<String> {
+        let held = held.map(announced);
+        let operations = plan(held.as_ref(), &announced(wanted));
+        operations.iter().map(Operation::to_string).collect()
+    }
+
+    #[test]
+    fn only_changes_are_applied() {
+        assert_eq!(text(Some(&[1, 2]), &[1, 2]), [""; 0]);
+        assert_eq!(
+            text(Some(&[1, 2]), &[2, 3]),
+            ["remove 172.30.0.1", "add 172.30.0.3 for default/web"]
+        );
+    }
+
+    #[test]
+    fn the_tables_exist_while_there_are_addresses() {
+        assert_eq!(text(Some(&[]), &[]), [""; 0]);
+        assert_eq!(
+            text(Some(&[]), &[1]),
+            ["replace the tables", "add 172.30.0.1 for default/web"]
+        );
+        assert_eq!(text(Some(&[1]), &[]), ["remove the tables"]);
+        assert_eq!(text(None, &[]), ["remove the tables"]);
+        assert_eq!(
+            text(None, &[1]),
+            ["replace the tables", "add 172.30.0.1 for default/web"]
+        );
+    }
+}

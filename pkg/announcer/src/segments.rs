@@ -1,0 +1,291 @@
+//! Tracks on which links the clients of an address are, and whether those links still reach their network.
+//!
+//! Heartbeats test only the link that carries them. If a node holds an address on another link, it tests that link with ARP
+//! frames that other hosts answer. Silence alone proves nothing, as the other host may be the one that is cut off. So a link
+//! is lost only if two witnesses fall silent together: two nodes whose heartbeats still arrive, or one such node and a client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use svcnet_netlink::packet::{BROADCAST, Mac};
+
+use crate::desired::Links;
+use crate::links::AnnouncingLink;
+use crate::plan::Operation;
+
+/// After this time without a frame, one witness is asked.
+const QUIET: Duration = Duration::from_secs(1);
+/// Interval at which all witnesses are asked while none answers.
+const RETRY: Duration = Duration::from_millis(400);
+/// Interval at which all witnesses are asked otherwise.
+const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(10);
+/// A host is a witness if it answered this recently before the link fell silent.
+const WITNESS_AGE_MAX: Duration = Duration::from_secs(12);
+
+#[derive(Debug)]
+pub(crate) struct Segments {
+    /// A link without frames for this time is lost.
+    timeout: Duration,
+    /// By the name of the link. Links that went down stay as long as they matter for an address.
+    segments: BTreeMap<String, Segment>,
+}
+
+#[derive(Debug, Default)]
+struct Segment {
+    /// `None` while the link is down.
+    index: Option<u32>,
+    /// The node's addresses on the link, with their prefix lengths.
+    networks: BTreeSet<IpNet>,
+    /// LoadBalancer addresses that clients have asked for here.
+    requested: BTreeSet<IpAddr>,
+    client: Option<(Mac, Ipv4Addr)>,
+    check: Option<Check>,
+}
+
+#[derive(Debug)]
+struct Check {
+    heard_at: Instant,
+    /// The last answer of each witness.
+    witnesses: BTreeMap<Mac, Instant>,
+    asked_at: Instant,
+    next_roll_call: Instant,
+    is_lost: bool,
+}
+
+impl Segments {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            segments: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn set_links(&mut self, links: &[AnnouncingLink]) {
+        self.segments.retain(|name, segment| {
+            if links.iter().any(|link| link.name == *name) {
+                return true;
+            }
+            let index = segment.index.take();
+            segment.check = None;
+            // A link that was renamed is not down.
+            links.iter().all(|link| Some(link.index) != index)
+        });
+        for link in links {
+            self.segments.entry(link.name.clone()).or_default().index = Some(link.index);
+        }
+    }
+
+    /// Sets the addresses of the links that are up, by link index. Returns whether they have changed.
+    pub(crate) fn set_networks(&mut self, networks: &[(u32, IpNet)]) -> bool {
+        let mut is_changed = false;
+        for segment in self.segments.values_mut() {
+            let Some(index) = segment.index else { continue };
+            let own = networks.iter().filter(|(link, _)| *link == index);
+            let own = own.map(|(_, network)| *network).collect();
+            is_changed |= segment.networks != own;
+            segment.networks = own;
+        }
+        is_changed
+    }
+
+    /// Forgets everything that does not concern these LoadBalancer addresses.
+    pub(crate) fn retain<V>(&mut self, addresses: &BTreeMap<IpAddr, V>) {
+        self.segments.retain(|_, segment| {
+            segment
+                .requested
+                .retain(|address| addresses.contains_key(address));
+            segment.index.is_some()
+                || !segment.requested.is_empty()
+                || addresses.keys().any(|address| segment.contains(*address))
+        });
+    }
+
+    /// The networks of the links that are up.
+    pub(crate) fn networks(&self) -> impl Iterator<Item = IpNet> {
+        let up = self.segments.values().filter(|segment| segment.index.is_some());
+        up.flat_map(|segment| segment.networks.iter().map(IpNet::trunc))
+    }
+
+    /// Whether the clients of the address may be on the link. True for all links if nothing is known about them.
+    pub(crate) fn has_clients(&self, address: IpAddr, links: &Links, index: u32) -> bool {
+        let serving = self.serving(address, links);
+        let mut up = serving.iter().filter_map(|segment| segment.index).peekable();
+        up.peek().is_none() || up.any(|serving| serving == index)
+    }
+
+    /// Whether all links with clients of the address are down or lost.
+    pub(crate) fn is_cut_off(&self, address: IpAddr, links: &Links) -> bool {
+        let serving = self.serving(address, links);
+        !serving.is_empty() && serving.iter().all(|segment| !segment.works())
+    }
+
+    /// The links on the address's network, or else those on which clients have asked for it.
+    fn serving(&self, address: IpAddr, links: &Links) -> Vec<&Segment> {
+        let selected = || {
+            let selected = self.segments.iter().filter(|(name, _)| links.contains(name));
+            selected.map(|(_, segment)| segment)
+        };
+        let on_network: Vec<&Segment> = selected().filter(|segment| segment.contains(address)).collect();
+        if on_network.is_empty() {
+            selected()
+                .filter(|segment| segment.requested.contains(&address))
+                .collect()
+        } else {
+            on_network
+        }
+    }
+
+    /// Checks the links that serve a held address, except for those with an address that heartbeats use.
+    pub(crate) fn watch(&mut self, now: Instant, held: &BTreeSet<IpAddr>, own: &[IpAddr]) {
+        for segment in self.segments.values_mut().filter(|segment| segment.works()) {
+            let has_heartbeats = segment
+                .networks
+                .iter()
+                .any(|network| own.contains(&network.addr()));
+            let serves = |address: &IpAddr| segment.contains(*address) || segment.requested.contains(address);
+            if has_heartbeats || !held.iter().any(serves) {
+                segment.check = None;
+            } else if segment.check.is_none() {
+                segment.check = Some(Check::new(now));
+            }
+        }
+    }
+
+    /// Restarts the timeouts, because this process has not read frames for a while.
+    pub(crate) fn restart_checks(&mut self, now: Instant) {
+        for check in self
+            .segments
+            .values_mut()
+            .filter_map(|segment| segment.check.as_mut())
+        {
+            check.heard_at = now;
+        }
+    }
+
+    /// Notes a frame of another host. Returns whether the link was lost until now.
+    pub(crate) fn note_frame(&mut self, now: Instant, index: u32) -> bool {
+        let check = self.segment(index).and_then(|segment| segment.check.as_mut());
+        check.is_some_and(|check| {
+            check.heard_at = now;
+            std::mem::take(&mut check.is_lost)
+        })
+    }
+
+    /// Notes a client's request. Returns whether it is the first one for the address on the link.
+    pub(crate) fn note_request(
+        &mut self,
+        now: Instant,
+        index: u32,
+        address: IpAddr,
+        client: Option<(Mac, Ipv4Addr)>,
+    ) -> bool {
+        let Some(segment) = self.segment(index) else {
+            return false;
+        };
+        let is_witness = |(mac, _): (Mac, Ipv4Addr)| {
+            let check = segment.check.as_ref();
+            check.is_some_and(|check| check.witnesses.contains_key(&mac))
+        };
+        if client.is_some() && client != segment.client && !segment.client.is_some_and(is_witness) {
+            segment.client = client;
+            if let Some(check) = &mut segment.check {
+                check.next_roll_call = check.next_roll_call.min(now + QUIET);
+            }
+        }
+        segment.requested.insert(address)
+    }
+
+    /// Notes an answer to a check.
+    pub(crate) fn note_answer(&mut self, now: Instant, index: u32, mac: Mac, is_node: bool) {
+        if let Some(segment) = self.segment(index)
+            && let Some(check) = &mut segment.check
+            && (is_node || segment.client.is_some_and(|(client, _)| client == mac))
+        {
+            check.witnesses.insert(mac, now);
+        }
+    }
+
+    /// Adds the checks that are due to `operations`, and returns whether a link was lost. This has no deadline: the interval
+    /// of heartbeats is precise enough.
+    pub(crate) fn step(
+        &mut self,
+        now: Instant,
+        is_live_node: impl Fn(Mac) -> bool,
+        operations: &mut Vec<Operation>,
+    ) -> bool {
+        let mut has_lost = false;
+        for (name, segment) in &mut self.segments {
+            let (Some(link), Some(check)) = (segment.index, &mut segment.check) else {
+                continue;
+            };
+            let silence = now.saturating_duration_since(check.heard_at);
+            if now < check.asked_at + RETRY || (silence < QUIET && now < check.next_roll_call) {
+                continue;
+            }
+
+            let heard_at = check.heard_at;
+            check.witnesses.retain(|_, at| *at + WITNESS_AGE_MAX > heard_at);
+            let nodes: Vec<Mac> = check
+                .witnesses
+                .keys()
+                .copied()
+                .filter(|mac| is_live_node(*mac))
+                .collect();
+            let has_client = segment
+                .client
+                .is_some_and(|(mac, _)| check.witnesses.contains_key(&mac));
+            if silence >= self.timeout && nodes.len() + usize::from(has_client) >= 2 && !check.is_lost {
+                tracing::warn!(
+                    link = name,
+                    "no host answers on this link, leaving its addresses to other nodes"
+                );
+                (check.is_lost, has_lost) = (true, true);
+            }
+
+            let is_unanswered = check.asked_at > heard_at;
+            if now >= check.next_roll_call || check.is_lost || (is_unanswered && !nodes.is_empty()) {
+                check.next_roll_call = now + ROLL_CALL_INTERVAL;
+                operations.push(Operation::Check(link, BROADCAST, Ipv4Addr::UNSPECIFIED));
+                operations.extend(
+                    segment
+                        .client
+                        .map(|(mac, address)| Operation::Check(link, mac, address)),
+                );
+            } else if let Some(node) = nodes.iter().max_by_key(|mac| check.witnesses.get(*mac)) {
+                operations.push(Operation::Check(link, *node, Ipv4Addr::UNSPECIFIED));
+            }
+            check.asked_at = now;
+        }
+        has_lost
+    }
+
+    fn segment(&mut self, index: u32) -> Option<&mut Segment> {
+        self.segments
+            .values_mut()
+            .find(|segment| segment.index == Some(index))
+    }
+}
+
+impl Segment {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.networks.iter().any(|network| network.contains(&address))
+    }
+
+    fn works(&self) -> bool {
+        self.index.is_some() && !self.check.as_ref().is_some_and(|check| check.is_lost)
+    }
+}
+
+impl Check {
+    fn new(now: Instant) -> Self {
+        Self {
+            heard_at: now,
+            witnesses: BTreeMap::new(),
+            asked_at: now,
+            next_roll_call: now,
+            is_lost: false,
+        }
+    }
+}

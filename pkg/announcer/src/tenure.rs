@@ -1,0 +1,213 @@
+//! Tracks the addresses that this node holds, and the [`Standing`] of each.
+//!
+//! A tenure outlasts interruptions in which the node does not answer, such as a restart or a short loss of the carrier. It
+//! ends when another node wins the election.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use crate::holdings::{Holdings, Rank, Standing};
+
+/// How long after a takeover the silent holder gets its address back. Meanwhile the new holder drops segments of connections
+/// that it does not know, instead of resetting them. If the holder is dead, this delays the resets: with the default timeout
+/// until the retransmission that a Linux client sends after 3 s.
+pub(crate) const INTERIM: Duration = Duration::from_secs(2);
+/// Evidence counts after this delay. A node that was cut off collects some in the moments after the partition heals, before
+/// it has heard of the real holder.
+const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
+
+/// The ranks that a restarted announcer resumes.
+pub(crate) type Ranks = BTreeMap<IpAddr, Rank>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tenures {
+    tenures: BTreeMap<IpAddr, Tenure>,
+    /// Addresses of a silent holder, from the election until the end of the interim period.
+    takeovers: BTreeSet<IpAddr>,
+    /// The highest term that this node has seen.
+    term: u32,
+    /// Since when this node hears a majority of the nodes.
+    majority_since: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Tenure {
+    rank: Rank,
+    since: Instant,
+    /// Whether the node answers for the address.
+    is_active: bool,
+    /// When a client first contacted the address here.
+    used_at: Option<Instant>,
+}
+
+/// The present relation of this node to an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Possession {
+    Answering,
+    /// It does not answer, but may do so again without a move.
+    Interrupted,
+    Lost,
+}
+
+impl Tenures {
+    pub(crate) fn resume(&mut self, now: Instant, ranks: Ranks) {
+        for (address, rank) in ranks {
+            self.observe_term(rank.term);
+            self.tenures.insert(address, Tenure::new(now, rank));
+        }
+    }
+
+    pub(crate) fn has(&self, address: IpAddr) -> bool {
+        self.tenures.contains_key(&address)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tenures.is_empty()
+    }
+
+    /// The addresses that this node holds without answering for them.
+    pub(crate) fn interrupted(&self) -> impl Iterator<Item = IpAddr> {
+        let interrupted = self.tenures.iter().filter(|(_, tenure)| !tenure.is_active);
+        interrupted.map(|(address, _)| *address)
+    }
+
+    pub(crate) fn observe_term(&mut self, term: u32) {
+        self.term = self.term.max(term);
+    }
+
+    pub(crate) fn set_majority(&mut self, now: Instant, has_majority: bool) {
+        self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
+    }
+
+    /// Notes that this node has won the address because its holder fell silent.
+    pub(crate) fn take_over(&mut self, address: IpAddr) {
+        if !self.has(address) {
+            self.takeovers.insert(address);
+        }
+    }
+
+    /// The addresses whose previous holder may still return, with the state of its connections.
+    pub(crate) fn takeovers(&self) -> &BTreeSet<IpAddr> {
+        &self.takeovers
+    }
+
+    /// Notes that a client has contacted the address. Returns whether it is the first one.
+    pub(crate) fn note_use(&mut self, now: Instant, address: IpAddr) -> bool {
+        let tenure = self.tenures.get_mut(&address).filter(|tenure| tenure.is_unused());
+        tenure.map(|tenure| tenure.used_at = Some(now)).is_some()
+    }
+
+    pub(crate) fn is_used(&self, address: IpAddr) -> bool {
+        let tenure = self.tenures.get(&address);
+        tenure.is_some_and(|tenure| tenure.rank.standing == Standing::Used)
+    }
+
+    pub(crate) fn has_unused(&self) -> bool {
+        self.tenures.values().any(Tenure::is_unused)
+    }
+
+    /// Starts, ends and promotes tenures. `won` are the addresses whose election this node has won.
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        won: &BTreeSet<IpAddr>,
+        possession: impl Fn(IpAddr) -> Possession,
+    ) {
+        let term = self.term.saturating_add(1);
+        for &address in won {
+            if !self.has(address) && possession(address) == Possession::Answering {
+                let standing = if self.takeovers.contains(&address) {
+                    Standing::Interim
+                } else {
+                    Standing::Unconfirmed
+                };
+                self.tenures
+                    .insert(address, Tenure::new(now, Rank { standing, term }));
+                self.term = term;
+            }
+        }
+
+        let majority_since = self.majority_since;
+        self.tenures.retain(|address, tenure| {
+            let possession = possession(*address);
+            tenure.is_active = possession == Possession::Answering;
+            while let Some((at, standing)) = tenure.promotion(majority_since)
+                && at <= now
+            {
+                tenure.rank.standing = standing;
+            }
+            possession != Possession::Lost
+        });
+
+        let is_interim = |tenure: &Tenure| tenure.rank.standing == Standing::Interim;
+        self.takeovers
+            .retain(|address| won.contains(address) && self.tenures.get(address).is_none_or(is_interim));
+    }
+
+    /// When the next promotion is due.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let promotions = self
+            .tenures
+            .values()
+            .filter_map(|tenure| tenure.promotion(self.majority_since));
+        promotions.map(|(at, _)| at).min()
+    }
+
+    /// What peers are told.
+    pub(crate) fn holdings(&self) -> Holdings {
+        let ranks = self.tenures.iter().map(|(address, tenure)| {
+            let standing = if tenure.is_active {
+                tenure.rank.standing
+            } else {
+                Standing::Resuming
+            };
+            (
+                *address,
+                Rank {
+                    standing,
+                    ..tenure.rank
+                },
+            )
+        });
+        Holdings::new(ranks.collect())
+    }
+
+    pub(crate) fn ranks(&self) -> Ranks {
+        self.tenures
+            .iter()
+            .map(|(address, tenure)| (*address, tenure.rank))
+            .collect()
+    }
+}
+
+impl Tenure {
+    fn new(now: Instant, rank: Rank) -> Self {
+        Self {
+            rank,
+            since: now,
+            is_active: false,
+            used_at: None,
+        }
+    }
+
+    fn is_unused(&self) -> bool {
+        self.is_active && self.used_at.is_none() && self.rank.standing != Standing::Used
+    }
+
+    /// The next standing, and when it is reached.
+    fn promotion(&self, majority_since: Option<Instant>) -> Option<(Instant, Standing)> {
+        if !self.is_active {
+            return None;
+        }
+        let used = self.used_at.map(|at| (at + EVIDENCE_DELAY, Standing::Used));
+        let quorate = majority_since.map(|at| (at.max(self.since) + EVIDENCE_DELAY, Standing::Quorate));
+        match self.rank.standing {
+            Standing::Resuming => Some((self.since, Standing::Unconfirmed)),
+            Standing::Interim => Some((self.since + INTERIM, Standing::Unconfirmed)),
+            Standing::Unconfirmed => used.into_iter().chain(quorate).min(),
+            Standing::Quorate => used,
+            Standing::Used => None,
+        }
+    }
+}
