@@ -314,6 +314,10 @@ ROTATE
 systemd_unit() {
   after=network-online.target
   if [ "$1" = kubelet ]; then after="$after containerd.service crio.service svcnet-server.service svcnet-agent.service"; fi
+  stop_post="
+# When the host shuts down, the keeper must send clients to other nodes while the network is still up.
+ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then $bin stop-keeper; fi'"
+  if [ "$1" = kubelet ]; then stop_post=""; fi
   cat <<UNIT
 [Unit]
 Description=svcnet $1
@@ -327,8 +331,8 @@ ExecStart=$bin $1
 Restart=always
 RestartSec=5
 LimitNOFILE=1048576
-# Pods survive a restart, and so does the process that keeps the DNS sockets.
-KillMode=process
+# Pods survive a restart, and so does the keeper, which serves clients meanwhile.
+KillMode=process$stop_post
 
 [Install]
 WantedBy=multi-user.target
@@ -352,6 +356,11 @@ respawn_max=0
 depend() {
   want net
   after $after
+}
+UNIT
+  [ "$1" = kubelet ] || cat <<UNIT
+stop_post() {
+  if yesno "\$RC_GOINGDOWN"; then $bin stop-keeper || :; fi
 }
 UNIT
 }
@@ -458,7 +467,14 @@ take_back() {
   show_log "$1"
   if [ -f "$config.before" ]; then mv -f "$config.before" "$config"; fi
   if [ -n "${upgraded:-}" ]; then mv -f "$bin.old" "$bin"; fi
-  control restart "$1"
+  if "$bin" stop-keeper --help >/dev/null 2>&1; then
+    control restart "$1"
+  else
+    # That version cannot take over from a keeper, whose ports it needs.
+    control stop "$1" || :
+    "$binary" stop-keeper >/dev/null 2>&1 || :
+    control start "$1"
+  fi
   # The previous version may not have this command. It gets the usual time, however little the new one had.
   if "$binary" wait --timeout "$ready_timeout_usual"; then
     fail "svcnet-$1 did not become ready (its log is above): the previous version and settings run again"

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::Args;
 use ipnet::IpNet;
@@ -14,9 +15,11 @@ use svcnet_api::wellknown::{
 };
 use svcnet_check::cluster_ranges::{NodeStart, api_address, refused_ranges};
 use svcnet_check::range_overlaps::Ranges;
+use svcnet_handover::Timeouts;
 use svcnet_runtime::join::ClusterFacts;
 use svcnet_runtime::telemetry::LogFormat;
 
+use crate::restart::RestartConfig;
 use crate::settings::{ConfigError, GivenSettings, Problems};
 
 /// The cluster DNS has the tenth address of the Service range, by convention.
@@ -72,6 +75,46 @@ pub(crate) struct ProcessFlags {
     pub(crate) dirs: Directories,
     #[command(flatten)]
     pub(crate) logging: Logging,
+}
+
+/// How a process that serves clients hands over to the next one.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Restarts")]
+pub(crate) struct RestartFlags {
+    /// After a stop, keep serving and keep the node's addresses and endpoints for this long, until the next process takes over;
+    /// 0 disables it
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = up_to_a_day)]
+    restart_grace_period: Duration,
+    /// After a restart, keep open requests, WebSockets and streams in the previous process for this long
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = up_to_a_day)]
+    drain_timeout: Duration,
+    /// Replace a running process that has this flag and the same --run-dir. For containers, where nothing outlives the main
+    /// process (true or false)
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    take_over: bool,
+}
+
+fn up_to_a_day(text: &str) -> Result<Duration, String> {
+    let duration = crate::cli::duration::parse(text)?;
+    if duration > Duration::from_secs(24 * 3600) {
+        return Err(format!("{text:?} is longer than the maximum of 24h"));
+    }
+    Ok(duration)
+}
+
+impl RestartFlags {
+    pub(crate) fn config(&self, dirs: &Directories) -> RestartConfig {
+        RestartConfig {
+            run_dir: dirs.run_dir.clone(),
+            timeouts: Timeouts {
+                grace: self.restart_grace_period,
+                drain: self.drain_timeout,
+            },
+            takes_over: self.take_over,
+        }
+    }
 }
 
 /// Where a process keeps its files.

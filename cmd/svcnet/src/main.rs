@@ -3,6 +3,7 @@
 mod cli;
 mod flags;
 mod process;
+mod restart;
 mod settings;
 
 use std::ffi::OsString;

@@ -11,8 +11,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use metrics_exporter_prometheus::PrometheusHandle;
 use svcnet_cleanup::{HostRecord, running_processes};
+use svcnet_handover::{Handover, Part};
 use svcnet_inspect::Routes;
 use svcnet_node::host_address;
+use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::ops::OpsServer;
 use svcnet_runtime::telemetry;
 use svcnet_runtime::{Component, Context, Health, Informers, connect, memory};
@@ -22,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::flags::{Directories, Logging};
+use crate::restart::{Restart, RestartConfig};
 
 /// Worker threads for all roles. Agents are idle most of the time, and each thread costs memory.
 const WORKERS: usize = 2;
@@ -29,6 +32,10 @@ const WORKERS: usize = 2;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// For roles that complete what clients have begun. systemd kills a service after 90 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long blocking tasks may delay the fork of the keeper.
+const BLOCKING_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval of attempts to open the operations port while the previous process has it.
+const OPS_RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Process {
     pub(crate) health: Health,
@@ -40,7 +47,8 @@ pub(crate) struct Process {
     /// Cancelled before `shutdown`, for roles that need the others while they complete their clients' requests.
     pub(crate) stopping: CancellationToken,
     /// Cancelled before both if the process has to start again.
-    restart: CancellationToken,
+    start_again: CancellationToken,
+    restart: Restart,
     draining: TaskTracker,
     metrics: PrometheusHandle,
     roles: JoinSet<(&'static str, anyhow::Result<()>)>,
@@ -49,6 +57,7 @@ pub(crate) struct Process {
 /// Runs until a signal arrives or a role fails.
 pub(crate) fn run(
     logging: &Logging,
+    restart: RestartConfig,
     body: impl AsyncFnOnce(&mut Process) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     telemetry::log_to_stderr(&logging.log_level, logging.log_format)?;
@@ -58,25 +67,33 @@ pub(crate) fn run(
         .enable_all()
         .build()
         .context("start the runtime")?;
+    let restart = Restart::new(restart);
+
     // Boxed: the runtime's code is compiled once, not for each command.
     let work: Pin<Box<dyn Future<Output = anyhow::Result<bool>> + '_>> = Box::pin(async {
-        let mut process = Process::new(metrics)?;
+        let mut process = Process::new(metrics, restart.clone())?;
         let (start, stopping) = (process.start.clone(), process.stopping.clone());
+        let starting = async {
+            restart.replace_running(stopping.clone()).await?;
+            body(&mut process).await
+        };
         let started = tokio::select! {
-            started = body(&mut process) => started.inspect(|()| start.ready()),
+            started = starting => started.inspect(|()| start.ready()),
             // For example while it waits for a server.
             () = stopping.cancelled() => Ok(()),
         };
-        let restart = process.restart.clone();
-        process.finish(started).await.map(|()| restart.is_cancelled())
+        let start_again = process.start_again.clone();
+        process.finish(started).await.map(|()| start_again.is_cancelled())
     });
     let result = runtime.block_on(work);
-    // Threads may block on reads from the kernel; they end with the process.
-    runtime.shutdown_background();
+
+    // Threads may block on reads from the kernel; they exit with the process.
+    runtime.shutdown_timeout(BLOCKING_TIMEOUT);
+    let finished = restart.finish();
     if result? {
         return Err(start_again());
     }
-    Ok(())
+    finished
 }
 
 /// Replaces this process by a new one with the same arguments. Returns only if that fails.
@@ -90,7 +107,7 @@ fn start_again() -> anyhow::Error {
     anyhow!(error).context("start svcnet again")
 }
 
-fn stop_on_signals(stopping: CancellationToken) -> anyhow::Result<()> {
+fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     // Caught and ignored: closing a terminal must not stop a node's network.
@@ -103,6 +120,7 @@ fn stop_on_signals(stopping: CancellationToken) -> anyhow::Result<()> {
                 _ = hangup.recv() => {}
             }
         }
+        restart.stop_requested();
         stopping.cancel();
         tracing::info!("stopping; the data plane keeps forwarding");
         // A second signal ends the process at once.
@@ -117,7 +135,7 @@ fn stop_on_signals(stopping: CancellationToken) -> anyhow::Result<()> {
 
 impl Process {
     /// Must be called in the runtime.
-    fn new(metrics: PrometheusHandle) -> anyhow::Result<Self> {
+    fn new(metrics: PrometheusHandle, restart: Restart) -> anyhow::Result<Self> {
         let health = Health::default();
         let process = Self {
             start: health.component("start"),
@@ -125,12 +143,13 @@ impl Process {
             routes: Routes::default(),
             shutdown: CancellationToken::new(),
             stopping: CancellationToken::new(),
-            restart: CancellationToken::new(),
+            start_again: CancellationToken::new(),
+            restart,
             draining: TaskTracker::new(),
             metrics,
             roles: JoinSet::new(),
         };
-        stop_on_signals(process.stopping.clone())?;
+        stop_on_signals(process.stopping.clone(), process.restart.clone())?;
         if let Err(error) = running_processes::announce() {
             tracing::warn!(%error, "`svcnet cleanup` will not detect this process");
         }
@@ -144,11 +163,25 @@ impl Process {
             Ok(()) => self.until_stopped().await,
             Err(error) => Err(error),
         };
+        if ended.is_err() {
+            self.restart.failed();
+        }
         self.stopping.cancel();
         self.drain().await;
         self.shutdown.cancel();
         self.stop_roles().await;
         ended
+    }
+
+    /// For a role that takes over from the previous process and hands over to the next one.
+    pub(crate) fn handover(&self, part: Part) -> Handover {
+        self.restart.keeper.handover(part)
+    }
+
+    /// Stops what the previous process still does for roles that are now disabled. For when all roles have started.
+    pub(crate) fn release_unused_parts(&self) {
+        let keeper = self.restart.keeper.clone();
+        tokio::task::spawn_blocking(move || keeper.release_unused_parts());
     }
 
     /// Renders the metrics of the process.
@@ -163,9 +196,17 @@ impl Process {
     /// Opens the port for health and metrics, before any role starts, so that a port in use is reported first.
     pub(crate) async fn serve_ops(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         host_address::has_addresses(&self.start, &[address.ip()]).await;
-        let server = OpsServer::bind(address)
-            .await?
-            .with_routes(self.routes.for_root());
+        let mut failures = Backoff::default();
+        let server = loop {
+            match OpsServer::bind(address).await {
+                // The previous process may be of a release without --take-over: the DaemonSet controller deletes its pod.
+                Err(error) if self.restart.takes_over() => {
+                    _ = failures.failed("waiting for the previous process to exit", &error.to_string());
+                    tokio::time::sleep(OPS_RETRY).await;
+                }
+                bound => break bound?.with_routes(self.routes.for_root()),
+            }
+        };
         let (health, metrics, shutdown) = (self.health.clone(), self.metrics.clone(), self.shutdown.clone());
         tokio::spawn(server.run(health, metrics, shutdown));
         Ok(())
@@ -217,7 +258,7 @@ impl Process {
 
     /// Starts the process again when `event` completes. The data plane keeps forwarding meanwhile.
     pub(crate) fn restart_after(&self, event: impl Future<Output = ()> + Send + 'static) {
-        let (restart, stopping) = (self.restart.clone(), self.stopping.clone());
+        let (restart, stopping) = (self.start_again.clone(), self.stopping.clone());
         tokio::spawn(async move {
             if stopping.run_until_cancelled(event).await.is_some() {
                 tracing::info!("starting again");

@@ -1,164 +1,124 @@
-//! Keeps the sockets open across a restart or an upgrade, so that no question is lost.
-//!
-//! A process that stops passes its sockets to a *keeper*, another instance of the same program. The keeper does not read from
-//! them, so questions wait in their buffers. The next process fetches the sockets and answers these questions first. Without a
-//! next process the keeper ends after [`KEEP_MAX`], and the kernel refuses clients.
-//!
-//! The two processes connect through an abstract Unix socket: it belongs to the network namespace, like the DNS sockets, and leaves
-//! no file. Each accepts only a peer of the same user.
+//! Passes the sockets to the next process, so that a restart loses no query. `svcnet_handover` describes the mechanism.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr as UnixAddress, UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{getsockopt, sockopt};
-use nix::unistd::geteuid;
-use socket2::{SockRef, Type};
+use socket2::Type;
+use svcnet_handover::{Keeper, Part, Timeouts};
 use svcnet_netlink::descriptors;
 
 use crate::sockets::Sockets;
 
-/// Lifetime of a keeper. Resolvers give up after two tries of 5 s.
-const KEEP_MAX: Duration = Duration::from_secs(15);
-/// Read timeout between the keeper and the next process.
-const TALK_MAX: Duration = Duration::from_secs(2);
-/// Longest name of an abstract socket (`sun_path` without its first byte).
-const NAME_MAX: usize = 107;
+/// For a process without a [`Keeper`]. Resolvers give up after two attempts of 5 s.
+const HOLD: Timeouts = Timeouts {
+    grace: Duration::from_secs(5),
+    drain: Duration::ZERO,
+};
 /// The running program, even if an upgrade has replaced its file.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
-/// Where a keeper listens and how it is started.
+/// How the server hands its sockets to the next process.
 #[derive(Debug, Clone)]
 pub struct Handover {
-    name: Vec<u8>,
-    program: PathBuf,
-    args: Vec<OsString>,
+    pub(crate) part: svcnet_handover::Handover,
+    /// Starts a process that holds the sockets, if this one has no keeper.
+    holder_args: Option<Vec<OsString>>,
+}
+
+impl From<svcnet_handover::Handover> for Handover {
+    /// The server continues to answer in the keeper.
+    fn from(part: svcnet_handover::Handover) -> Self {
+        Self {
+            part,
+            holder_args: None,
+        }
+    }
 }
 
 impl Handover {
-    /// Connects processes with the same run directory. With `args`, this program calls [`keep`].
+    /// For a program without a keeper. At shutdown it is started again with `args`, and must then call [`keep`]. Queries wait in
+    /// the sockets for the next process with the same run directory.
     pub fn new(run_dir: &Path, args: impl IntoIterator<Item = OsString>) -> Self {
-        let mut name = format!("svcnet-dns:{}", run_dir.display()).into_bytes();
-        name.truncate(NAME_MAX);
         Self {
-            name,
-            program: THIS_PROGRAM.into(),
-            args: args.into_iter().collect(),
+            part: Keeper::new(run_dir, HOLD).handover(Part::Dns),
+            holder_args: Some(args.into_iter().collect()),
         }
     }
 
-    fn address(&self) -> io::Result<UnixAddress> {
-        UnixAddress::from_abstract_name(&self.name)
+    /// Offers the sockets, and returns whether the server should answer until they are released.
+    pub(crate) fn offer(&self, sockets: &[BorrowedFd<'_>]) -> bool {
+        let Some(args) = &self.holder_args else {
+            self.part.offer(sockets);
+            return self.part.has_grace_period();
+        };
+        if let Err(error) = self.start_holder(args, sockets) {
+            tracing::warn!(%error, "cannot keep the DNS sockets open: clients are refused until the next start");
+        }
+        false
     }
 
-    /// Starts a keeper and passes the sockets to it.
-    pub(crate) fn give(&self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let address = self.address()?;
-        let listener = UnixListener::bind_addr(&address).or_else(|_| {
-            // An earlier keeper still runs: its sockets were never fetched.
-            drop(self.fetch());
-            UnixListener::bind_addr(&address)
-        })?;
+    fn start_holder(&self, args: &[OsString], sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let listener = self.part.listen()?;
         let (here, there) = UnixStream::pair()?;
-        let all: Vec<BorrowedFd<'_>> = [listener.as_fd()]
-            .into_iter()
-            .chain(sockets.iter().copied())
-            .collect();
-        descriptors::send(&here, &all)?;
-        Command::new(&self.program)
-            // The name in `ps`, by which the next process recognises the keeper.
+        descriptors::send(&here, &[&[listener.as_fd()], sockets].concat())?;
+        Command::new(THIS_PROGRAM)
+            // The name in `ps`, by which the next process recognizes the holder.
             .arg0(std::fs::read_to_string("/proc/self/comm")?.trim())
-            .args(&self.args)
+            .args(args)
             .env_clear()
             .current_dir("/")
             .stdin(OwnedFd::from(there))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C must not reach the keeper.
+            // Ctrl-C must not reach it.
             .process_group(0)
             .spawn()?;
         Ok(())
     }
+}
 
-    /// Fetches the sockets from a keeper. Fails if there is none.
-    fn fetch(&self) -> io::Result<Vec<OwnedFd>> {
-        let mut stream = UnixStream::connect_addr(&self.address()?)?;
-        if !is_same_user(&stream) {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        stream.set_read_timeout(Some(TALK_MAX))?;
-        let sockets = descriptors::receive(&stream)?;
-        stream.write_all(&[0])?;
-        Ok(sockets)
+/// Closes the sockets that a stopped process still holds: another DNS server could not listen otherwise.
+pub fn close_kept(run_dir: &Path) {
+    if let Some(inherited) = Keeper::new(run_dir, HOLD).handover(Part::Dns).take() {
+        inherited.wait_until_stopped();
     }
 }
 
-/// Closes the sockets that a keeper may still hold, for `svcnet cleanup`: another DNS server could not listen otherwise.
-pub fn close_kept(run_dir: &Path) {
-    drop(Handover::new(run_dir, []).fetch());
-}
-
-/// Runs a keeper: receives the sockets on standard input and ends once the next process has them.
+/// Receives sockets on standard input, and holds them for the next process ([`Handover::new`]).
 pub fn keep() -> io::Result<()> {
     let input = io::stdin().as_fd().try_clone_to_owned()?;
     // The kernel would name the process "exe".
     if let Some(name) = std::env::args_os().next() {
         _ = std::fs::write("/proc/self/comm", name.as_encoded_bytes());
     }
-    keep_from(&UnixStream::from(input), KEEP_MAX)
+    hold(&UnixStream::from(input))
 }
 
-fn keep_from(source: &UnixStream, lifetime: Duration) -> io::Result<()> {
+fn hold(source: &UnixStream) -> io::Result<()> {
     let mut sockets = descriptors::receive(source)?.into_iter();
-    let Some(listener) = sockets.next().map(UnixListener::from) else {
+    let Some(listener) = sockets.next() else {
         return Ok(());
     };
-    let sockets: Vec<OwnedFd> = sockets.collect();
-    let deadline = Instant::now() + lifetime;
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        let mut waiting = [PollFd::new(listener.as_fd(), PollFlags::POLLIN)];
-        match poll(&mut waiting, timeout) {
-            Ok(0) => return Ok(()),
-            Ok(_) => {}
-            Err(nix::errno::Errno::EINTR) => continue,
-            Err(error) => return Err(error.into()),
-        }
-        let (stream, _) = listener.accept()?;
-        if is_same_user(&stream) && pass(stream, &sockets).is_ok() {
-            return Ok(());
-        }
-    }
-}
-
-/// Sends the sockets and waits for the acknowledgement.
-fn pass(mut stream: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
-    stream.set_read_timeout(Some(TALK_MAX))?;
-    let sockets: Vec<BorrowedFd<'_>> = sockets.iter().map(AsFd::as_fd).collect();
-    descriptors::send(&stream, &sockets)?;
-    stream.read_exact(&mut [0])
-}
-
-fn is_same_user(stream: &UnixStream) -> bool {
-    getsockopt(stream, sockopt::PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw())
+    // The listener is already bound, so the run directory is not used.
+    let keeper = Keeper::new(Path::new("/"), HOLD);
+    let part = keeper.handover(Part::Dns);
+    part.offer_on(listener.into(), sockets.collect())?;
+    keeper.serve()
 }
 
 /// The previous process's sockets, until they are claimed.
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
     handover: Option<Handover>,
-    held: Mutex<BTreeMap<SocketAddr, Sockets>>,
+    held: Mutex<svcnet_handover::Inherited>,
 }
 
 impl Inherited {
@@ -169,70 +129,62 @@ impl Inherited {
         }
     }
 
+    /// Whether the previous process still has sockets to pass on.
+    pub(crate) fn is_offered(&self) -> bool {
+        let handover = self.handover.as_ref();
+        handover.is_some_and(|handover| handover.part.has_predecessor())
+    }
+
     /// The sockets of an address that `fits` accepts.
     pub(crate) fn claim(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(handover) = &self.handover
-            && let Ok(sockets) = handover.fetch()
-        {
-            held.extend(by_address(sockets));
+        if let Some(taken) = self.handover.as_ref().and_then(|handover| handover.part.take()) {
+            *held = taken;
         }
-        let address = *held.keys().find(|address| fits(address))?;
-        held.remove(&address)
-    }
-}
 
-/// Groups sockets by address. Drops addresses that lack TCP or UDP.
-fn by_address(sockets: Vec<OwnedFd>) -> BTreeMap<SocketAddr, Sockets> {
-    let mut parts: BTreeMap<SocketAddr, (Vec<UdpSocket>, Option<TcpListener>)> = BTreeMap::new();
-    for socket in sockets {
-        let socket_ref = SockRef::from(&socket);
-        let (kind, address) = (socket_ref.r#type(), socket_ref.local_addr());
-        let Some(address) = address.ok().and_then(|address| address.as_socket()) else {
-            continue;
-        };
-        let (udp, tcp) = parts.entry(address).or_default();
-        match kind {
-            Ok(Type::DGRAM) => udp.push(socket.into()),
-            Ok(Type::STREAM) => *tcp = Some(socket.into()),
-            _ => {}
-        }
+        let address = held.addresses().find(fits)?;
+        let udp = held.claim(Type::DGRAM, address);
+        let tcp = held.claim(Type::STREAM, address).pop()?;
+        (!udp.is_empty()).then(|| Sockets {
+            udp: udp.into_iter().map(Into::into).collect(),
+            tcp: tcp.into(),
+        })
     }
-    let whole = parts.into_iter().filter_map(|(address, (udp, tcp))| {
-        let tcp = tcp.filter(|_| !udp.is_empty())?;
-        let inherited = true;
-        Some((address, Sockets { udp, tcp, inherited }))
-    });
-    whole.collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, UdpSocket};
+
     use super::*;
     use crate::sockets::bind;
 
-    /// The socket holder is a thread of the test.
+    /// Holds the sockets in a thread instead of a process.
+    fn hold_in_thread(handover: &Handover, sockets: &[BorrowedFd<'_>]) -> std::thread::JoinHandle<()> {
+        let (here, there) = UnixStream::pair().unwrap();
+        let listener = handover.part.listen().unwrap();
+        descriptors::send(&here, &[&[listener.as_fd()], sockets].concat()).unwrap();
+        std::thread::spawn(move || hold(&there).unwrap())
+    }
+
     #[test]
-    fn questions_wait_for_the_next_process() {
+    fn queries_wait_for_the_next_process() {
         let dir = tempfile::tempdir().unwrap();
         let handover = Handover::new(dir.path(), []);
         let first = bind("127.0.0.1:0".parse().unwrap(), 2).unwrap();
         let address = first.tcp.local_addr().unwrap();
-        let (here, there) = UnixStream::pair().unwrap();
-        let listener = UnixListener::bind_addr(&handover.address().unwrap()).unwrap();
-        let mut all = vec![listener.as_fd(), first.tcp.as_fd()];
-        all.extend(first.udp.iter().map(AsFd::as_fd));
-        descriptors::send(&here, &all).unwrap();
-        drop((first, listener));
-        let keeper = std::thread::spawn(move || keep_from(&there, Duration::from_secs(60)));
+        let all = [first.tcp.as_fd(), first.udp[0].as_fd(), first.udp[1].as_fd()];
+        let holder = hold_in_thread(&handover, &all);
+        drop(first);
 
         let clients: Vec<UdpSocket> = (0..16).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         for client in &clients {
-            client.send_to(b"question", address).unwrap();
+            client.send_to(b"query", address).unwrap();
         }
         let inherited = Inherited::new(Some(handover));
         let sockets = inherited.claim(|held| *held == address).unwrap();
-        keeper.join().unwrap().unwrap();
+        holder.join().unwrap();
+
         assert_eq!(sockets.udp.len(), 2);
         let mut count = 0;
         for socket in &sockets.udp {
@@ -246,29 +198,14 @@ mod tests {
     #[test]
     fn sockets_are_closed_on_request() {
         let dir = tempfile::tempdir().unwrap();
-        let address = Handover::new(dir.path(), []).address().unwrap();
-        let listener = UnixListener::bind_addr(&address).unwrap();
         let kept = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = kept.local_addr().unwrap();
-        let (here, there) = UnixStream::pair().unwrap();
-        descriptors::send(&here, &[listener.as_fd(), kept.as_fd()]).unwrap();
-        drop((listener, kept));
-        let keeper = std::thread::spawn(move || keep_from(&there, Duration::from_secs(60)));
+        let holder = hold_in_thread(&Handover::new(dir.path(), []), &[kept.as_fd()]);
+        drop(kept);
         assert!(TcpListener::bind(port).is_err());
-        close_kept(dir.path());
-        keeper.join().unwrap().unwrap();
-        TcpListener::bind(port).unwrap();
-    }
 
-    #[test]
-    fn a_keeper_without_a_next_process_ends() {
-        let (here, there) = UnixStream::pair().unwrap();
-        let dir = tempfile::tempdir().unwrap();
-        let address = Handover::new(dir.path(), []).address().unwrap();
-        let listener = UnixListener::bind_addr(&address).unwrap();
-        descriptors::send(&here, &[listener.as_fd()]).unwrap();
-        drop(listener);
-        keep_from(&there, Duration::ZERO).unwrap();
-        assert!(UnixStream::connect_addr(&address).is_err());
+        close_kept(dir.path());
+        holder.join().unwrap();
+        TcpListener::bind(port).unwrap();
     }
 }

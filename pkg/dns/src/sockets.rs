@@ -15,8 +15,6 @@ const BACKLOG: i32 = 1024;
 pub(crate) struct Sockets {
     pub(crate) udp: Vec<std::net::UdpSocket>,
     pub(crate) tcp: std::net::TcpListener,
-    /// Whether they come from the previous process: their buffers may hold questions.
-    pub(crate) inherited: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +59,6 @@ pub(crate) fn bind(address: SocketAddr, threads: usize) -> Result<Sockets, BindE
     Ok(Sockets {
         udp: udp.map_err(refused)?,
         tcp,
-        inherited: false,
     })
 }
 

@@ -46,6 +46,7 @@ pub mod regex;
 mod registration;
 pub mod report;
 pub mod request;
+mod restart;
 mod role;
 pub mod routing;
 pub mod rules;
@@ -61,6 +62,7 @@ pub mod wire;
 use std::path::{Path, PathBuf};
 
 pub use publisher::Publisher;
+pub use restart::Restart;
 pub use role::{Config, IngressRole};
 
 #[deprecated = "renamed to `routing`"]

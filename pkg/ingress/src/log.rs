@@ -1,5 +1,7 @@
 //! Readers of the access log: a file, and `svcnet ingress log`, which reads from a socket.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +17,25 @@ use crate::wire::{AccessLog, Entry};
 /// How often to check whether the socket was deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Writes lines in the format of ingress-nginx until the file cannot be written.
-pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: tokio::fs::File) {
-    if let Err(error) = copy(&mut lines, file, |entry| {
-        entry.formatted.clone().unwrap_or_else(|| entry.to_string())
-    })
-    .await
-    {
-        tracing::warn!(%error, "the access log has ended: it cannot be written");
+/// Writes lines in the format of ingress-nginx until `drained`, or until the file cannot be written. Blocks its thread.
+pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: impl Future<Output = ()>) {
+    let mut file = std::io::BufWriter::new(file);
+    let mut drained = std::pin::pin!(drained);
+    loop {
+        let entry = tokio::select! {
+            biased;
+            received = lines.recv() => match received {
+                Ok(entry) => entry,
+                Err(RecvError::Lagged(_)) => continue,
+                Err(RecvError::Closed) => return,
+            },
+            () = &mut drained => return,
+        };
+        let line = entry.formatted.clone().unwrap_or_else(|| entry.to_string()) + "\n";
+        let written = file.write_all(line.as_bytes());
+        if let Err(error) = written.and_then(|()| if lines.is_empty() { file.flush() } else { Ok(()) }) {
+            return tracing::warn!(%error, "cannot write the access log, and stopped writing it");
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
 use svcnet_netlink::listening_process::listening_processes;
@@ -113,6 +114,12 @@ impl Ports {
                 }
             }
         }
+    }
+
+    pub(crate) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
+        let all = [&self.http, &self.https].into_iter().flatten();
+        let all = all.chain(&self.host).chain(self.gateways.values());
+        all.flat_map(Listener::descriptors).collect()
     }
 
     /// The open ports of Gateways.

@@ -111,6 +111,17 @@ impl Registration {
         self.publish().await
     }
 
+    /// What the keeper needs to do the same as [`leave`](Self::leave), without the tasks and the client of this process.
+    pub(crate) fn withdrawal(&self) -> Withdrawal {
+        Withdrawal {
+            pod: Pod {
+                ready: false,
+                ..self.pod.clone()
+            },
+            is_foreign: self.is_foreign(),
+        }
+    }
+
     async fn publish(&self) -> Result<(), kube::Error> {
         let of_gateways = self.of_gateways.iter().filter(|_| self.pod.ready);
         let ports = self.pod.host_ports().map(|port| port.to_string());
@@ -145,6 +156,29 @@ impl Registration {
         self.pods
             .patch_status(&name, &PatchParams::default(), &status)
             .await?;
+        Ok(())
+    }
+}
+
+/// Sends new clients to other nodes when no process has taken over the ingress.
+pub(crate) struct Withdrawal {
+    pod: Pod,
+    is_foreign: bool,
+}
+
+impl Withdrawal {
+    pub(crate) async fn write(&self, client: kube::Client) -> Result<(), kube::Error> {
+        let parameters = PatchParams::default();
+        if !self.is_foreign {
+            let pods = Api::<types::Pod>::namespaced(client.clone(), NAMESPACE);
+            let status = Patch::Merge(self.pod.status(Timestamp::now()));
+            pods.patch_status(&name(&self.pod.node), &parameters, &status)
+                .await?;
+        }
+
+        let no_ports = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION_INGRESS_PORTS: null}}}));
+        let nodes = Api::<Node>::all(client);
+        nodes.patch_status(&self.pod.node, &parameters, &no_ports).await?;
         Ok(())
     }
 }

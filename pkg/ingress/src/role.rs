@@ -8,8 +8,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use svcnet_api::connection_policy::{ConnectionPolicy, HostNetworkPod};
 use svcnet_api::types::ObjectKey;
+use svcnet_handover::Inherited;
 use svcnet_runtime::{Component, Context, if_any};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, reconcile};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -24,13 +26,10 @@ use crate::pod::{LABELS, name};
 use crate::ports::Ports;
 use crate::problem::Problem;
 use crate::registration::Registration;
+use crate::restart::{LEAVE_AFTER, LEAVE_WITHIN, Restart};
 use crate::source_addresses::SourceAddresses;
 use crate::wire::{self, Names, Server, self_signed};
 use crate::{FILE_PREFIX, NAMESPACE, log};
-
-/// The time that load balancers and other nodes need to notice that the Pod is not ready.
-const LEAVE_AFTER: Duration = Duration::from_secs(1);
-const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 
 pub struct Config {
     pub threads: usize,
@@ -78,15 +77,24 @@ pub struct IngressRole {
     component: Component,
     shutdown: CancellationToken,
     log_socket: PathBuf,
+    restart: Restart,
+    /// Changes when NetworkPolicies have been listed. `None` from then on.
+    policies_listed: Option<watch::Receiver<u64>>,
 }
 
 impl IngressRole {
     /// Subscribes to Ingresses and to everything that they refer to.
     pub fn new(config: Config, context: &Context) -> anyhow::Result<Self> {
+        Self::restartable(config, context, Restart::none())
+    }
+
+    /// Like [`new`](Self::new), but takes over from the previous process and hands over to the next one.
+    pub fn restartable(config: Config, context: &Context, restart: Restart) -> anyhow::Result<Self> {
         let names = Names::new(&config.dns, &config.domain).context(START)?;
+        let policies_listed = config.policy.as_ref().map(|policy| policy.changes());
         let sources = config.policy.map(SourceAddresses::new).transpose()?.map(Arc::new);
         let self_signed = self_signed().context("cannot create the default certificate")?;
-        let server = Server::start(wire::Config {
+        let wire_config = wire::Config {
             threads: config.threads,
             names,
             default_certificate: self_signed.clone(),
@@ -98,12 +106,13 @@ impl IngressRole {
             policy: sources
                 .clone()
                 .map(|sources| sources as Arc<dyn ConnectionPolicy>),
-        })
-        .context(START)?;
+        };
+        let server = Server::start_with(wire_config, restart.handover.clone()).context(START)?;
         if let Some(path) = config.access_log {
             let file = std::fs::File::options().create(true).append(true).open(&path);
             let file = file.with_context(|| format!("cannot write the access log {}", path.display()))?;
-            tokio::spawn(log::write(server.access_log().subscribe(), file.into()));
+            let writing = log::write(server.access_log().subscribe(), file, server.when_drained());
+            restart.handover.spawn("access-log", writing).context(START)?;
         }
         let mut feed = Feed::subscribe(context, true);
         feed.view.domain = config.domain;
@@ -127,10 +136,12 @@ impl IngressRole {
             component: context.health.component("ingress"),
             shutdown: config.shutdown,
             log_socket: context.run_dir.join(format!("{FILE_PREFIX}log.sock")),
+            restart,
+            policies_listed,
         })
     }
 
-    /// Serves until shutdown, then completes the requests in flight.
+    /// Serves until shutdown. Then the keeper continues, or the role completes the requests in flight.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
         let serving_log = log::serve(self.server.access_log().clone(), self.log_socket.clone());
@@ -139,8 +150,36 @@ impl IngressRole {
             () = serving_log => {}
         }
         _ = std::fs::remove_file(&self.log_socket);
-        self.leave().await;
+        if !self.has_published {
+            self.server.shutdown();
+        } else if self.restart.handover.has_grace_period() {
+            let registration = self.registration.as_ref().filter(|_| self.is_used);
+            let withdrawal = registration.map(Registration::withdrawal);
+            self.restart.hand_over(self.server, self.ports, withdrawal)?;
+        } else {
+            self.leave().await;
+        }
         Ok(())
+    }
+
+    /// Takes the listeners of the previous process, if there is one. The routes must have been published.
+    async fn take_over(&mut self) {
+        let handover = self.restart.handover.clone();
+        let inherited = tokio::task::spawn_blocking(move || handover.take()).await;
+        let inherited = inherited.ok().flatten();
+        match &self.sources {
+            Some((sources, _)) if inherited.is_some() => sources.adopt(),
+            // The previous process may have been killed.
+            Some((sources, _)) => sources.release(),
+            None => {}
+        }
+        self.server.inherit(inherited.unwrap_or_default());
+    }
+
+    /// Whether the previous process should continue, because this one would deny all connections.
+    fn awaits_policies(&mut self) -> bool {
+        self.policies_listed.take_if(|version| *version.borrow() != 0);
+        self.policies_listed.is_some() && self.restart.handover.has_predecessor()
     }
 
     /// Directs new clients to other nodes, if there is anything to serve, and completes open requests.
@@ -153,6 +192,7 @@ impl IngressRole {
             }
         }
         self.server.shutdown();
+        self.ports = Ports::default();
         self.server.drained().await;
         if let Some((sources, _)) = &self.sources {
             sources.release();
@@ -185,6 +225,7 @@ impl Reconciler for IngressRole {
     async fn next(&mut self) -> Option<Trigger> {
         let changed = tokio::select! {
             changed = self.feed.next() => changed?,
+            Ok(()) = if_any(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
             changed = if_any(self.registration.as_mut().map(Registration::next)) => changed,
             changed = if_any(self.sources.as_mut().map(|(_, condition)| condition.next())) => changed,
         };
@@ -201,6 +242,9 @@ impl Reconciler for IngressRole {
         if let Some(name) = self.feed.named.awaited().filter(|_| !self.has_published) {
             return Err(SyncError::Waiting(format!("waiting for {name}")));
         }
+        if self.awaits_policies() && !self.has_published {
+            return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
+        }
         self.use_default_certificate();
         let certificates = self.desired.table.certificates.clone();
         self.desired
@@ -209,12 +253,15 @@ impl Reconciler for IngressRole {
         let served = self.desired.problems.len();
         let uses_shared_ports = served > 0 || table.has_gateways;
         self.is_used = uses_shared_ports || !table.ports.is_empty();
-        self.has_published = true;
         if let Some((_, condition)) = &mut self.sources {
             // Must be true before the first request, which other nodes would drop otherwise.
             condition.keep(self.is_used).await;
         }
         self.server.publish(table.clone());
+        if !self.has_published {
+            self.take_over().await;
+            self.has_published = true;
+        }
         if !Arc::ptr_eq(&table.certificates, &certificates) {
             for (host, certificate) in &*table.certificates {
                 let expiry = metrics::gauge!("nginx_ingress_controller_ssl_expire_time_seconds", "host" => host.clone());
@@ -227,6 +274,7 @@ impl Reconciler for IngressRole {
         self.ports
             .use_host_ports(&self.server, self.host_ports && uses_shared_ports);
         self.ports.use_gateway_ports(&self.server, &table.ports);
+        self.server.inherit(Inherited::default());
         if self.host_ports {
             let view = &self.feed.view;
             self.forwarded.update(entrances(view, &attach(view)).forwarded);

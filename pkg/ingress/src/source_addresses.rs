@@ -23,14 +23,19 @@ pub(crate) struct SourceAddresses {
 
 impl SourceAddresses {
     pub(crate) fn new(policy: Arc<dyn ConnectionPolicy>) -> Result<Self, rt::Error> {
-        let sources = Self {
+        Ok(Self {
             policy,
             rtnl: Mutex::new(Rtnl::open()?),
             local: ArcSwap::default(),
-        };
-        // An earlier process may have been killed.
-        sources.release();
-        Ok(sources)
+        })
+    }
+
+    /// Keeps the addresses of the previous process, whose connections are draining.
+    pub(crate) fn adopt(&self) {
+        let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(addresses) = rtnl.local_addresses(LocalFor::IngressSource) {
+            self.local.store(Arc::new(addresses));
+        }
     }
 
     /// `None` if the address cannot be added, which needs CAP_NET_ADMIN.

@@ -49,6 +49,11 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
     let own: Vec<ProcessId> = record.process.into_iter().collect();
     process::stop(&own, signal, STOP_TIMEOUT)?;
     if extent == StopScope::Machine {
+        if signal == Signal::SIGKILL {
+            svcnet_handover::kill_keepers(&dir.node(node).run());
+        } else {
+            svcnet_handover::terminate_keepers(&dir.node(node).run());
+        }
         // After their agent, which would restart them.
         cluster_pods::stop(lab, node, signal)?;
     }

@@ -1,10 +1,11 @@
 //! The DaemonSet that runs an agent on every node.
 
-use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
+use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, HostPathVolumeSource, PodSpec, PodTemplateSpec, SecurityContext, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
 use svcnet_inspect::POD_PORT;
 
@@ -16,6 +17,10 @@ use crate::settings::Settings;
 pub(crate) const NAME: &str = "svcnet";
 /// Where runtimes mount the network namespaces of pods.
 const NETNS_DIRS: [&str; 2] = ["/run/netns", "/var/run/netns"];
+/// The default of `--drain-timeout`, and time to stop.
+const TERMINATION_SECONDS: i64 = 330;
+/// Both pods of a node are probed at the same port, so the old one can answer for the new one until that has taken over.
+const MIN_READY_SECONDS: i32 = 5;
 
 pub(crate) fn daemon_set(settings: &Settings) -> DaemonSet {
     DaemonSet {
@@ -29,6 +34,15 @@ pub(crate) fn daemon_set(settings: &Settings) -> DaemonSet {
                 }),
                 spec: Some(pod(settings)),
             },
+            // The new pod takes over the sockets of the old one, which therefore has to be running.
+            update_strategy: Some(DaemonSetUpdateStrategy {
+                type_: Some("RollingUpdate".to_string()),
+                rolling_update: Some(RollingUpdateDaemonSet {
+                    max_surge: Some(IntOrString::Int(1)),
+                    max_unavailable: Some(IntOrString::Int(0)),
+                }),
+            }),
+            min_ready_seconds: Some(MIN_READY_SECONDS),
             ..DaemonSetSpec::default()
         }),
         status: None,
@@ -80,6 +94,7 @@ fn pod(settings: &Settings) -> PodSpec {
         node_selector: Some(on_linux()),
         priority_class_name: Some("system-node-critical".to_string()),
         service_account_name: Some(NAME.to_string()),
+        termination_grace_period_seconds: Some(TERMINATION_SECONDS),
         tolerations: Some(vec![tolerates(None)]),
         volumes: Some(volumes),
         ..PodSpec::default()
@@ -102,6 +117,7 @@ fn environment(settings: &Settings) -> Vec<EnvVar> {
         variable("SVCNET_SERVICE_CLUSTER_IP_RANGE", &settings.services),
         variable("SVCNET_CLUSTER_DNS", join(&settings.dns)),
         variable("SVCNET_CLUSTER_DOMAIN", &settings.domain),
+        variable("SVCNET_TAKE_OVER", true),
     ];
     let disabled = settings.roles.disabled();
     if !disabled.is_empty() {

@@ -1,11 +1,17 @@
-//! Passes open descriptors to another process over a Unix socket (`SCM_RIGHTS`).
+//! Passes open descriptors to another process over a Unix socket (`SCM_RIGHTS`), and releases inherited ones.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 use nix::cmsg_space;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, getsockopt, recvmsg, sendmsg, sockopt,
+};
+use nix::sys::stat::fstat;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 /// Descriptors per message. The kernel accepts up to 253 (`SCM_MAX_FD`).
 pub const MAX: usize = 64;
@@ -49,6 +55,44 @@ pub fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
         }
     }
     Ok(received)
+}
+
+/// Registers a descriptor with the current runtime, without changing its blocking mode, which other processes may share.
+pub fn register_for_reading(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: an `OwnedFd` always returns the same descriptor, which stays open until the `AsyncFd` is dropped.
+    Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
+}
+
+/// Replaces the descriptors of locked files and of listening sockets by /dev/null, except those with the `retained` inodes.
+///
+/// For a forked child without other threads: it inherits the descriptors of threads that it does not have, and they would keep the
+/// next process from opening a store or a port.
+pub fn release_locks_and_listeners(retained: &[u64]) -> io::Result<()> {
+    let null = std::fs::File::open("/dev/null")?;
+    let retained: BTreeSet<&u64> = retained.iter().collect();
+    let mut directory = std::fs::read_dir("/proc/self/fd")?;
+
+    for entry in directory.by_ref().flatten() {
+        let Ok(raw) = entry.file_name().to_string_lossy().parse::<RawFd>() else {
+            continue;
+        };
+        // SAFETY: the kernel has just listed the descriptor, and no other thread can close it.
+        let descriptor = unsafe { BorrowedFd::borrow_raw(raw) };
+        let Ok(file) = fstat(descriptor) else { continue };
+        let blocks_others = match file.st_mode & libc::S_IFMT {
+            libc::S_IFSOCK => getsockopt(&descriptor, sockopt::AcceptConn) == Ok(true),
+            libc::S_IFREG | libc::S_IFDIR => {
+                let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{raw}"));
+                info.is_ok_and(|info| info.contains("\nlock:"))
+            }
+            _ => false,
+        };
+        if blocks_others && !retained.contains(&file.st_ino) {
+            // SAFETY: the descriptor stays open, so its owner can still use and close it.
+            unsafe { libc::dup3(null.as_raw_fd(), raw, libc::O_CLOEXEC) };
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -28,6 +28,14 @@ pub fn fork() -> io::Result<ForkResult> {
     Ok(unsafe { nix::unistd::fork() }?)
 }
 
+/// Forks a process that may have other threads. Locks that they hold stay locked in the child, so the caller must stop the threads
+/// that it can, and limit the child's lifetime.
+pub fn fork_abandoning_threads() -> io::Result<ForkResult> {
+    // SAFETY: glibc restores its allocator and its list of threads in the child (`__libc_fork`). Data that another thread was
+    // changing is either exclusive to that thread or behind a lock that is never released: the child can block, but not see it.
+    Ok(unsafe { nix::unistd::fork() }?)
+}
+
 /// Takes capabilities away from this process and from every program that it may start. Needs CAP_SETPCAP.
 pub fn limit_capabilities(kept: Capabilities) -> io::Result<()> {
     for capability in (0..u64::BITS).filter(|capability| !kept.has(*capability)) {

@@ -94,6 +94,15 @@ impl Batch {
     /// Waits for a datagram, receives all pending ones up to [`BATCH`], and returns their number. After a signal
     /// ([`crate::signal::interrupt`]) that is 0; after `shutdown` of the socket it is 1, an empty datagram without a sender.
     pub fn receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
+        self.receive_with(socket, libc::MSG_WAITFORONE)
+    }
+
+    /// Like [`receive`](Self::receive), but fails with `WouldBlock` instead of waiting, even on a blocking socket.
+    pub fn try_receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
+        self.receive_with(socket, libc::MSG_DONTWAIT)
+    }
+
+    fn receive_with(&mut self, socket: BorrowedFd<'_>, flags: libc::c_int) -> io::Result<usize> {
         let mut vectors = [libc::iovec {
             iov_base: std::ptr::null_mut(),
             iov_len: 0,
@@ -115,7 +124,7 @@ impl Batch {
                 socket.as_raw_fd(),
                 headers.as_mut_ptr(),
                 self.slots.len() as libc::c_uint,
-                libc::MSG_WAITFORONE,
+                flags,
                 std::ptr::null_mut(),
             )
         };

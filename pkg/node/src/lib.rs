@@ -17,6 +17,7 @@ mod kubelet_certificate;
 mod node_name;
 mod node_ownership;
 mod plan;
+mod restart;
 mod role;
 mod roles;
 

@@ -1,6 +1,7 @@
 //! Registers this machine's Node, keeps it up to date, and renews its Lease.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use kube::Api;
 use serde::{Deserialize, Serialize};
 use svcnet_api::read::node;
 use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_handover::Handover;
 use svcnet_netlink::follow::Follow;
 use svcnet_netlink::underlay::Choice;
 use svcnet_runtime::shared_address::AddressHolders;
@@ -24,6 +26,7 @@ use crate::desired::{DesiredNode, Machine, desired, fault, is_managed_by_kubelet
 use crate::kubelet_certificate::KubeletCertificate;
 use crate::node_ownership::Owner;
 use crate::plan::plan;
+use crate::restart;
 use crate::{heartbeat, host_ports};
 
 #[derive(Debug, Clone)]
@@ -55,6 +58,8 @@ pub struct NodeRole {
     owner: watch::Sender<Owner>,
     kubelet: watch::Receiver<bool>,
     registration: Registration,
+    /// With the kubeconfig for the keeper's own API client.
+    handover: Option<(Handover, PathBuf)>,
 }
 
 impl NodeRole {
@@ -95,7 +100,17 @@ impl NodeRole {
                 facts,
             },
             owner,
+            handover: None,
         })
+    }
+
+    /// After shutdown the keeper renews the Lease, so that the node's pods stay in their Services during a restart.
+    #[must_use]
+    pub fn with_handover(self, handover: Handover, kubeconfig: PathBuf) -> Self {
+        Self {
+            handover: Some((handover, kubeconfig)),
+            ..self
+        }
     }
 
     /// Runs until shutdown, or until another host uses this name. The Node object stays: its expired Lease shows that the
@@ -109,7 +124,18 @@ impl NodeRole {
         } = self.context;
         let component = self.registration.component.clone();
         let mut owner = self.owner.subscribe();
-        let heartbeat = heartbeat::run(client, &node_name, self.host, (&self.owner, &self.kubelet));
+        let heartbeat = async {
+            if let Some((handover, _)) = &self.handover {
+                restart::take_over(handover).await;
+            }
+            heartbeat::run(
+                client,
+                &node_name,
+                self.host.clone(),
+                (&self.owner, &self.kubelet),
+            )
+            .await;
+        };
         let work = async {
             tokio::join!(
                 shutdown.run_until_cancelled(heartbeat),
@@ -119,12 +145,17 @@ impl NodeRole {
         // A host that does not sign the Lease may also be a user who edits it.
         let replaced = owner.wait_for(|owner| matches!(owner, Owner::Other(Some(_))));
         tokio::select! {
-            () = work => Ok(()),
-            Ok(owner) = replaced => match &*owner {
-                Owner::Other(host) => Err(NameTaken::new(&node_name, host.as_ref()).into()),
-                Owner::Unknown | Owner::ThisHost => Ok(()),
+            () = work => {}
+            Ok(owner) = replaced => if let Owner::Other(host) = &*owner {
+                return Err(NameTaken::new(&node_name, host.as_ref()).into());
             },
         }
+
+        // A kubelet renews the Lease by itself.
+        if let Some((handover, kubeconfig)) = self.handover.filter(|_| !*self.kubelet.borrow()) {
+            restart::hand_over(&handover, kubeconfig, node_name, self.host)?;
+        }
+        Ok(())
     }
 }
 

@@ -14,6 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use svcnet_api::connection_policy::ConnectionPolicy;
+use svcnet_handover::Handover;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Change, Component, Context, NodeCondition, Scope};
 use tokio::runtime::Runtime;
@@ -30,6 +31,7 @@ use crate::proxy_mode::Mode;
 use crate::sysctls::Sysctls;
 use crate::tracking;
 use crate::uplinks;
+use crate::userspace::Restart;
 
 /// The number of queued changes at which the watches are held back.
 const QUEUE_LENGTH: usize = 4096;
@@ -53,10 +55,13 @@ pub struct Proxy {
     node: mpsc::Receiver<Change<Node>>,
     health: Component,
     policy: Option<Arc<dyn ConnectionPolicy>>,
+    restart: Restart,
     inspector: Inspector,
     inspections: mpsc::Receiver<Reply>,
 }
 
+/// The thread may be waiting to retry a failed sync.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const START: &str = "start the proxy's thread";
 const ENDED: &str = "the proxy's thread ended unexpectedly";
 
@@ -89,6 +94,7 @@ impl Proxy {
             config,
             ctx: ctx.clone(),
             policy: None,
+            restart: Restart::default(),
         }
     }
 
@@ -97,6 +103,16 @@ impl Proxy {
     pub fn with_policy(self, policy: Arc<dyn ConnectionPolicy>) -> Self {
         Self {
             policy: Some(policy),
+            ..self
+        }
+    }
+
+    /// Relays take over from the previous process, and hand over to the next one.
+    #[must_use]
+    pub fn with_handover(self, handover: Handover) -> Self {
+        let shutdown = self.ctx.shutdown.clone();
+        Self {
+            restart: Restart { handover, shutdown },
             ..self
         }
     }
@@ -123,11 +139,7 @@ impl Proxy {
         tasks.spawn(notices.write(client.clone(), Some(node.clone())));
         tasks.spawn(keep_condition(client, node.clone(), desired, observed));
         let proxy_health = ProxyHealth::default();
-        let (checks, to_check) = watch::channel(Checks::default());
-        tasks.spawn(health::keep(to_check, proxy_health.clone()));
-        if let Some(at) = self.config.healthz {
-            tasks.spawn(health::serve_proxy(at, proxy_health.clone()));
-        }
+        let checks = self.serve_health(&mut tasks, &proxy_health);
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let out = Outputs {
             health: self.health.clone(),
@@ -141,7 +153,7 @@ impl Proxy {
         let mut crowded = tokio::time::interval(CROWDED_INTERVAL);
         loop {
             let work = tokio::select! {
-                () = self.ctx.shutdown.cancelled() => return Ok(()),
+                () = self.ctx.shutdown.cancelled() => break,
                 _ = crowded.tick() => {
                     // If the queue is full, the next tick will do.
                     _ = sender.try_send(Message::Crowded);
@@ -168,7 +180,7 @@ impl Proxy {
                 Ok(()) = configs.changed() => {
                     Message::Config(configs.borrow_and_update().clone().unwrap_or_default())
                 }
-                else => return Ok(()),
+                else => break,
             };
             if !matches!(work, Message::Inspect(_)) {
                 proxy_health.queued(Timestamp::now());
@@ -177,6 +189,21 @@ impl Proxy {
                 bail!(ENDED);
             }
         }
+
+        // The thread offers the sockets of relays when it stops.
+        drop(sender);
+        _ = timeout(STOP_TIMEOUT, has_ended).await;
+        Ok(())
+    }
+
+    /// Answers health checks for the proxy, and for the Services that are sent to the returned channel.
+    fn serve_health(&self, tasks: &mut JoinSet<()>, proxy_health: &ProxyHealth) -> watch::Sender<Checks> {
+        let (checks, to_check) = watch::channel(Checks::default());
+        tasks.spawn(health::keep(to_check, proxy_health.clone()));
+        if let Some(at) = self.config.healthz {
+            tasks.spawn(health::serve_proxy(at, proxy_health.clone()));
+        }
+        checks
     }
 
     /// Starts the thread that programs the kernel. The returned channel closes when it ends.
@@ -189,8 +216,13 @@ impl Proxy {
     ) -> anyhow::Result<oneshot::Receiver<()>> {
         let sysctls = Sysctls::new(&self.ctx.run_dir);
         let config = first.over(&self.config);
-        let (modes, backend) = Modes::start(config.clone(), sysctls.clone(), self.policy.clone())
-            .map_err(|why| anyhow!("no proxy mode is possible: {why}"))?;
+        let (modes, backend) = Modes::start(
+            config.clone(),
+            sysctls.clone(),
+            self.policy.clone(),
+            self.restart.clone(),
+        )
+        .map_err(|why| anyhow!("no proxy mode is possible: {why}"))?;
         let mut engine = Engine::new(&self.ctx.node_name, config.settings(), backend).awaiting_node();
         engine.set_node_ports(config.node_ports.clone());
         engine.set_tuning(config.tuning());

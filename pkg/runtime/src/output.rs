@@ -4,8 +4,8 @@
 //! or delay its shutdown. So a separate thread writes the lines, and drops them if too many are queued.
 
 use std::io::{self, Write};
-use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Queued lines.
@@ -19,17 +19,24 @@ enum Message {
     Flush(SyncSender<()>),
 }
 
-static WRITER: OnceLock<SyncSender<Message>> = OnceLock::new();
+/// `None` until the first line, and again after a fork.
+static WRITER: Mutex<Option<SyncSender<Message>>> = Mutex::new(None);
 
-fn writer() -> &'static SyncSender<Message> {
-    WRITER.get_or_init(|| {
+fn lock() -> MutexGuard<'static, Option<SyncSender<Message>>> {
+    WRITER.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn send(message: Message) {
+    let mut writer = lock();
+    let writer = writer.get_or_insert_with(|| {
         let (sender, receiver) = sync_channel(QUEUE_LENGTH);
         // If the thread cannot start, the receiver is dropped and all lines are lost.
         _ = std::thread::Builder::new()
             .name("output".to_string())
             .spawn(move || write(&receiver));
         sender
-    })
+    });
+    _ = writer.try_send(message);
 }
 
 fn write(messages: &Receiver<Message>) {
@@ -45,12 +52,27 @@ fn write(messages: &Receiver<Message>) {
 
 /// Prints a line to standard output.
 pub fn say(text: impl Into<String>) {
-    _ = writer().try_send(Message::Say(text.into()));
+    send(Message::Say(text.into()));
 }
 
 /// Waits until all queued lines are written, for a second at most.
 pub fn flush() {
-    let Some(writer) = WRITER.get() else { return };
+    let writer = lock().clone();
+    if let Some(writer) = writer {
+        flush_queue(&writer);
+    }
+}
+
+/// Stops the thread while `fork` runs, because a child would not have it. The next line starts another one.
+pub fn suspend<T>(fork: impl FnOnce() -> T) -> T {
+    let mut writer = lock();
+    if let Some(writer) = writer.take() {
+        flush_queue(&writer);
+    }
+    fork()
+}
+
+fn flush_queue(writer: &SyncSender<Message>) {
     let (done, all_written) = sync_channel(1);
     if writer.try_send(Message::Flush(done)).is_ok() {
         _ = all_written.recv_timeout(FLUSH_TIMEOUT);
@@ -63,7 +85,7 @@ pub(crate) struct LogWriter;
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        _ = writer().try_send(Message::Log(line.to_vec()));
+        send(Message::Log(line.to_vec()));
         Ok(line.len())
     }
 

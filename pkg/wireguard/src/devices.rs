@@ -54,7 +54,7 @@ impl Devices {
         mtu: u32,
     ) -> anyhow::Result<Handle> {
         let link = match rt.link(name).await? {
-            Some(link) if self.is_reusable(&link, port)? => link,
+            Some(link) if self.adopt(&link, port)? => link,
             _ => self.create(rt, name, port).await?,
         };
         let is_tun = link.kind == Kind::Other("tun".to_string());
@@ -84,14 +84,19 @@ impl Devices {
         Ok(handle)
     }
 
-    /// A process of another release is replaced, so that an upgrade reaches the code that handles packets.
-    fn is_reusable(&self, link: &Link, port: u16) -> anyhow::Result<bool> {
+    /// Returns whether the link can stay. A process of another release is replaced, so that an upgrade reaches the code that handles
+    /// packets.
+    fn adopt(&self, link: &Link, port: u16) -> anyhow::Result<bool> {
         match &link.kind {
             Kind::Other(kind) if kind == KIND => Ok(true),
             Kind::Other(kind) if kind == "tun" => {
                 let identity = control::identity(&self.socket(&link.name));
                 let identity = identity.with_context(|| format!("ask the process of {}", link.name))?;
-                Ok(identity == Some(control::Identity::this(port)))
+                let Some(identity) = identity.filter(|identity| identity.port == port) else {
+                    return Ok(false);
+                };
+                let is_current = identity == control::Identity::this(port);
+                Ok(is_current || process::take_over(&link.name, port, &self.socket(&link.name)).is_ok())
             }
             _ => Ok(false),
         }

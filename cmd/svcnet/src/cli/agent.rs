@@ -11,6 +11,7 @@ use svcnet_check::cluster_ranges::{NodeStart, RangesOf, gateways_stay_reachable}
 use svcnet_cleanup::HostRecord;
 use svcnet_cni::CniDaemon;
 use svcnet_cni::isolation::Isolation;
+use svcnet_handover::Part;
 use svcnet_ingress::Publisher;
 use svcnet_join::{LeftoverToken, Member, Membership, TokenSettings, remove_token};
 use svcnet_kubelet::Kubelet;
@@ -40,7 +41,9 @@ use super::inspection;
 use super::isolation::PolicyIsolation;
 use super::overlay::{self, NetworkFlags};
 use super::proxy::{self, ProxyFlags};
-use crate::flags::{Cluster, KubeconfigFlags, List, NodeFlags, OpsFlags, ProcessFlags, list_of};
+use crate::flags::{
+    Cluster, KubeconfigFlags, List, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, list_of,
+};
 use crate::process::{self, Process};
 use crate::settings::{GivenSettings, Problems};
 
@@ -153,6 +156,8 @@ pub(crate) struct Args {
     cluster: Cluster,
     #[command(flatten)]
     agent: AgentFlags,
+    #[command(flatten)]
+    restart: RestartFlags,
 }
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
@@ -183,7 +188,8 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         token,
         node: name.clone(),
     };
-    process::run(&args.process.logging, async |process| {
+    let restart = args.restart.config(&args.process.dirs);
+    process::run(&args.process.logging, restart, async |process| {
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
         let mut underlay = args.underlay(&membership);
         let mut ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
@@ -390,7 +396,8 @@ impl Agent<'_> {
             }
         }
         if serves_ingress {
-            ingress::start(process, ctx, cluster, &flags.serving, Some(self.ips), evaluator)?;
+            let node = (Some(self.ips), self.kubeconfig);
+            ingress::start(process, ctx, cluster, &flags.serving, node, evaluator)?;
             if !self.registers_node {
                 // The controllers of svcnet do it in a cluster of its own.
                 let service = flags.serving.publish_service.clone();
@@ -402,6 +409,7 @@ impl Agent<'_> {
             self.start_pods(process, ctx, lab);
         }
         ctx.informers.start();
+        process.release_unused_parts();
         Ok(())
     }
 
@@ -460,7 +468,9 @@ impl Agent<'_> {
                 ..Machine::this()
             },
         };
-        process.spawn("node", NodeRole::new(config, ctx)?.run());
+        let handover = process.handover(Part::Lease);
+        let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
+        process.spawn("node", role.run());
         Ok(())
     }
 

@@ -20,6 +20,7 @@ use super::datastore::{Datastore, DatastoreFlags};
 use super::duration;
 use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, list, namespaced};
 use crate::process::{self, Process};
+use crate::restart::RestartConfig;
 use crate::settings::{GivenSettings, Problems};
 
 /// Shorter certificates would be renewed all the time; longer ones would outlive the CA.
@@ -123,7 +124,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let datastore = args.api.check_datastore(&mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
-    process::run(&args.process.logging, async |process| {
+    process::run(&args.process.logging, RestartConfig::none(), async |process| {
         let ips = host_address::node_ips(&process.start, args.node.node_ip, &Choice::default()).await;
         let address = args
             .cluster

@@ -63,6 +63,15 @@ pub(crate) struct Args {
     force: bool,
 }
 
+/// Their sockets would keep other programs from listening.
+fn stop_keepers(run_dirs: &[PathBuf]) {
+    for dir in run_dirs {
+        svcnet_handover::terminate_keepers(dir);
+        // Of an earlier release.
+        svcnet_dns::close_kept(dir);
+    }
+}
+
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     if !args.foreign.is_empty() {
         return remove_foreign(&args.foreign, args);
@@ -75,7 +84,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
     if plan.is_empty() {
         if !args.dry_run {
-            run_dirs.iter().for_each(|dir| svcnet_dns::close_kept(dir));
+            stop_keepers(&run_dirs);
         }
         say("no traces of svcnet remain in this host's network");
         return Ok(());
@@ -89,7 +98,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     {
         bail!("{why}, or use --force");
     }
-    run_dirs.iter().for_each(|dir| svcnet_dns::close_kept(dir));
+    stop_keepers(&run_dirs);
     svcnet_cleanup::apply(&plan, &mut report)?;
     let left = svcnet_cleanup::plan(&scope)?;
     if left.is_empty() {

@@ -8,6 +8,7 @@ use svcnet_runtime::{Context, foreign};
 
 use crate::flags::{Cluster, NodeFlags, OpsFlags, ProcessFlags};
 use crate::process::{self, Process};
+use crate::restart::RestartConfig;
 use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10257;
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     args.cluster.check(&mut problems);
     problems.check()?;
     let dirs = &args.process.dirs;
-    process::run(&args.process.logging, async |process| {
+    process::run(&args.process.logging, RestartConfig::none(), async |process| {
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
         let ctx = process
             .context(&args.kubeconfig, &name, dirs, Some(dirs.cache()))

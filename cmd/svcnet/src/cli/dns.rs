@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_cleanup::HostRecord;
-use svcnet_dns::{Config, Dns, Handover};
+use svcnet_dns::{Config, Dns};
+use svcnet_handover::Part;
 use svcnet_runtime::Context;
 
 use super::single_role::SingleRole;
@@ -15,8 +16,6 @@ use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 9153;
 const PORT: u16 = 53;
-/// The command that holds the DNS sockets between two processes.
-const KEEPER: &str = "dns-keeper";
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "DNS")]
@@ -62,7 +61,7 @@ pub(super) fn start(
         addresses,
         upstreams: flags.upstream_dns.clone(),
         clients: Some(clients.collect()),
-        handover: Some(Handover::new(&ctx.run_dir, [KEEPER.into()])),
+        handover: Some(process.handover(Part::Dns).into()),
         ..Config::default()
     };
     process.spawn("dns", Dns::new(config, ctx)?.run());

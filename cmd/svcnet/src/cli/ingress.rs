@@ -12,6 +12,7 @@ use clap::Args;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_api::types::{NodeIps, ObjectKey};
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_handover::Part;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::wire::Entry;
 use svcnet_ingress::{IngressRole, Publisher};
@@ -69,7 +70,7 @@ pub(super) fn start(
     ctx: &Context,
     cluster: &Cluster,
     flags: &IngressFlags,
-    node_ips: Option<NodeIps>,
+    (node_ips, kubeconfig): (Option<NodeIps>, &Path),
     policy: Option<Evaluator>,
 ) -> anyhow::Result<()> {
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
@@ -86,7 +87,8 @@ pub(super) fn start(
         access_log: flags.ingress_access_log.clone(),
         shutdown: process.stopping.clone(),
     };
-    process.spawn_draining("ingress", IngressRole::new(config, ctx)?.run());
+    let restart = svcnet_ingress::Restart::new(process.handover(Part::Ingress), kubeconfig.into());
+    process.spawn_draining("ingress", IngressRole::restartable(config, ctx, restart)?.run());
     Ok(())
 }
 
@@ -163,7 +165,7 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
             ctx,
             &args.cluster,
             &args.ingress,
-            args.single_role.node.node_ip,
+            (args.single_role.node.node_ip, &args.single_role.kubeconfig()),
             None,
         )
     })?;

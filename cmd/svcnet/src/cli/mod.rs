@@ -14,7 +14,7 @@ pub(crate) mod container;
 mod controller;
 mod datastore;
 mod dns;
-mod duration;
+pub(crate) mod duration;
 mod ingress;
 mod input;
 mod inspect;
@@ -31,6 +31,7 @@ mod proxy;
 mod server;
 mod single_role;
 mod status;
+mod stop_keeper;
 mod store;
 mod token;
 mod ui;
@@ -111,7 +112,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Config(config::Command),
     Wait(wait::Args),
-    /// Hold the DNS server's sockets while it restarts; started by the agent itself
+    StopKeeper(stop_keeper::Args),
+    /// Hold DNS sockets from standard input for the next process
     #[command(hide = true)]
     DnsKeeper,
     /// Print the agent's credentials; called by the kubelet
@@ -171,6 +173,7 @@ impl Command {
             Self::Cleanup(args) => cleanup::run(&args, given),
             Self::Config(command) => config::run(&command),
             Self::Wait(args) => return Ok(wait::run(&args)),
+            Self::StopKeeper(args) => return Ok(stop_keeper::run(&args)),
             Self::DnsKeeper => svcnet_dns::keep().context("take over the DNS sockets"),
             Self::KubeletCredentials { kubeconfig } => kubelet::print_credentials(&kubeconfig),
             Self::Completion(args) => completion::run(&args),

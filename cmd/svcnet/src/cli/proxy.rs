@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use ipnet::IpNet;
+use svcnet_handover::Part;
 use svcnet_node::RolesNote;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_proxy::inspect::Inspector;
@@ -82,7 +83,7 @@ pub(super) fn start(
     config: Config,
     policy: Option<Evaluator>,
 ) -> Inspector {
-    let mut proxy = Proxy::new(config, ctx);
+    let mut proxy = Proxy::new(config, ctx).with_handover(process.handover(Part::Relays));
     if let Some(evaluator) = policy {
         proxy = proxy.with_policy(Arc::new(evaluator));
     }

@@ -14,7 +14,7 @@ use super::agent::{self, Agent, AgentFlags};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
 use super::controller;
 use super::datastore::Datastore;
-use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, host_name};
+use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, host_name};
 use crate::process::{self, Process};
 use crate::settings::{GivenSettings, Problems};
 
@@ -49,6 +49,8 @@ pub(crate) struct Args {
     disable_agent: bool,
     #[command(flatten)]
     agent: AgentFlags,
+    #[command(flatten)]
+    restart: RestartFlags,
 }
 
 impl Args {
@@ -76,7 +78,8 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let datastore = args.api.check_datastore(&mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
-    process::run(&args.process.logging, async |process| {
+    let restart = args.restart.config(&args.process.dirs);
+    process::run(&args.process.logging, restart, async |process| {
         process.serve_ops(args.ops.address(agent::OPS_PORT)).await?;
         start(process, args, given, name, datastore).await
     })

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use svcnet_runtime::Context;
 
-use crate::flags::{KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags};
+use crate::flags::{KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags};
 use crate::process::{self, Process};
 use crate::settings::Problems;
 
@@ -20,6 +20,8 @@ pub(super) struct SingleRole {
     pub(super) node: NodeFlags,
     #[command(flatten)]
     api: KubeconfigFlags,
+    #[command(flatten)]
+    restart: RestartFlags,
 }
 
 impl SingleRole {
@@ -36,15 +38,19 @@ impl SingleRole {
         let name = self.node.name.name(&mut problems);
         problems.check()?;
         let dirs = &self.process.dirs;
-        process::run(&self.process.logging, async |process| {
-            process.serve_ops(self.ops.address(default_ops_port)).await?;
-            let kubeconfig = self.kubeconfig();
-            let ctx = process
-                .context(&kubeconfig, &name, dirs, Some(dirs.cache()))
-                .await?;
-            start_role(process, &ctx)?;
-            ctx.informers.start();
-            Ok(())
-        })
+        process::run(
+            &self.process.logging,
+            self.restart.config(dirs),
+            async |process| {
+                process.serve_ops(self.ops.address(default_ops_port)).await?;
+                let kubeconfig = self.kubeconfig();
+                let ctx = process
+                    .context(&kubeconfig, &name, dirs, Some(dirs.cache()))
+                    .await?;
+                start_role(process, &ctx)?;
+                ctx.informers.start();
+                Ok(())
+            },
+        )
     }
 }

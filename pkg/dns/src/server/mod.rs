@@ -8,18 +8,17 @@
 //! DNS is local to each node: the cluster DNS address is on `lo`, the server binds it, and the proxy leaves it alone. So a question
 //! passes neither address translation nor connection tracking, unless another program holds port 53 ([`redirect`]).
 //!
-//! A process that stops hands its sockets to the next one ([`handover`](crate::handover)).
+//! A process that stops answers until the next one takes its sockets (`stopped`).
 
 mod listen;
 mod redirect;
 mod respond;
+mod stopped;
 mod tcp;
 mod udp;
 
-use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use svcnet_runtime::Health;
@@ -39,11 +38,10 @@ use crate::zone::{Settings, Zone};
 use listen::Binder;
 pub use redirect::TABLE as NFT_TABLE;
 pub(crate) use respond::Handler;
+use stopped::ReleasedSockets;
 
 /// Default number of threads per address, at most. Two already answer far more than the pods of a node ask.
 const THREADS_MAX: usize = 4;
-/// Upper bound on the wait for upstreams and for TCP clients during shutdown.
-const STOPPING_MAX: Duration = Duration::from_secs(1);
 
 /// A DNS server without watches: its zones come from a [`Publisher`].
 pub struct Server {
@@ -115,34 +113,18 @@ impl Server {
                     () = binder.shutdown.cancelled() => return None,
                     () = vip.placed(address.ip()) => {}
                 }
-                let sockets = binder.listen(address).await?;
-                if sockets.inherited {
-                    // Clients are waiting already. A little longer is better than SERVFAIL.
-                    handler.complete().await;
+                if binder.inherited.is_offered() {
+                    // Until then the previous process answers, where this one would return SERVFAIL.
+                    binder.shutdown.run_until_cancelled(handler.complete()).await?;
                 }
+                let sockets = binder.listen(address).await?;
                 binder.readiness.done(&format!("listening on {address}"));
                 tracing::info!(src.addr = %address, threads = sockets.udp.len(), "answering DNS");
                 Some(serve(handler, sockets, address, &binder.shutdown).await)
             });
         }
         let stopped: Vec<ReleasedSockets> = servers.join_all().await.into_iter().flatten().collect();
-        if let Some(handover) = &self.config.handover {
-            let sockets: Vec<_> = stopped.iter().flat_map(ReleasedSockets::descriptors).collect();
-            if !sockets.is_empty()
-                && let Err(error) = handover.give(&sockets)
-            {
-                tracing::warn!(%error, "cannot keep the DNS sockets open: clients are refused until the next start");
-            }
-        }
-        let answered = async {
-            forwarder.idle().await;
-            for (_, connections) in stopped.iter().filter_map(|stopped| stopped.tcp.as_ref()) {
-                connections.closed().await;
-            }
-        };
-        if tokio::time::timeout(STOPPING_MAX, answered).await.is_err() {
-            tracing::debug!("stopped while questions were waiting for upstream resolvers");
-        }
+        stopped::finish(&self.config, &self.handler, stopped).await;
         background.join_all().await;
     }
 
@@ -171,19 +153,6 @@ impl Publisher {
     }
 }
 
-/// The sockets of an address after shutdown.
-struct ReleasedSockets {
-    udp: Vec<Arc<UdpSocket>>,
-    tcp: Option<(TcpListener, tcp::Connections)>,
-}
-
-impl ReleasedSockets {
-    fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let udp = self.udp.iter().map(|socket| socket.as_fd());
-        udp.chain(self.tcp.iter().map(|(listener, _)| listener.as_fd()))
-    }
-}
-
 async fn serve(
     handler: Arc<Handler>,
     sockets: Sockets,
@@ -200,6 +169,7 @@ async fn serve(
         }
     };
     ReleasedSockets {
+        address,
         udp: threads.stop().await,
         tcp,
     }

@@ -63,7 +63,7 @@ impl Pending {
 }
 
 /// Upper bound on the wait for the zone before the first answer on inherited sockets.
-const COMPLETE_MAX: Duration = Duration::from_secs(2);
+const COMPLETE_MAX: Duration = Duration::from_secs(10);
 
 impl Handler {
     /// The cluster zone, as a metric label.

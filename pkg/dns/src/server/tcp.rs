@@ -26,7 +26,7 @@ use crate::stats::Counters;
 /// A connection without a question for this long is closed, also if the client does not read its answers.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The same during shutdown: a client that has just connected can still send its question.
-const STOPPING_IDLE_MAX: Duration = Duration::from_millis(50);
+const STOPPING_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Connections per address.
 const CONNECTIONS_MAX: usize = 1000;
 /// Connections per address from hosts outside the cluster, which only learn that they are refused.

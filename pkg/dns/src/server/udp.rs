@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use hickory_server::net::xfer::Protocol;
 use socket2::SockRef;
-use svcnet_netlink::signal;
 use svcnet_netlink::udp::Batch;
+use svcnet_netlink::{descriptors, signal};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -34,14 +34,7 @@ pub(super) fn spawn(
     let sockets: Vec<Arc<UdpSocket>> = sockets.into_iter().map(Arc::new).collect();
     let mut threads = Vec::new();
     for socket in &sockets {
-        let listener = Listener {
-            handler: handler.clone(),
-            socket: socket.clone(),
-            address,
-            counters: Counters::new(address, handler.zone_name(), Protocol::Udp),
-            runtime: Handle::current(),
-            shutdown: shutdown.clone(),
-        };
+        let listener = Listener::new(handler, socket.clone(), address, shutdown);
         let spawned = std::thread::Builder::new()
             .name("dns".to_string())
             .spawn(move || listener.keep_running());
@@ -51,6 +44,31 @@ pub(super) fn spawn(
         }
     }
     Threads { threads, sockets }
+}
+
+/// Answers in a task instead of a thread, which would not survive the fork of the keeper.
+pub(super) async fn serve_in_task(
+    handler: Arc<Handler>,
+    socket: Arc<UdpSocket>,
+    address: SocketAddr,
+    shutdown: CancellationToken,
+) {
+    let mut listener = Listener::new(&handler, socket.clone(), address, &shutdown);
+    // The socket stays in blocking mode, which the next process shares.
+    let Ok(socket) = socket
+        .as_fd()
+        .try_clone_to_owned()
+        .and_then(descriptors::register_for_reading)
+    else {
+        return;
+    };
+    let mut batch = Batch::new(DATAGRAM_MAX);
+    while let Some(Ok(mut ready)) = shutdown.run_until_cancelled(socket.readable()).await {
+        if let Ok(Ok(_)) = ready.try_io(|socket| batch.try_receive(socket.as_fd())) {
+            listener.answer(&mut batch);
+        }
+        tokio::task::yield_now().await;
+    }
 }
 
 impl Threads {
@@ -74,6 +92,22 @@ struct Listener {
 }
 
 impl Listener {
+    fn new(
+        handler: &Arc<Handler>,
+        socket: Arc<UdpSocket>,
+        address: SocketAddr,
+        shutdown: &CancellationToken,
+    ) -> Self {
+        Self {
+            handler: handler.clone(),
+            socket,
+            address,
+            counters: Counters::new(address, handler.zone_name(), Protocol::Udp),
+            runtime: Handle::current(),
+            shutdown: shutdown.clone(),
+        }
+    }
+
     /// After a panic, which costs one batch, the thread continues: the kernel would go on sending clients to an unread socket.
     fn keep_running(mut self) {
         while std::panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {
@@ -91,32 +125,36 @@ impl Listener {
                 std::thread::sleep(Duration::from_millis(100));
                 continue;
             }
-            let started = Instant::now();
-            let zone = self.handler.zone.load();
-            for datagram in batch.iter_mut() {
-                let counters = &mut self.counters;
-                if datagram.cut {
-                    too_long(datagram.bytes, counters, datagram.reply);
-                    continue;
-                }
-                let Some(peer) = datagram.peer() else { continue };
-                let client = Client {
-                    address: peer,
-                    protocol: Protocol::Udp,
-                };
-                match self
-                    .handler
-                    .respond(&zone, datagram.bytes, client, counters, datagram.reply)
-                {
-                    Outcome::Reply => counters.sizes(datagram.bytes.len(), datagram.reply.len()),
-                    Outcome::Silence => {}
-                    Outcome::Pending(pending) => self.finish(peer, pending),
-                }
-            }
-            batch.reply(self.socket.as_fd());
-            self.counters.took(started.elapsed());
-            self.counters.flush();
+            self.answer(&mut batch);
         }
+    }
+
+    fn answer(&mut self, batch: &mut Batch) {
+        let started = Instant::now();
+        let zone = self.handler.zone.load();
+        for datagram in batch.iter_mut() {
+            let counters = &mut self.counters;
+            if datagram.cut {
+                too_long(datagram.bytes, counters, datagram.reply);
+                continue;
+            }
+            let Some(peer) = datagram.peer() else { continue };
+            let client = Client {
+                address: peer,
+                protocol: Protocol::Udp,
+            };
+            match self
+                .handler
+                .respond(&zone, datagram.bytes, client, counters, datagram.reply)
+            {
+                Outcome::Reply => counters.sizes(datagram.bytes.len(), datagram.reply.len()),
+                Outcome::Silence => {}
+                Outcome::Pending(pending) => self.finish(peer, pending),
+            }
+        }
+        batch.reply(self.socket.as_fd());
+        self.counters.took(started.elapsed());
+        self.counters.flush();
     }
 
     /// Replies in a task, once an upstream has answered.

@@ -3,7 +3,8 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener as StdListener};
-use std::sync::Arc;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use http::Request;
@@ -12,6 +13,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{Domain, Protocol, Socket, Type};
+use svcnet_handover::Inherited;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -49,7 +51,14 @@ impl ListenError {
 pub struct Listener {
     pub address: SocketAddr,
     pub scheme: Scheme,
+    sockets: Vec<Socket>,
     _open: DropGuard,
+}
+
+impl Listener {
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.sockets.iter().map(AsFd::as_fd)
+    }
 }
 
 impl Server {
@@ -66,14 +75,11 @@ impl Server {
         entrance: Entrance,
     ) -> Result<Listener, ListenError> {
         let failed = |source| ListenError { address, source };
-        // Sockets that share a port would also share it with other programs.
-        let first = bind(address, false)
-            .and_then(|socket| socket.local_addr())
-            .map_err(failed)?;
-        let bound: SocketAddr = first.as_socket().unwrap_or(address);
+        let (bound, sockets) = self.sockets(address).map_err(failed)?;
         let closed = self.shared.shutdown.child_token();
-        for (runtime, worker) in &self.workers {
-            let listener: StdListener = bind(bound, true).map_err(failed)?.into();
+        let open = closed.clone().drop_guard();
+        for (socket, (runtime, worker)) in sockets.iter().zip(self.workers.iter().cycle()) {
+            let listener: StdListener = socket.try_clone().map_err(failed)?.into();
             let (worker, closed) = (worker.clone(), closed.clone());
             runtime.spawn(async move {
                 match TcpListener::from_std(listener) {
@@ -85,8 +91,31 @@ impl Server {
         Ok(Listener {
             address: bound,
             scheme,
-            _open: closed.drop_guard(),
+            sockets,
+            _open: open,
         })
+    }
+
+    /// Replaces the listeners of the previous process. [`listen_for`](Self::listen_for) uses them instead of new sockets.
+    pub(crate) fn inherit(&self, inherited: Inherited) {
+        *self.inherited.lock().unwrap_or_else(PoisonError::into_inner) = inherited;
+    }
+
+    /// The bound address, and at least one socket for each worker. Closing an inherited one would reset the clients in its queue.
+    fn sockets(&self, address: SocketAddr) -> io::Result<(SocketAddr, Vec<Socket>)> {
+        let mut inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner);
+        let claimed = inherited.claim(Type::STREAM, address);
+        let mut sockets: Vec<Socket> = claimed.into_iter().map(Socket::from).collect();
+
+        let mut bound = address;
+        if sockets.is_empty() {
+            // Sockets that share a port would also share it with other programs.
+            bound = bind(address, false)?.local_addr()?.as_socket().unwrap_or(address);
+        }
+        while sockets.len() < self.workers.len() {
+            sockets.push(bind(bound, true)?);
+        }
+        Ok((bound, sockets))
     }
 }
 
@@ -113,6 +142,8 @@ impl Worker {
         kind: (Scheme, Entrance),
         closed: CancellationToken,
     ) {
+        // The drain must not complete between `accept` and the task of the connection.
+        let _accepting = self.shared.open.token();
         loop {
             let accepted = tokio::select! {
                 () = closed.cancelled() => return,
@@ -185,10 +216,10 @@ impl Worker {
     async fn http(self: Arc<Self>, stream: Stream, connection: Connection) -> Result<(), BoxError> {
         let mut stream = http1::Connection::new(stream);
         stream.head_within = self.shared.table.load().defaults.client_timeouts.head;
-        let shutdown = self.shared.shutdown.clone();
+        let close_idle = self.shared.close_idle.clone();
         let is_http2 = tokio::select! {
             is_http2 = timeout(HEAD_WITHIN, stream.is_http2()) => is_http2??,
-            () = shutdown.cancelled() => return Ok(()),
+            () = close_idle.cancelled() => return Ok(()),
         };
         if is_http2 {
             // Boxed: connections with HTTP/1 need much less memory.

@@ -32,8 +32,7 @@ mod upgrade;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::thread;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -41,8 +40,9 @@ use metrics::Gauge;
 use rustls::sign::CertifiedKey;
 use svcnet_api::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
 use svcnet_api::types::Protocol;
+use svcnet_handover::{Handover, Inherited, Part};
 use svcnet_runtime::connections::{Connections, files_max};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -65,8 +65,9 @@ const HEAD_WITHIN: Duration = Duration::from_secs(60);
 const IDLE_MAX: Duration = Duration::from_secs(75);
 /// The interval at which idle connections to backends are checked.
 const CLEANING_INTERVAL: Duration = Duration::from_secs(30);
-/// The time for requests to complete after shutdown.
-const DRAIN_MAX: Duration = Duration::from_secs(30);
+/// How long idle connections stay open after the next process has taken over. Closing one loses a request that the client is
+/// sending at that moment, so active clients get `Connection: close` with their next response instead.
+const IDLE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
 
 pub struct Config {
     pub threads: usize,
@@ -82,6 +83,8 @@ pub struct Config {
 pub struct Server {
     shared: Arc<Shared>,
     workers: Vec<(Handle, Arc<Worker>)>,
+    /// The listeners of the previous process.
+    inherited: Mutex<Inherited>,
 }
 
 /// The state that all workers share.
@@ -103,7 +106,13 @@ struct Shared {
     connections: Connections,
     /// Tracks requests and upgraded connections until they end.
     open: TaskTracker,
+    /// Closes the listeners, and connections after their next response.
     shutdown: CancellationToken,
+    /// Closes idle connections.
+    close_idle: CancellationToken,
+    /// Cancelled when the connections are closed or their time is up.
+    drained: CancellationToken,
+    handover: Handover,
 }
 
 impl Shared {
@@ -125,6 +134,11 @@ struct Worker {
 
 impl Server {
     pub fn start(config: Config) -> io::Result<Self> {
+        Self::start_with(config, Handover::none(Part::Ingress))
+    }
+
+    /// The workers continue in the keeper.
+    pub(crate) fn start_with(config: Config, handover: Handover) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             table: ArcSwap::default(),
             changes: watch::Sender::default(),
@@ -142,11 +156,18 @@ impl Server {
             connections: Connections::new(files_max() / 4),
             open: TaskTracker::new(),
             shutdown: CancellationToken::new(),
+            close_idle: CancellationToken::new(),
+            drained: CancellationToken::new(),
+            handover,
         });
         let workers = (0..config.threads.max(1))
-            .map(|_| Worker::start(&shared))
+            .map(|index| Worker::start(&shared, index == 0))
             .collect::<io::Result<_>>()?;
-        Ok(Self { shared, workers })
+        Ok(Self {
+            shared,
+            workers,
+            inherited: Mutex::default(),
+        })
     }
 
     /// Uses a new table from the next request on.
@@ -173,41 +194,63 @@ impl Server {
     /// Stops accepting connections, and closes the open ones when their requests are complete.
     pub fn shutdown(&self) {
         self.shared.shutdown.cancel();
-        self.shared.open.close();
+        self.shared.close_idle.cancel();
+    }
+
+    /// Like [`shutdown`](Self::shutdown), when the next process has the listeners.
+    pub(crate) fn hand_over(&self) {
+        self.shared.shutdown.cancel();
     }
 
     /// Waits for the open connections after a shutdown.
     pub async fn drained(&self) {
-        if tokio::time::timeout(DRAIN_MAX, self.shared.open.wait())
-            .await
-            .is_err()
-        {
-            tracing::info!(
-                connections = self.shared.open.len(),
-                "closing connections that are still in use"
-            );
+        self.shared.drained.cancelled().await;
+    }
+
+    /// Like [`drained`](Self::drained), without borrowing the server.
+    pub(crate) fn when_drained(&self) -> impl Future<Output = ()> + use<> {
+        self.shared.drained.clone().cancelled_owned()
+    }
+}
+
+impl Shared {
+    /// Completes when the connections have been closed after a shutdown, or their time is up.
+    async fn drain(&self) {
+        tokio::select! {
+            () = self.shutdown.cancelled() => {}
+            // The role has stopped without offering its listeners.
+            () = self.handover.abandoned() => self.shutdown.cancel(),
+        }
+        self.open.close();
+
+        let closed = async {
+            _ = tokio::time::timeout(IDLE_AFTER_HANDOVER, self.open.wait()).await;
+            self.close_idle.cancel();
+            self.open.wait().await;
+        };
+        tokio::select! {
+            () = closed => {}
+            () = self.handover.drain_timeout() => {
+                tracing::info!(connections = self.open.len(), "closing connections that are still in use");
+            }
         }
     }
 }
 
 impl Worker {
-    fn start(shared: &Arc<Shared>) -> io::Result<(Handle, Arc<Self>)> {
+    fn start(shared: &Arc<Shared>, is_first: bool) -> io::Result<(Handle, Arc<Self>)> {
         let worker = Arc::new(Self {
             shared: shared.clone(),
             pool: Arc::default(),
             metrics: telemetry::Metrics::new(&shared.pod.key.name),
         });
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
-        let running = worker.clone();
-        thread::Builder::new()
-            .name("ingress".to_string())
-            .spawn(move || runtime.block_on(running.run()))?;
+        let handle = shared.handover.spawn("ingress", worker.clone().run(is_first))?;
         Ok((handle, worker))
     }
 
-    /// Cleans the pool periodically. The runtime serves connections as long as this runs.
-    async fn run(self: Arc<Self>) {
+    /// Cleans the pool periodically. The runtime serves connections as long as this runs. The first worker
+    /// decides when all stop.
+    async fn run(self: Arc<Self>, is_first: bool) {
         let mut changes = self.shared.changes.subscribe();
         let mut endpoints = self.shared.table.load().endpoints.clone();
         let cleaning = async {
@@ -221,8 +264,11 @@ impl Worker {
             }
         };
         let stopped = async {
-            self.shared.shutdown.cancelled().await;
-            _ = tokio::time::timeout(DRAIN_MAX, self.shared.open.wait()).await;
+            if is_first {
+                let _drained = self.shared.drained.clone().drop_guard();
+                self.shared.drain().await;
+            }
+            self.shared.drained.cancelled().await;
         };
         tokio::select! {
             () = cleaning => {}

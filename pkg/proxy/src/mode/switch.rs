@@ -16,7 +16,7 @@ use crate::nftables::{self, Nftables};
 use crate::proxy_mode::Mode;
 use crate::sysctls::Sysctls;
 use crate::tracking;
-use crate::userspace::{self, Relays, Userspace};
+use crate::userspace::{self, Relays, Restart, Userspace};
 
 /// Node ports answer on 127.0.0.1 only if the kernel routes loopback addresses. One of our rules prevents access from other
 /// hosts.
@@ -29,6 +29,7 @@ pub(crate) struct Modes {
     policy: Option<Arc<dyn ConnectionPolicy>>,
     /// Relay threads, created for the first userspace mode: its connections outlive the mode.
     relays: Option<Arc<Relays>>,
+    restart: Restart,
     choice: Choice,
     /// Other modes that may have left objects in the kernel.
     leftovers: Vec<Mode>,
@@ -42,6 +43,7 @@ impl Modes {
         config: Config,
         sysctls: Sysctls,
         policy: Option<Arc<dyn ConnectionPolicy>>,
+        restart: Restart,
     ) -> Result<(Self, Box<dyn Backend>), String> {
         let asked = config.mode;
         let mut modes = Self {
@@ -49,6 +51,7 @@ impl Modes {
             sysctls,
             policy,
             relays: None,
+            restart,
             choice: Choice {
                 asked,
                 used: asked,
@@ -105,7 +108,12 @@ impl Modes {
             Mode::Userspace => {
                 let relays = match &self.relays {
                     Some(relays) => relays.clone(),
-                    None => Relays::start(&config.cluster_cidrs, self.sysctls.clone(), self.policy.clone())?,
+                    None => Relays::restartable(
+                        &config.cluster_cidrs,
+                        self.sysctls.clone(),
+                        self.policy.clone(),
+                        self.restart.clone(),
+                    )?,
                 };
                 Box::new(Userspace::open(self.relays.insert(relays))?)
             }
@@ -196,6 +204,10 @@ impl Modes {
     /// Removes the objects of other modes from the kernel. Only after the current mode has programmed
     /// everything.
     pub(crate) fn clear(&mut self, engine: &Engine) {
+        if self.leftovers.contains(&Mode::Userspace) {
+            // The previous process may still be relaying.
+            drop(self.restart.handover.take());
+        }
         for mode in std::mem::take(&mut self.leftovers) {
             if mode == self.choice.used {
                 continue;

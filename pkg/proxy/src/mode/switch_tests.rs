@@ -119,7 +119,7 @@ fn start(dir: &std::path::Path, mode: Mode) -> (Modes, Engine) {
         mode,
         ..Config::default()
     };
-    let (modes, backend) = Modes::start(config, Sysctls::new(dir), None).unwrap();
+    let (modes, backend) = Modes::start(config, Sysctls::new(dir), None, Default::default()).unwrap();
     (modes, Engine::new("n1", Settings::default(), backend))
 }
 

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::SockRef;
+use svcnet_handover::Inherited;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::rt;
 use tokio::net::{TcpListener, UdpSocket};
@@ -26,7 +27,8 @@ const NAMED_MAX: usize = 5;
 /// The open sockets, and what could not be opened.
 pub(crate) struct OpenSockets {
     shared: Arc<Shared>,
-    sockets_max: usize,
+    /// The sockets of the previous process, during the first convergence.
+    inherited: Inherited,
     sockets: BTreeMap<FrontendKey, Socket>,
     addresses: BTreeSet<IpAddr>,
     unplaced: BTreeMap<IpAddr, String>,
@@ -47,16 +49,45 @@ enum Listening {
     Udp(Arc<UdpRelay>),
 }
 
+impl Listening {
+    fn descriptor(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(listener) => listener.as_fd(),
+            Self::Udp(relay) => relay.socket().as_fd(),
+        }
+    }
+}
+
 impl OpenSockets {
-    pub(crate) fn new(shared: Arc<Shared>, sockets_max: usize) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self {
             shared,
-            sockets_max,
+            inherited: Inherited::default(),
             sockets: BTreeMap::new(),
             addresses: BTreeSet::new(),
             unplaced: BTreeMap::new(),
             unserved: BTreeMap::new(),
         }
+    }
+
+    /// Frontends that are opened from now on use these sockets. Closes those of an earlier call that are unused.
+    pub(crate) fn inherit(&mut self, inherited: Option<Inherited>) {
+        self.inherited = inherited.unwrap_or_default();
+    }
+
+    pub(crate) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
+        let all = self.sockets.values().flat_map(|socket| &socket.listening);
+        all.map(Listening::descriptor).collect()
+    }
+
+    /// Stops reading from the sockets, which the next process has.
+    pub(crate) fn hand_over(&mut self) {
+        for listening in self.sockets.values().flat_map(|socket| &socket.listening) {
+            if let Listening::Udp(relay) = listening {
+                relay.drain_on_close();
+            }
+        }
+        self.close_all(Duration::ZERO);
     }
 
     pub(crate) fn has_unserved(&self) -> bool {
@@ -174,10 +205,10 @@ impl OpenSockets {
     }
 
     fn open(&mut self, key: FrontendKey, filter: &SocketFilter, rules: &Arc<Rules>) -> Result<(), String> {
-        if self.sockets.len() >= self.sockets_max {
+        if self.sockets.len() >= self.shared.limits.sockets {
             return Err(format!(
                 "only {} frontends have a socket: the limit of open files (ulimit -n) is reached",
-                self.sockets_max
+                self.shared.limits.sockets
             ));
         }
         let ip = match key {
@@ -223,8 +254,11 @@ impl OpenSockets {
         let (closing, closed) = watch::channel(None);
         let mut listening = Vec::new();
         for at in sockets::places(key, filter) {
-            // The node may get the address later.
-            let socket = sockets::open(key, at, filter, placed || filter.at.is_some())?;
+            let socket = match self.inherited.claim(sockets::kind(key), at).pop() {
+                Some(socket) => sockets::guard(&socket, filter, at.is_ipv6()).map(|()| socket.into())?,
+                // The node may get the address later.
+                None => sockets::open(key, at, filter, placed || filter.at.is_some())?,
+            };
             let hold = ip.and_then(|ip| self.shared.addresses.hold(ip));
             listening.push(if key.protocol() == Protocol::Udp {
                 let socket = UdpSocket::from_std(socket.into())?;
@@ -253,11 +287,8 @@ impl OpenSockets {
             return Ok(());
         };
         for listening in &held.listening {
-            let socket = match listening {
-                Listening::Tcp(listener) => SockRef::from(&**listener),
-                Listening::Udp(relay) => SockRef::from(relay.socket()),
-            };
-            sockets::guard(socket, filter, key.family() == Family::Ip6).map_err(|error| error.to_string())?;
+            sockets::guard(&listening.descriptor(), filter, key.family() == Family::Ip6)
+                .map_err(|error| error.to_string())?;
         }
         held.filter = filter.clone();
         Ok(())

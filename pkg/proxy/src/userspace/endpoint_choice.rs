@@ -11,7 +11,9 @@ use tokio::sync::{Semaphore, watch};
 use super::addresses::Addresses;
 use super::balancer::{Balancer, ChoiceContext};
 use super::desired::Rules;
+use super::sockets::Limits;
 use super::source_addresses::{Source, Sources};
+use super::threads::Threads;
 use crate::model::Protocol;
 
 /// Shared by all frontends.
@@ -26,9 +28,17 @@ pub(crate) struct Shared {
     pub(crate) sessions: Arc<Semaphore>,
     /// Limit of TCP connections that wait for policies to allow them.
     pub(crate) waiting: Arc<Semaphore>,
+    pub(crate) limits: Limits,
+    pub(crate) threads: Threads,
 }
 
 impl Shared {
+    /// Whether there are TCP connections or UDP clients. An open TCP frontend counts as a connection.
+    pub(crate) fn is_relaying(&self) -> bool {
+        self.connections.available_permits() < self.limits.connections
+            || self.sessions.available_permits() < self.limits.sessions
+    }
+
     /// Changes when policies may have changed.
     pub(crate) fn changes(&self) -> Option<watch::Receiver<u64>> {
         Some(self.policy.as_ref()?.changes())

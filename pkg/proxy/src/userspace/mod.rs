@@ -13,7 +13,7 @@
 //! source address (`source_addresses.rs`).
 //!
 //! Compared with the other modes: pods see the address of this node instead of their clients'; this process copies every byte; no
-//! SCTP; ports on which the host listens at all addresses also answer at those of Services; and connections end with the process.
+//! SCTP; ports on which the host listens at all addresses also answer at those of Services; and after a restart, connections only last as long as the previous process drains (`restart.rs`).
 //! Links answer ARP for all local addresses, which would conflict with announcers of LoadBalancer addresses: so `arp_ignore` and
 //! `arp_announce` are set as for strict ARP.
 //!
@@ -27,10 +27,12 @@ mod desired;
 mod endpoint_choice;
 pub mod inspect;
 mod plan;
+mod restart;
 mod socket_filter;
 mod sockets;
 mod source_addresses;
 mod tcp;
+mod threads;
 mod udp;
 
 use std::net::IpAddr;
@@ -42,8 +44,8 @@ use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::monitor::{Event, Group, Monitor};
-use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::backend::{Backend, HostSettings, Report};
 use crate::error::Error as BackendError;
@@ -57,10 +59,11 @@ use apply::OpenSockets;
 pub(crate) use desired::listen_at;
 use desired::{Desired, wanted};
 use endpoint_choice::Shared;
+pub(crate) use restart::Restart;
 use sockets::Limits;
 use source_addresses::Sources;
+use threads::Threads;
 
-const WORKERS: usize = 2;
 /// The interval at which failed sockets and addresses are retried.
 const RETRY: Duration = Duration::from_secs(5);
 /// How long sockets still accept connections after a switch to another mode.
@@ -73,9 +76,9 @@ pub(crate) const SYSCTLS: [(&str, &str); 2] = [
 
 /// The relay threads. Connections live as long as these, even after a switch to another mode.
 pub struct Relays {
-    runtime: Option<Runtime>,
     shared: Arc<Shared>,
-    sockets_max: usize,
+    restart: Restart,
+    _running: DropGuard,
 }
 
 impl Relays {
@@ -85,15 +88,20 @@ impl Relays {
         sysctls: Sysctls,
         policy: Option<Arc<dyn ConnectionPolicy>>,
     ) -> Result<Arc<Self>, Error> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(WORKERS)
-            .thread_name("proxy-relay")
-            .enable_all()
-            .build()
-            .map_err(Error::Start)?;
+        Self::restartable(pod_networks, sysctls, policy, Restart::default())
+    }
+
+    pub(crate) fn restartable(
+        pod_networks: &[IpNet],
+        sysctls: Sysctls,
+        policy: Option<Arc<dyn ConnectionPolicy>>,
+        restart: Restart,
+    ) -> Result<Arc<Self>, Error> {
+        let stop = CancellationToken::new();
+        let running = stop.clone().drop_guard();
+        let threads = Threads::start(&restart.handover, &stop).map_err(Error::Start)?;
         let limits = Limits::raise();
         Ok(Arc::new(Self {
-            runtime: Some(runtime),
             shared: Arc::new(Shared {
                 addresses: Addresses::open(sysctls)?,
                 sources: Sources::open()?,
@@ -102,23 +110,17 @@ impl Relays {
                 connections: Arc::new(Semaphore::new(limits.connections)),
                 sessions: Arc::new(Semaphore::new(limits.sessions)),
                 waiting: Arc::new(Semaphore::new(limits.waiting)),
+                limits,
+                threads,
             }),
-            sockets_max: limits.sockets,
+            restart,
+            _running: running,
         }))
     }
 
     /// Whether connections to pods of other nodes are open, or may still be opened.
     pub(crate) fn connect_to_other_nodes(&self) -> bool {
         self.shared.sources.are_held()
-    }
-}
-
-impl Drop for Relays {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            // Does not wait for the threads: the caller may be in an async context.
-            runtime.shutdown_background();
-        }
     }
 }
 
@@ -142,19 +144,18 @@ impl Userspace {
         let rtnl = Rtnl::open()?;
         tracing::warn!(
             "userspace mode relays connections through sockets: it is slower than the kernel modes, pods see \
-                this node's address instead of the client's, and connections break when this process stops"
+                this node's address instead of the client's, and a restart closes connections after --drain-timeout"
         );
         relays.shared.sources.begin();
         let inner = Arc::new(Mutex::new(Inner {
             desired: Desired::default(),
-            held: OpenSockets::new(relays.shared.clone(), relays.sockets_max),
+            held: OpenSockets::new(relays.shared.clone()),
             node_port_networks: None,
             node_port_addresses: None,
             rtnl,
         }));
-        if let Some(runtime) = &relays.runtime {
-            runtime.spawn(keep(Arc::downgrade(&inner), relays.shared.sources.clone()));
-        }
+        let restoring = keep(Arc::downgrade(&inner), relays.shared.sources.clone());
+        relays.shared.threads.first().spawn(restoring);
         Ok(Self {
             relays: relays.clone(),
             inner,
@@ -163,7 +164,7 @@ impl Userspace {
 
     fn run<T>(&self, body: impl FnOnce(&mut Inner) -> T) -> T {
         // Sockets belong to the runtime in which they were created.
-        let _in_runtime = self.relays.runtime.as_ref().map(Runtime::enter);
+        let _in_runtime = self.relays.shared.threads.first().enter();
         body(&mut lock(&self.inner))
     }
 }
@@ -235,7 +236,10 @@ impl Backend for Userspace {
             for frontend in frontends {
                 inner.set(frontend.key, Some(&frontend), pods);
             }
-            Ok(inner.converge()?)
+            inner.held.inherit(self.relays.restart.handover.take());
+            let converged = inner.converge();
+            inner.held.inherit(None);
+            Ok(converged?)
         })
     }
 
@@ -276,6 +280,10 @@ impl Drop for Userspace {
     /// Connections continue while the threads exist.
     fn drop(&mut self) {
         self.run(|inner| {
+            if self.relays.restart.hands_over() {
+                let none = OpenSockets::new(self.relays.shared.clone());
+                return restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.held, none));
+            }
             inner.held.close_all(GRACE);
             self.relays.shared.sources.end();
             inner.desired = Desired::default();

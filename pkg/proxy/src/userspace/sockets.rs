@@ -35,6 +35,13 @@ pub(crate) fn places(key: FrontendKey, filter: &SocketFilter) -> Vec<SocketAddr>
     at.into_iter().map(|ip| SocketAddr::new(ip, key.port())).collect()
 }
 
+pub(crate) fn kind(key: FrontendKey) -> Type {
+    match key.protocol() {
+        Protocol::Udp => Type::DGRAM,
+        Protocol::Tcp | Protocol::Sctp => Type::STREAM,
+    }
+}
+
 /// A bound socket, listening if it is TCP. With `anywhere` the address need not exist.
 pub(crate) fn open(
     key: FrontendKey,
@@ -42,10 +49,7 @@ pub(crate) fn open(
     filter: &SocketFilter,
     anywhere: bool,
 ) -> io::Result<Socket> {
-    let kind = match key.protocol() {
-        Protocol::Udp => Type::DGRAM,
-        Protocol::Tcp | Protocol::Sctp => Type::STREAM,
-    };
+    let kind = kind(key);
     let socket = Socket::new(Domain::for_address(at), kind.nonblocking(), None)?;
     if at.is_ipv6() {
         socket.set_only_v6(true)?;

@@ -65,7 +65,13 @@ async fn take_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
     };
     match listener.accept().await {
         Ok((client, peer)) => {
-            tokio::spawn(relay(client, peer, choice.clone(), permit));
+            // A socket belongs to the runtime that registered it.
+            let (client, choice) = (client.into_std(), choice.clone());
+            choice.shared.threads.next().clone().spawn(async move {
+                if let Ok(client) = client.and_then(TcpStream::from_std) {
+                    relay(client, peer, choice, permit).await;
+                }
+            });
         }
         Err(error) => {
             tracing::debug!(%error, "cannot accept a connection");

@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 use super::addresses::AddressGuard;
 use super::desired::Rules;
 use super::endpoint_choice::{EndpointChoice, SelectedEndpoint};
+use super::restart::UDP_DRAIN;
 use super::tcp::leave_by;
 
 /// Timeouts as in conntrack: after a request, with or without a response, and of a stream.
@@ -42,6 +43,7 @@ pub(crate) struct UdpRelay {
     port: u16,
     clients: Mutex<HashMap<Peer, Client>>,
     crowded: Mutex<SocketShortage>,
+    drains_on_close: AtomicBool,
 }
 
 /// The state while sockets run short.
@@ -75,7 +77,13 @@ impl UdpRelay {
             port,
             clients: Mutex::default(),
             crowded: Mutex::default(),
+            drains_on_close: AtomicBool::new(false),
         }
+    }
+
+    /// Pending responses are still relayed for a while after the frontend is closed.
+    pub(crate) fn drain_on_close(&self) {
+        self.drains_on_close.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn socket(&self) -> &UdpSocket {
@@ -157,6 +165,9 @@ impl UdpRelay {
             _ = closing.wait_for(Option::is_some) => {}
             () = self.follow_policies() => {}
             () = self.receive() => {}
+        }
+        if self.drains_on_close.load(Ordering::Relaxed) {
+            tokio::time::sleep(UDP_DRAIN).await;
         }
         for (_, client) in self.clients().drain() {
             client.task.abort();

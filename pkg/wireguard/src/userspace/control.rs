@@ -11,14 +11,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::wireguard::{Change, Device};
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Other releases must understand `Identity`. They try `Read`, and send changes only to a process of their own program.
+/// Other releases must understand `Identity`. They try `Read` and `HandOver`, and send changes only to a process of their own program.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     Identity,
     Read,
     Change(Vec<Change>),
+    /// From the process that replaces this one.
+    HandOver,
 }
 
 /// The properties of a process that no change can alter.
@@ -26,7 +28,10 @@ pub(super) enum Request {
 pub(crate) struct Identity {
     /// The size and modification time of its program.
     program: (u64, i64),
-    port: u16,
+    pub(crate) port: u16,
+    /// Differs between containers: the process of an old pod is killed with that pod.
+    #[serde(default)]
+    mount_namespace: u64,
 }
 
 impl Identity {
@@ -35,6 +40,7 @@ impl Identity {
         Self {
             program: program.map_or((0, 0), |file| (file.len(), file.mtime())),
             port,
+            mount_namespace: std::fs::metadata("/proc/self/ns/mnt").map_or(0, |file| file.ino()),
         }
     }
 }

@@ -2,9 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -12,14 +15,15 @@ use boringtun::noise::Tunn;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::unistd::geteuid;
-use svcnet_netlink::tun;
+use svcnet_netlink::{signal, tun};
 
 use super::control::{self, Identity, Request};
 use super::offload::{self, Coalescer};
 use super::peer::EncryptedBatch;
 use super::process::port_in_use;
-use super::socket::Socket;
+use super::socket::{Endpoint, Socket};
 use super::table::Table;
+use super::upgrade::{self, Predecessor, Successor};
 
 /// Holds the largest IP packet with any header.
 const PACKET_BYTES: usize = (1 << 16) + 256;
@@ -36,15 +40,24 @@ pub struct Server {
     control: UnixListener,
     port: u16,
     table: RwLock<Table>,
+    /// The process that this one has replaced.
+    predecessor: Option<Predecessor>,
+    /// Set when another process takes over: the threads stop.
+    is_replaced: AtomicBool,
+}
+
+/// Why a device stops.
+enum Stop {
+    LinkDeleted,
+    /// The connection of the process that takes over.
+    Replaced(UnixStream),
 }
 
 impl Server {
     /// Creates the link, down, in the calling thread's network namespace.
     pub fn open(name: &str, port: u16, control: &Path) -> anyhow::Result<Self> {
         let socket = bind(port)?;
-        svcnet_files::remove(control)?;
-        let control =
-            UnixListener::bind(control).with_context(|| format!("listen on {}", control.display()))?;
+        let control = listen(control)?;
         let tun = tun::create(name).with_context(|| {
             format!(
                 "the kernel has no WireGuard (modprobe wireguard), and {} cannot create {name} instead (modprobe tun)",
@@ -57,22 +70,90 @@ impl Server {
             control,
             port,
             table: RwLock::default(),
+            predecessor: None,
+            is_replaced: AtomicBool::new(false),
         })
     }
 
-    /// Returns when the link is deleted. The other threads end with the process.
+    /// Continues with the link and the peers of the process that listens on `control`.
+    pub(super) fn take_over(port: u16, control: &Path) -> anyhow::Result<Self> {
+        let inherited = upgrade::take_over(control)?;
+        Ok(Self {
+            control: listen(control)?,
+            table: RwLock::new(Table::import(inherited.state, &inherited.socket)),
+            tun: inherited.tun,
+            socket: inherited.socket,
+            port,
+            predecessor: Some(inherited.predecessor),
+            is_replaced: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns when the link is deleted, or after another process has taken over. The other threads exit with the process.
     pub fn run(self) -> io::Result<()> {
         let server = Arc::new(self);
-        let spawn = |name: &str, work: fn(&Self)| {
-            let server = Arc::clone(&server);
+        let (sender, stops) = mpsc::channel();
+        let spawn = |name: &str, work: fn(&Self) -> Option<Stop>| {
+            let (server, sender) = (Arc::clone(&server), sender.clone());
             let thread = std::thread::Builder::new().name(name.to_string());
-            thread.spawn(move || work(&server))
+            thread.spawn(move || _ = work(&server).map(|stop| sender.send(stop)))
         };
-        spawn("decrypt", Self::decrypt)?;
+        let readers = [spawn("encrypt", Self::encrypt)?, spawn("decrypt", Self::decrypt)?];
         spawn("timers", Self::run_timers)?;
         spawn("control", Self::serve)?;
-        server.encrypt();
+        let Ok(Stop::Replaced(stream)) = stops.recv() else {
+            return Ok(());
+        };
+
+        server.is_replaced.store(true, Ordering::SeqCst);
+        while let Some(reader) = readers.iter().find(|reader| !reader.is_finished()) {
+            signal::interrupt(reader);
+            std::thread::sleep(Duration::from_micros(100));
+        }
+        // The exclusive lock waits for the timers, which could start a handshake.
+        let state = server.table_mut().export();
+        let successor =
+            upgrade::hand_over(&stream, [server.tun.as_fd(), server.socket.descriptor()], &state)?;
+        server.drain(&successor);
         Ok(())
+    }
+
+    /// Decrypts what peers still send in the sessions of this process.
+    fn drain(&self, successor: &Successor) {
+        let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
+        let mut joiner = Coalescer::default();
+        let write = |packet: &[u8]| _ = (&self.tun).write(packet);
+        // Data needs no reply, and the kernel would refuse to send one to port 0.
+        let from = Endpoint {
+            remote: (Ipv4Addr::UNSPECIFIED, 0).into(),
+            local: None,
+        };
+        while let Some(datagram) = successor.receive(&mut buffer) {
+            if let Some(packet) = self.open_datagram(&self.table(), (datagram, from), &mut opened) {
+                joiner.push(packet, write);
+            }
+            joiner.flush(write);
+        }
+    }
+
+    /// Returns the packet in a datagram, unless the predecessor has to decrypt it.
+    fn open_datagram<'a>(
+        &self,
+        table: &Table,
+        datagram: (&[u8], Endpoint),
+        buffer: &'a mut [u8],
+    ) -> Option<&'a [u8]> {
+        let packet = table.open(datagram, buffer, &self.socket);
+        if let Some(predecessor) = self.predecessor.as_ref().filter(|_| packet.is_none())
+            && table.is_for_unknown_session(datagram.0)
+        {
+            predecessor.forward(datagram.0);
+        }
+        packet
+    }
+
+    fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::SeqCst)
     }
 
     fn table(&self) -> RwLockReadGuard<'_, Table> {
@@ -83,14 +164,14 @@ impl Server {
         self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn encrypt(&self) {
+    fn encrypt(&self) -> Option<Stop> {
         let (mut buffer, mut scratch, mut sealed) =
             (vec![0; PACKET_BYTES], Vec::new(), EncryptedBatch::default());
-        loop {
+        while !self.is_replaced() {
             let read = match (&self.tun).read(&mut buffer) {
                 Ok(length) => &mut buffer[..length],
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(_) => return,
+                Err(_) => return Some(Stop::LinkDeleted),
             };
             let table = self.table();
             let to = read.get(offload::HEADER..).and_then(Tunn::dst_address);
@@ -105,56 +186,59 @@ impl Server {
             drop(table);
             sealed.send(&self.socket, endpoint);
         }
+        None
     }
 
-    fn decrypt(&self) {
+    fn decrypt(&self) -> Option<Stop> {
         let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
         let mut remarks = nix::cmsg_space!(libc::in6_pktinfo, libc::c_int);
         let mut joiner = Coalescer::default();
         // Fails while the link is down.
         let write = |packet: &[u8]| _ = (&self.tun).write(packet);
-        loop {
+        while !self.is_replaced() {
             let Some(run) = self.socket.receive(&mut buffer, &mut remarks) else {
                 continue;
             };
             let table = self.table();
             for datagram in buffer[..run.length].chunks(run.size) {
-                if let Some(packet) = table.open((datagram, run.from), &mut opened, &self.socket) {
+                if let Some(packet) = self.open_datagram(&table, (datagram, run.from), &mut opened) {
                     joiner.push(packet, write);
                 }
             }
             drop(table);
             joiner.flush(write);
         }
+        None
     }
 
-    fn run_timers(&self) {
+    fn run_timers(&self) -> Option<Stop> {
         loop {
             std::thread::sleep(TICK);
-            let ended = self.table().tick(&self.socket);
+            let table = Some(self.table()).filter(|_| !self.is_replaced())?;
+            let ended = table.tick(&self.socket);
+            drop(table);
             if !ended.is_empty() {
                 self.table_mut().forget(&ended);
             }
         }
     }
 
-    fn serve(&self) {
-        for stream in self.control.incoming().flatten() {
-            // The agent reports a request that fails.
-            _ = self.answer(&stream);
-        }
+    fn serve(&self) -> Option<Stop> {
+        // The agent reports a request that fails.
+        let mut streams = self.control.incoming().flatten();
+        streams.find_map(|stream| self.answer(stream).ok().flatten())
     }
 
-    fn answer(&self, stream: &UnixStream) -> io::Result<()> {
+    fn answer(&self, stream: UnixStream) -> io::Result<Option<Stop>> {
         // The mode of the socket depends on the umask.
-        if getsockopt(stream, PeerCredentials)?.uid() != geteuid().as_raw() {
+        if getsockopt(&stream, PeerCredentials)?.uid() != geteuid().as_raw() {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        match control::receive(stream)? {
-            Request::Identity => control::send(stream, &Identity::this(self.port)),
+        match control::receive(&stream)? {
+            Request::Identity => control::send(&stream, &Identity::this(self.port))?,
             Request::Read => {
                 let device = self.table().read(self.port);
-                control::send(stream, &device)
+                control::send(&stream, &device)?;
             }
             Request::Change(changes) => {
                 let mut table = self.table_mut();
@@ -162,10 +246,17 @@ impl Server {
                     .iter()
                     .try_for_each(|change| table.change(change, &self.socket));
                 drop(table);
-                control::send(stream, &result)
+                control::send(&stream, &result)?;
             }
+            Request::HandOver => return Ok(Some(Stop::Replaced(stream))),
         }
+        Ok(None)
     }
+}
+
+fn listen(control: &Path) -> anyhow::Result<UnixListener> {
+    svcnet_files::remove(control)?;
+    UnixListener::bind(control).with_context(|| format!("listen on {}", control.display()))
 }
 
 fn bind(port: u16) -> anyhow::Result<Socket> {

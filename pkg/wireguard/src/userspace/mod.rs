@@ -11,6 +11,7 @@ mod peer;
 pub(crate) mod process;
 mod socket;
 mod table;
+mod upgrade;
 
 pub use device::Server;
 pub use process::{COMMAND, main};

@@ -14,6 +14,8 @@ use super::Server;
 
 /// The first argument of the process.
 pub const COMMAND: &str = "wireguard-device";
+/// After the other arguments: the device exists, and its process is replaced.
+const TAKE_OVER: &str = "take-over";
 /// The process prints one line: this one, or an error.
 const READY: &str = "ready";
 
@@ -34,19 +36,32 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn open(args: &[OsString]) -> anyhow::Result<Server> {
-    let [name, port, socket] = args else {
+    let [name, port, socket, rest @ ..] = args else {
         bail!("usage: svcnet {COMMAND} NAME PORT SOCKET; the agent starts it itself");
     };
     let port = port.to_string_lossy().parse().context("PORT")?;
+    if rest == [TAKE_OVER] {
+        return Server::take_over(port, Path::new(socket));
+    }
     Server::open(&name.to_string_lossy(), port, Path::new(socket))
 }
 
 /// Starts the process, and waits until its link exists.
 pub(crate) fn start(name: &str, port: u16, socket: &Path) -> anyhow::Result<()> {
+    spawn(name, port, socket, &[])
+}
+
+/// Starts a process that replaces the running one, and waits until it has the link.
+pub(crate) fn take_over(name: &str, port: u16, socket: &Path) -> anyhow::Result<()> {
+    spawn(name, port, socket, &[TAKE_OVER])
+}
+
+fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<()> {
     let mut child = Command::new("/proc/self/exe")
         .arg0("svcnet")
         .args([COMMAND, name, &port.to_string()])
         .arg(std::path::absolute(socket)?)
+        .args(more)
         .env_clear()
         .current_dir("/")
         .stdin(Stdio::null())

@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
@@ -11,7 +11,7 @@ use nix::sys::socket::{
 use socket2::{Domain, Type};
 
 /// Holds 20 ms at 1.6 Gbit/s.
-const BUFFER_BYTES: usize = 4 << 20;
+pub(super) const BUFFER_BYTES: usize = 4 << 20;
 /// The limits of one run: `UDP_MAX_SEGMENTS`, and the size of an IP packet less its headers.
 const SEGMENTS_MAX: usize = 64;
 const RUN_BYTES_MAX: usize = 65_000;
@@ -66,6 +66,20 @@ impl Socket {
             is_dual_stack,
             has_segmentation,
         })
+    }
+
+    /// The socket of the process that this one replaces.
+    pub(super) fn inherit(socket: OwnedFd) -> io::Result<Self> {
+        let socket = socket2::Socket::from(socket);
+        Ok(Self {
+            is_dual_stack: socket.local_addr()?.is_ipv6(),
+            has_segmentation: setsockopt(&socket, sockopt::UdpGroSegment, &true).is_ok(),
+            socket,
+        })
+    }
+
+    pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 
     /// Waits for datagrams. `control` is space for the kernel's remarks on them.

@@ -13,6 +13,7 @@ use svcnet_netlink::wireguard::{self, Change, Device, Key, PeerChange};
 
 use super::peer::{Peer, Tunnel};
 use super::socket::{Endpoint, Socket};
+use super::upgrade::{PeerState, State};
 
 /// Handshake messages in a second above which senders must prove their address with a cookie. An initiation counts twice.
 const HANDSHAKES_MAX: u64 = 1000;
@@ -78,6 +79,54 @@ impl Table {
         };
         let (packet, source) = self.peer(&key)?.open(index, (datagram, from), buffer, socket)?;
         (self.owner(source) == Some(&key)).then_some(packet)
+    }
+
+    /// Whether a datagram carries data for a session that this process does not have.
+    pub(super) fn is_for_unknown_session(&self, datagram: &[u8]) -> bool {
+        let Ok(Packet::PacketData(message)) = Tunn::parse_incoming_packet(datagram) else {
+            return false;
+        };
+        !self.tunnels.contains_key(&(message.receiver_idx >> 8))
+    }
+
+    pub(super) fn export(&self) -> State {
+        let peers = self.read(0).peers.into_iter().map(|peer| PeerState {
+            key: peer.key,
+            remote: peer.endpoint,
+            local: self.peer(&peer.key).and_then(|peer| peer.endpoint?.local),
+            keepalive_seconds: peer.keepalive_seconds,
+            allowed: peer.allowed,
+            last_handshake: peer.last_handshake,
+            received_bytes: peer.received_bytes,
+        });
+        State {
+            private_key: self.identity.as_ref().map(|identity| identity.secret.to_bytes()),
+            peers: peers.collect(),
+        }
+    }
+
+    /// Continues where another process has stopped, and starts a handshake with each peer.
+    pub(super) fn import(state: State, socket: &Socket) -> Self {
+        let mut table = Self::default();
+        for state in state.peers {
+            let change = PeerChange {
+                key: state.key,
+                endpoint: None,
+                keepalive_seconds: state.keepalive_seconds,
+                allowed: state.allowed,
+            };
+            table.set_peer(&change, socket);
+            if let Some(mut peer) = table.peer(&state.key) {
+                let local = state.local;
+                peer.endpoint = state.remote.map(|remote| Endpoint { remote, local });
+                (peer.last_handshake, peer.received_bytes) = (state.last_handshake, state.received_bytes);
+            }
+        }
+
+        if let Some(secret) = state.private_key {
+            table.set_key(StaticSecret::from(secret), socket);
+        }
+        table
     }
 
     /// Runs the timers, and returns the tunnels to [`forget`](Self::forget).

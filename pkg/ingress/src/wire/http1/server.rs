@@ -81,7 +81,7 @@ impl Worker {
         let client = Client(Arc::new(Mutex::new(connection)));
         // A change of the options applies to new connections.
         let idle_max = self.shared.table.load().defaults.client_timeouts.idle;
-        let mut shutdown = pin!(self.shared.shutdown.cancelled());
+        let mut shutdown = pin!(self.shared.close_idle.cancelled());
         let mut is_first = true;
         loop {
             let received =

@@ -1,0 +1,157 @@
+//! What a process does between the shutdown of its roles and its exit: it leaves a keeper, or becomes one.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use svcnet_handover::replace::{self, Listener, Predecessor, Successor};
+use svcnet_handover::{Forked, Keeper, Part, Timeouts};
+use svcnet_runtime::output;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+#[derive(Debug, Clone)]
+pub(crate) struct RestartConfig {
+    pub(crate) run_dir: PathBuf,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) takes_over: bool,
+}
+
+impl RestartConfig {
+    /// For commands without a role that serves clients of the node.
+    pub(crate) fn none() -> Self {
+        Self {
+            run_dir: PathBuf::new(),
+            timeouts: Timeouts {
+                grace: Duration::ZERO,
+                drain: Duration::ZERO,
+            },
+            takes_over: false,
+        }
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Restart {
+    pub(crate) keeper: Keeper,
+    config: RestartConfig,
+    peers: Arc<Mutex<Peers>>,
+}
+
+/// The processes before and after this one, with `--take-over`.
+#[derive(Default)]
+struct Peers {
+    predecessor: Option<Predecessor>,
+    successor: Option<Successor>,
+}
+
+impl Restart {
+    pub(crate) fn new(config: RestartConfig) -> Self {
+        Self {
+            keeper: Keeper::new(&config.run_dir, config.timeouts),
+            config,
+            peers: Arc::default(),
+        }
+    }
+
+    pub(crate) fn takes_over(&self) -> bool {
+        self.config.takes_over
+    }
+
+    fn peers(&self) -> std::sync::MutexGuard<'_, Peers> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// With `--take-over`, stops the roles of the running process, and cancels `stopping` when the next one requests the same.
+    pub(crate) async fn replace_running(&self, stopping: CancellationToken) -> anyhow::Result<()> {
+        if !self.config.takes_over {
+            return Ok(());
+        }
+        match replace::request(&self.config.run_dir).await {
+            Ok(predecessor) => self.peers().predecessor = predecessor,
+            Err(error) => tracing::warn!(%error, "the running process has not confirmed the takeover"),
+        }
+
+        let listener = Listener::open(&self.config.run_dir).context("listen for a takeover (--take-over)")?;
+        let this = self.clone();
+        tokio::spawn(async move {
+            if let Some(successor) = stopping.run_until_cancelled(listener.accept()).await {
+                tracing::info!("another process is taking over");
+                this.peers().successor = Some(successor);
+                stopping.cancel();
+            }
+        });
+        Ok(())
+    }
+
+    /// Called when a signal stops the process. In a container, the keeper would be killed with it.
+    pub(crate) fn stop_requested(&self) {
+        let is_in_container = self.config.takes_over || std::process::id() == 1;
+        if is_in_container && self.peers().successor.is_none() {
+            self.keeper.terminate();
+        }
+    }
+
+    /// Called when a role or the start has failed. Another host may be using this node's name.
+    pub(crate) fn failed(&self) {
+        self.stop_requested();
+        self.keeper.expire(Part::Lease);
+        self.keeper.expire(Part::Announcer);
+    }
+
+    /// Called outside the runtime, after the roles have stopped. Returns in the process that was started, not in a keeper.
+    pub(crate) fn finish(&self) -> anyhow::Result<()> {
+        let has_offers = self.keeper.has_offers();
+        let successor = self.peers().successor.take();
+        if let Some(successor) = successor {
+            return self.stand_by(successor);
+        }
+        if !has_offers {
+            return Ok(());
+        }
+
+        match self.keeper.fork(output::suspend) {
+            Ok(Forked::Parent) => Ok(()),
+            Ok(Forked::Keeper) => {
+                let (pid, grace) = (std::process::id(), self.config.timeouts.grace);
+                tracing::info!(
+                    pid,
+                    "serving in the background until the next process takes over, for {grace:?} at most"
+                );
+                let served = self.keeper.serve();
+                tracing::info!(pid, "the background process has finished");
+                output::flush();
+                std::process::exit(i32::from(served.is_err()))
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot start the keeper: the restart may lose requests");
+                self.keeper.terminate();
+                Ok(self.keeper.serve()?)
+            }
+        }
+    }
+
+    /// Drains after a takeover. Exiting before SIGTERM would make the kubelet start this container again, and replace its successor.
+    fn stand_by(&self, successor: Successor) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(async {
+            let mut terminate = signal(SignalKind::terminate())?;
+            let mut interrupt = signal(SignalKind::interrupt())?;
+            successor.proceed();
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+                () = successor.exited() => {
+                    tracing::warn!("the process that took over has exited; exiting, to be started again");
+                    self.keeper.terminate();
+                }
+            }
+            self.keeper.finished().await;
+            Ok(())
+        })
+    }
+}

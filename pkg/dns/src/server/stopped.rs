@@ -1,0 +1,105 @@
+//! After shutdown: completes pending queries, and answers from the last zone until the next process takes the sockets.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::{Handler, tcp, udp};
+use crate::config::Config;
+use crate::forward::Forwarder;
+
+/// Upper bound on the wait for upstreams and for TCP clients. Resolvers send a query again after this time.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sockets of an address after shutdown.
+pub(super) struct ReleasedSockets {
+    pub(super) address: SocketAddr,
+    pub(super) udp: Vec<Arc<UdpSocket>>,
+    pub(super) tcp: Option<(TcpListener, tcp::Connections)>,
+}
+
+impl ReleasedSockets {
+    fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let udp = self.udp.iter().map(|socket| socket.as_fd());
+        udp.chain(self.tcp.iter().map(|(listener, _)| listener.as_fd()))
+    }
+}
+
+/// Offers the sockets to the next process, and waits for pending queries.
+pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<ReleasedSockets>) {
+    let descriptors: Vec<_> = stopped.iter().flat_map(ReleasedSockets::descriptors).collect();
+    let handover = config.handover.as_ref();
+    let handover = handover.filter(|handover| !descriptors.is_empty() && handover.offer(&descriptors));
+
+    let (mut sockets, mut connections) = (Vec::new(), Vec::new());
+    for ReleasedSockets { address, udp, tcp } in stopped {
+        let (listener, open) = tcp.unzip();
+        sockets.push((address, udp, listener));
+        connections.extend(open);
+    }
+
+    if let Some(handover) = handover {
+        let handler = Handler {
+            zone: ArcSwap::new(handler.zone.load_full()),
+            synced: watch::Sender::new(true),
+            // The tasks of the other forwarder stop with this runtime.
+            forwarder: Forwarder::new(config),
+            clients: handler.clients.clone(),
+        };
+        let serving = serve_until_released(handover.part.clone(), Arc::new(handler), sockets);
+        if let Err(error) = handover.part.spawn("dns", serving) {
+            tracing::warn!(%error, "cannot start a thread: DNS queries wait for the next process");
+        }
+    }
+    complete_pending(handler, &connections).await;
+}
+
+async fn serve_until_released(
+    handover: svcnet_handover::Handover,
+    handler: Arc<Handler>,
+    sockets: Vec<(SocketAddr, Vec<Arc<UdpSocket>>, Option<TcpListener>)>,
+) {
+    let released = CancellationToken::new();
+    let upstreams = handler.forwarder.start();
+    let mut listeners = JoinSet::new();
+    for (address, udp, tcp) in sockets {
+        for socket in udp {
+            tokio::spawn(udp::serve_in_task(
+                handler.clone(),
+                socket,
+                address,
+                released.clone(),
+            ));
+        }
+        let (handler, released) = (handler.clone(), released.clone());
+        listeners.spawn(async move {
+            let (_, connections) = tcp::serve(handler, tcp?, address, &released).await.ok()?;
+            Some(connections)
+        });
+    }
+
+    tokio::select! {
+        _ = handover.released() => released.cancel(),
+        () = handler.forwarder.monitor(upstreams, released.clone()) => {}
+    }
+    let connections: Vec<_> = listeners.join_all().await.into_iter().flatten().collect();
+    complete_pending(&handler, &connections).await;
+}
+
+async fn complete_pending(handler: &Handler, connections: &[tcp::Connections]) {
+    let answered = async {
+        handler.forwarder.idle().await;
+        for connections in connections {
+            connections.closed().await;
+        }
+    };
+    if tokio::time::timeout(PENDING_TIMEOUT, answered).await.is_err() {
+        tracing::debug!("stopped while queries were waiting for upstream resolvers");
+    }
+}

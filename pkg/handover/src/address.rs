@@ -1,0 +1,90 @@
+//! The Unix sockets on which processes with the same run directory find each other.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+
+use nix::sys::socket::{getsockopt, sockopt};
+use nix::unistd::geteuid;
+
+use crate::part::Part;
+
+/// Longest name of an abstract socket (`sun_path` without its first byte).
+const ABSTRACT_NAME_MAX: usize = 107;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Address {
+    /// In a private directory. Pods on the host's network could reach an abstract socket.
+    File(PathBuf),
+    Abstract(Vec<u8>),
+}
+
+pub(crate) fn directory(run_dir: &Path) -> PathBuf {
+    run_dir.join("handover")
+}
+
+impl Address {
+    pub(crate) fn named(run_dir: &Path, name: &str) -> Self {
+        Self::File(directory(run_dir).join(name))
+    }
+
+    pub(crate) fn of(run_dir: &Path, part: Part) -> Self {
+        if part != Part::Dns {
+            return Self::named(run_dir, part.name());
+        }
+
+        // Earlier releases hand over their DNS sockets at this address, with the same protocol.
+        let mut name = format!("svcnet-dns:{}", run_dir.display()).into_bytes();
+        name.truncate(ABSTRACT_NAME_MAX);
+        Self::Abstract(name)
+    }
+
+    /// Replaces the file of an earlier listener.
+    pub(crate) fn listen(&self) -> io::Result<UnixListener> {
+        match self {
+            Self::Abstract(name) => UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?),
+            Self::File(path) => {
+                if let Some(directory) = path.parent() {
+                    svcnet_files::private_directory(directory)?;
+                }
+                match std::fs::remove_file(path) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                    _ => UnixListener::bind(path),
+                }
+            }
+        }
+    }
+
+    /// `None` if no process of this user listens.
+    pub(crate) fn connect(&self) -> Option<UnixStream> {
+        let stream = match self {
+            Self::Abstract(name) => UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?),
+            Self::File(path) => UnixStream::connect(path),
+        };
+        stream.ok().filter(is_same_user)
+    }
+}
+
+/// Waits for a connection from a process of this user, and returns it in blocking mode.
+pub(crate) async fn accept(listener: &tokio::net::UnixListener) -> UnixStream {
+    loop {
+        let accepted = listener.accept().await.and_then(|(stream, _)| stream.into_std());
+        match accepted.and_then(|stream| stream.set_nonblocking(false).map(|()| stream)) {
+            Ok(stream) if is_same_user(&stream) => return stream,
+            Ok(_) => {}
+            // Most likely out of file descriptors.
+            Err(_) => tokio::time::sleep(std::time::Duration::from_millis(100)).await,
+        }
+    }
+}
+
+/// Registers a listener with the current runtime.
+pub(crate) fn register(listener: UnixListener) -> io::Result<tokio::net::UnixListener> {
+    listener.set_nonblocking(true)?;
+    tokio::net::UnixListener::from_std(listener)
+}
+
+fn is_same_user(stream: &UnixStream) -> bool {
+    getsockopt(stream, sockopt::PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw())
+}

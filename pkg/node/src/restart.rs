@@ -1,0 +1,54 @@
+//! Renews the node's Lease between two processes. If the host fails meanwhile, the Lease expires as usual.
+
+use std::path::PathBuf;
+
+use svcnet_handover::Handover;
+use svcnet_runtime::{HostId, connect, reason};
+use tokio::sync::watch;
+
+use crate::heartbeat;
+use crate::node_ownership::Owner;
+
+/// Stops the renewals of the previous process.
+pub(crate) async fn take_over(handover: &Handover) {
+    let handover = handover.clone();
+    let take = move || {
+        handover
+            .take()
+            .map(svcnet_handover::Inherited::wait_until_stopped)
+    };
+    _ = tokio::task::spawn_blocking(take).await;
+}
+
+/// Renews the Lease in the keeper until the next process takes over or the grace period expires.
+pub(crate) fn hand_over(
+    handover: &Handover,
+    kubeconfig: PathBuf,
+    node: String,
+    host: HostId,
+) -> std::io::Result<()> {
+    if !handover.has_grace_period() {
+        return Ok(());
+    }
+    handover.offer(&[]);
+
+    let renew = async move {
+        let (owner, no_kubelet) = (watch::Sender::new(Owner::ThisHost), watch::channel(false).1);
+        match connect::client(&kubeconfig).await {
+            Ok(client) => heartbeat::run(client, &node, host, (&owner, &no_kubelet)).await,
+            Err(error) => tracing::warn!(
+                reason = reason(&error),
+                "cannot renew the node's Lease during the restart"
+            ),
+        }
+    };
+    let part = handover.clone();
+    let until_released = async move {
+        tokio::select! {
+            biased;
+            _ = part.released() => {}
+            () = renew => {}
+        }
+    };
+    handover.spawn("lease", until_released).map(drop)
+}
