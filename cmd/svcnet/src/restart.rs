@@ -38,6 +38,8 @@ pub(crate) struct Restart {
     pub(crate) keeper: Keeper,
     config: RestartConfig,
     peers: Arc<Mutex<Peers>>,
+    /// Cancelled when a signal has arrived or a role has failed.
+    must_exit: CancellationToken,
 }
 
 /// The processes before and after this one, with `--take-over`.
@@ -53,6 +55,7 @@ impl Restart {
             keeper: Keeper::new(&config.run_dir, config.timeouts),
             config,
             peers: Arc::default(),
+            must_exit: CancellationToken::new(),
         }
     }
 
@@ -88,6 +91,7 @@ impl Restart {
 
     /// Called when a signal stops the process. In a container, the keeper would be killed with it.
     pub(crate) fn stop_requested(&self) {
+        self.must_exit.cancel();
         let is_in_container = self.config.takes_over || std::process::id() == 1;
         if is_in_container && self.peers().successor.is_none() {
             self.keeper.terminate();
@@ -145,6 +149,7 @@ impl Restart {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
+                () = self.must_exit.cancelled() => {}
                 () = successor.exited() => {
                     tracing::warn!("the process that took over has exited; exiting, to be started again");
                     self.keeper.terminate();

@@ -11,4 +11,5 @@ mod install;
 mod neighbours;
 mod readiness;
 mod recovery;
+mod restarts;
 mod security;

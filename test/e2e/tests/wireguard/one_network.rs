@@ -2,10 +2,11 @@
 
 use std::net::UdpSocket;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, Ran, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Connection, Stream, assert_transfer};
@@ -124,6 +125,31 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     }
     restart(&lab, "n2", &[]);
     path(&lab, "n2", "n3", "direct");
+    // In another mount namespace, as in a new container, the agent replaces the device's process as it does in an upgrade.
+    let holders = || {
+        shell(
+            &lab,
+            "n2",
+            "ss -Hlunp 'sport = 51820' | grep -o 'pid=[0-9]*' || :",
+        )
+    };
+    let before = holders();
+    lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
+    let start = [
+        "--mount",
+        "--propagation=unchanged",
+        binary().to_str().unwrap(),
+        "lab",
+        "node",
+        "start",
+    ]
+    .map(String::from);
+    let started = Command::new("unshare")
+        .args(start)
+        .args(["--name", lab.name(), "n2"])
+        .output();
+    Ran::from(started.unwrap()).text();
+    assert_eq!(holders() == before, is_in_kernel);
     streams.into_iter().for_each(Stream::assert_no_loss);
 
     // The agent repairs what others delete.
