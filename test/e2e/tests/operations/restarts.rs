@@ -11,7 +11,7 @@ use svcnet_e2e::{Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const INGRESS: &str = "172.30.0.12:80";
+const INGRESS: &str = "172.30.0.12:10080";
 const NODE_PORT: &str = "172.30.0.12:30080";
 /// Reaches the pod only while it is an endpoint, and without the agent of its node.
 const OTHER_NODE_PORT: &str = "172.30.0.11:30080";
@@ -205,8 +205,11 @@ fn a_keeper_does_not_stay_forever() {
     let ports = lab.value("node/n2", "{.metadata.annotations.svcnet\\.io/ingress-ports}");
     assert_eq!(ports, None, "the keeper has sent clients to other nodes");
 
-    lab.lab(&["node", "start"], &["n2", "--", "--restart-grace-period=1s"])
-        .text();
+    lab.lab(
+        &["node", "start"],
+        &["n2", "--agent-arg=--restart-grace-period=1s"],
+    )
+    .text();
     stop(&lab);
     until("the node is not ready", || (!is_ready(&lab)).then_some(()));
     until("the keeper exits", || keepers(&lab).is_empty().then_some(()));
