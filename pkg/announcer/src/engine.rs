@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use k8s_openapi::api::core::v1::Service;
 use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
+use svcnet_handover::Handover;
 use svcnet_netlink::monitor::{Event, Group, Monitor};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::events::{Recorder, reference};
@@ -56,7 +57,11 @@ pub(crate) struct Engine {
     pub(crate) trust: watch::Receiver<TrustedKeys>,
     pub(crate) moved: watch::Sender<MovedNodes>,
     pub(crate) health: Component,
+    /// Only stops an engine that has not started. One that has runs until `handover` is released.
     pub(crate) shutdown: CancellationToken,
+    pub(crate) handover: Handover,
+    /// Cancelled when the engine has taken over from the previous process.
+    pub(crate) started: CancellationToken,
 }
 
 struct Running {
@@ -76,11 +81,17 @@ struct Running {
 }
 
 impl Engine {
-    /// Runs until shutdown, in the network namespace of the calling thread. Needs a single-threaded runtime.
+    /// Runs until it is released, in the network namespace of the calling thread. Needs a single-threaded runtime.
     pub(crate) async fn run(mut self) {
         let Ok(()) = self.wait_for_desired().await else {
             return;
         };
+        // The previous engine has to close its socket and write its holdings first.
+        if let Some(previous) = self.handover.take() {
+            previous.wait_until_stopped();
+        }
+        self.started.cancel();
+
         let timing = Timing {
             interval: self.config.interval,
             timeout: self.config.timeout,
@@ -148,7 +159,7 @@ impl Running {
             let affects = |e: &Event| links::affects(e, self.core.links(), &self.engine.config);
             tokio::select! {
                 biased;
-                () = self.engine.shutdown.cancelled() => return self.stop().await,
+                _ = self.engine.handover.released() => return self.stop().await,
                 (length, from) = heartbeats::receive(self.socket.as_ref(), &mut buffer) => {
                     self.receive_datagram(&buffer[..length], from);
                 }

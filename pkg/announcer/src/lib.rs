@@ -31,6 +31,7 @@ mod message;
 mod metrics;
 mod networks;
 mod plan;
+mod restart;
 mod resume;
 mod roles;
 mod rules;
@@ -51,7 +52,6 @@ pub use resume::holdings_file;
 pub use rules::TABLE as NFT_TABLE;
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -60,13 +60,16 @@ use futures::stream::{BoxStream, SelectAll, StreamExt};
 use k8s_openapi::api::core::v1::Node;
 use svcnet_api::metallb::CONFIG_MAP_NAME;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_handover::{Handover, Part};
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::servers::MovedNodes;
 use svcnet_runtime::{Change, Context, Scope};
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::desired::Desired;
 use crate::engine::Engine;
+use crate::restart::EngineThread;
 use crate::resume::HoldingsFile;
 use crate::trust::TrustedKeys;
 use crate::view::{Event, View};
@@ -82,6 +85,7 @@ pub struct Announcer {
     /// For `trust`, which follows the Nodes independently.
     nodes: mpsc::Receiver<Change<Node>>,
     moved: watch::Sender<MovedNodes>,
+    handover: Handover,
 }
 
 fn events<K: Send + Sync + 'static>(
@@ -122,7 +126,14 @@ impl Announcer {
             events: events.into_iter().collect(),
             nodes: informers.subscribe(Scope::default()),
             moved: watch::Sender::default(),
+            handover: Handover::none(Part::Announcer),
         })
+    }
+
+    /// After shutdown the keeper sends heartbeats and answers for the node's addresses, so that a restart moves none.
+    #[must_use]
+    pub fn with_handover(self, handover: Handover) -> Self {
+        Self { handover, ..self }
     }
 
     /// Nodes whose signed heartbeats come from another address than the API says. The API server may be one of them.
@@ -130,7 +141,7 @@ impl Announcer {
         self.moved.subscribe()
     }
 
-    /// Runs until shutdown. Then its peers take over its addresses, unless it is back within the timeout.
+    /// Runs until shutdown. Without a keeper, its peers then take over its addresses, unless it is back within the timeout.
     pub async fn run(self) -> anyhow::Result<()> {
         let Self {
             config,
@@ -138,6 +149,7 @@ impl Announcer {
             events,
             nodes,
             moved,
+            handover,
         } = self;
         let (desired, receiver) = watch::channel(None);
         let (recorder, notices) = Recorder::new("svcnet-announcer");
@@ -165,19 +177,10 @@ impl Announcer {
             moved,
             health: context.health.component("announcer"),
             shutdown: context.shutdown.clone(),
+            handover: handover.clone(),
+            started: CancellationToken::new(),
         };
-        let (ended, end) = tokio::sync::oneshot::channel();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .context("announcer: cannot start a thread")?;
-        thread::Builder::new()
-            .name("announcer".to_string())
-            .spawn(move || {
-                runtime.block_on(engine.run());
-                _ = ended.send(());
-            })
-            .context("announcer: cannot start a thread")?;
+        let thread = EngineThread::start(engine).context("announcer: cannot start a thread")?;
         // Separate tasks, so that a slow server delays nothing else.
         let node = Some(context.node_name.clone());
         let event_writer = tokio::spawn(notices.write(context.client.clone(), node));
@@ -190,14 +193,18 @@ impl Announcer {
         let view = View::new(&context.node_name);
         let stopped = || anyhow!("announcer: stopped unexpectedly");
         let result = tokio::select! {
+            biased;
+            () = context.shutdown.cancelled() => Ok(()),
             () = trust::follow(&context, has_own_key, nodes, &trust) => Err(stopped()),
             () = follow(view, class, events, &desired) => Err(stopped()),
-            ended = end => ended.map_err(|_| stopped()),
+            () = thread.exited() => Err(stopped()),
         };
         event_writer.abort();
         status_writer.abort();
-        // Ends when the engine drops its sender.
-        _ = rules.await;
+        if result.is_ok() {
+            thread.hand_over(&handover).await;
+        }
+        rules.abort();
         result
     }
 }

@@ -8,6 +8,7 @@ use std::{fmt, fs};
 use clap::Args;
 use svcnet_announcer::{Announcer, Config, LinkPattern};
 use svcnet_api::types::{GoDuration, NodeIps};
+use svcnet_handover::Part;
 use svcnet_runtime::Context;
 use svcnet_runtime::servers::MovedNodes;
 use tokio::sync::watch;
@@ -90,7 +91,7 @@ pub(super) fn start(
             .unwrap_or_default(),
         ..Config::default()
     };
-    let announcer = Announcer::new(config, ctx)?;
+    let announcer = Announcer::new(config, ctx)?.with_handover(process.handover(Part::Announcer));
     let moved = announcer.moved_nodes();
     process.spawn("announcer", announcer.run());
     Ok(moved)

@@ -1,0 +1,38 @@
+//! The thread of the engine. It continues in the keeper, with its last desired state, until the next engine takes over.
+
+use svcnet_handover::Handover;
+use tokio_util::sync::CancellationToken;
+
+use crate::engine::Engine;
+
+pub(crate) struct EngineThread {
+    started: CancellationToken,
+    exited: CancellationToken,
+}
+
+impl EngineThread {
+    pub(crate) fn start(engine: Engine) -> std::io::Result<Self> {
+        let (started, exited) = (engine.started.clone(), CancellationToken::new());
+        let running = exited.clone().drop_guard();
+        engine.handover.clone().spawn("announcer", async move {
+            let _running = running;
+            engine.run().await;
+        })?;
+        Ok(Self { started, exited })
+    }
+
+    pub(crate) async fn exited(&self) {
+        self.exited.cancelled().await;
+    }
+
+    /// For after shutdown. An engine that has not started offers nothing: the previous process may still be announcing.
+    pub(crate) async fn hand_over(self, handover: &Handover) {
+        tokio::select! {
+            () = self.exited.cancelled() => return,
+            () = self.started.cancelled() => handover.offer(&[]),
+        }
+        if !handover.has_grace_period() {
+            self.exited().await;
+        }
+    }
+}
