@@ -19,6 +19,7 @@ use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 use svcnet_api::wellknown::{ANNOTATION_HOST, NAMESPACE_NODE_LEASE};
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::informer::LeaseRenewals;
 use svcnet_runtime::{HostId, reason};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -48,6 +49,7 @@ pub(crate) async fn run(
     node: &str,
     host: HostId,
     (owner, kubelet): (&watch::Sender<Owner>, &watch::Receiver<bool>),
+    renewals: LeaseRenewals,
 ) {
     let mut heartbeat = Heartbeat {
         leases: Api::namespaced(client, NAMESPACE_NODE_LEASE),
@@ -74,6 +76,11 @@ pub(crate) async fn run(
         };
         let beat = timeout(RENEW_TIMEOUT, beat).await;
         is_handed_over = has_kubelet && matches!(beat, Ok(Ok(_)));
+        match beat {
+            _ if has_kubelet => renewals.handed_over(),
+            Ok(Ok(_)) => renewals.renewed(),
+            _ => {}
+        }
         let (found, failure) = match beat {
             Ok(Ok(found)) => (Some(found), None),
             // A server without Leases: other hosts cannot be detected, and the Node is registered anyway.

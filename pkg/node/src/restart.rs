@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use svcnet_handover::Handover;
+use svcnet_runtime::informer::LeaseRenewals;
 use svcnet_runtime::{HostId, connect, reason};
 use tokio::sync::watch;
 
@@ -35,7 +36,16 @@ pub(crate) fn hand_over(
     let renew = async move {
         let (owner, no_kubelet) = (watch::Sender::new(Owner::ThisHost), watch::channel(false).1);
         match connect::client(&kubeconfig).await {
-            Ok(client) => heartbeat::run(client, &node, host, (&owner, &no_kubelet)).await,
+            Ok(client) => {
+                heartbeat::run(
+                    client,
+                    &node,
+                    host,
+                    (&owner, &no_kubelet),
+                    LeaseRenewals::default(),
+                )
+                .await
+            }
             Err(error) => tracing::warn!(
                 reason = reason(&error),
                 "cannot renew the node's Lease during the restart"

@@ -120,6 +120,7 @@ impl NodeRole {
             client,
             node_name,
             shutdown,
+            informers,
             ..
         } = self.context;
         let component = self.registration.component.clone();
@@ -133,6 +134,7 @@ impl NodeRole {
                 &node_name,
                 self.host.clone(),
                 (&self.owner, &self.kubelet),
+                informers.lease_renewals(),
             )
             .await;
         };

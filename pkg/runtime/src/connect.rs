@@ -6,14 +6,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::TryFutureExt as _;
-use http::Uri;
-use http_body_util::BodyExt as _;
-use hyper::body::{Bytes, Incoming};
 use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveServerName};
-use hyper_util::client::legacy::connect::HttpConnector;
 use kube::client::{Body, ConfigExt};
 use kube::config::KubeConfigOptions;
 use rustls::client::Resumption;
@@ -23,19 +17,9 @@ use tower::ServiceBuilder;
 use crate::clock::ServerVerifier;
 use crate::identity::ClientIdentity;
 use crate::kubeconfig;
-use crate::nesting::NestingLimit;
-use crate::resolve::Resolver;
-use crate::servers::{self, AnyServer};
+use crate::servers;
 use crate::token_file::TokenFile;
-use crate::transport::{Transport, is_list_or_watch};
-
-/// TCP keepalive: a watch has to notice a cut cable or a power failure.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-const KEEPALIVE_PROBES: u32 = 3;
-/// TCP_USER_TIMEOUT (RFC 5482)
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(8);
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+use crate::transport::{ServerList, Transport};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
@@ -61,10 +45,11 @@ pub async fn client(path: &Path) -> Result<kube::Client, ConnectError> {
     };
     let kubeconfig = kubeconfig::read(path).map_err(read_error)?;
     let identity = ClientIdentity::of(path, &kubeconfig);
-    let servers = servers::urls(&kubeconfig)
-        .iter()
-        .filter_map(|url| url.parse().ok())
-        .collect();
+    let urls = servers::urls(&kubeconfig);
+    let servers = ServerList {
+        configured: urls.iter().filter_map(|url| url.parse().ok()).collect(),
+        discovered: Some(servers::discovered_path(path)),
+    };
     let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
         .await
         .map_err(|error| read_error(Box::new(error).into()))?;
@@ -97,7 +82,7 @@ const USER_AGENT: &str = concat!("svcnet/", env!("CARGO_PKG_VERSION"));
 fn from_config(
     config: kube::Config,
     identity: Option<ClientIdentity>,
-    servers: Vec<Uri>,
+    servers: ServerList,
     token: Option<Arc<TokenFile>>,
 ) -> Result<kube::Client, kube::Error> {
     let mut tls = config.rustls_client_config()?;
@@ -118,7 +103,7 @@ fn from_config(
         Some(Ok(name)) => Arc::new(FixedServerNameResolver::new(name)),
         _ => Arc::new(DefaultServerNameResolver::default()),
     };
-    let transport = Arc::new(Transport::new(AnyServer::new(tcp(), servers), tls, name));
+    let transport = Arc::new(Transport::new(config.cluster_url.clone(), servers, tls, &name));
     let service = ServiceBuilder::new()
         .map_request(move |mut request: http::Request<Body>| {
             if let Some(token) = &token {
@@ -137,36 +122,8 @@ fn from_config(
         // `as` and `as-groups` of the user.
         .layer(config.extra_headers_layer()?)
         .map_err(tower::BoxError::from)
-        .service_fn(move |request| {
-            let limit = is_list_or_watch(&request).then(NestingLimit::default);
-            let response = transport.clone().send(request);
-            response.map_ok(|response| response.map(|body| limited(body, limit)))
-        });
+        .service_fn(move |request| transport.clone().send(request));
     Ok(kube::Client::new(service, config.default_namespace))
-}
-
-fn limited(
-    body: Incoming,
-    mut limit: Option<NestingLimit>,
-) -> impl hyper::body::Body<Data = Bytes, Error = hyper::Error> {
-    body.map_frame(move |frame| {
-        frame.map_data(|chunk| {
-            let filtered = limit.as_mut().and_then(|limit| limit.filter(&chunk));
-            filtered.map_or(chunk, Bytes::from)
-        })
-    })
-}
-
-pub(crate) fn tcp() -> HttpConnector<Resolver> {
-    let mut tcp = HttpConnector::new_with_resolver(Resolver);
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(CONNECT_MAX));
-    tcp.set_keepalive(Some(KEEPALIVE_IDLE));
-    tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
-    tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
-    tcp.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
-    tcp
 }
 
 #[cfg(test)]
@@ -221,7 +178,7 @@ mod tests {
         let item = format!(r#"{{"metadata":{{"name":"deep","managedFields":[{{"fieldsV1":{deep}}}]}}}}"#);
         let list = format!(r#"{{"metadata":{{}},"items":[{item}]}}"#);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url: Uri = format!("http://{}", listener.local_addr().unwrap())
+        let url: http::Uri = format!("http://{}", listener.local_addr().unwrap())
             .parse()
             .unwrap();
         let respond = hyper::service::service_fn(move |_| {
@@ -234,7 +191,7 @@ mod tests {
                 .await
         });
 
-        let client = from_config(kube::Config::new(url.clone()), None, vec![url], None).unwrap();
+        let client = from_config(kube::Config::new(url), None, ServerList::default(), None).unwrap();
         let services = kube::Api::<k8s_openapi::api::core::v1::Service>::all(client);
         let listed = services.list(&kube::api::ListParams::default()).await.unwrap();
         assert_eq!(listed.items[0].metadata.name.as_deref(), Some("deep"));

@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
-use hyper_rustls::HttpsConnectorBuilder;
+use hyper_rustls::DefaultServerNameResolver;
 use hyper_util::client::legacy::Client as HyperClient;
 use hyper_util::rt::TokioExecutor;
 use kube::client::Body;
@@ -24,12 +24,13 @@ use rustls::crypto::ring;
 use rustls::{CertificateError, ClientConfig};
 use serde::{Deserialize, Serialize};
 use svcnet_api::wellknown::API_PORT;
+use tokio_util::sync::CancellationToken;
 
 use crate::causes::tls_error;
 use crate::clock::ServerVerifier;
 use crate::node_kubeconfig::NodeKubeconfig;
-use crate::servers::AnyServer;
-use crate::{HostId, connect, servers};
+use crate::transport::Connector;
+use crate::{HostId, servers};
 
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -250,12 +251,9 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(token.ca_sha256)))
         .with_no_client_auth();
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_only()
-        .enable_http1();
     // The same type as in `connect`, so that the binary contains the code of the HTTP client only once.
-    let connector = connector.wrap_connector(AnyServer::new(connect::tcp(), Vec::new()));
+    let name = Arc::new(DefaultServerNameResolver::default());
+    let connector = Connector::new(None, tls, name, CancellationToken::new());
     let client: HyperClient<_, Body> = HyperClient::builder(TokioExecutor::new()).build(connector);
     let response = client
         .request(request)

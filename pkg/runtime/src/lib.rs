@@ -12,6 +12,7 @@ pub mod connect;
 pub mod connections;
 pub mod controller;
 mod create;
+mod discover_servers;
 mod encoded;
 mod event_limit;
 pub mod events;
@@ -59,6 +60,7 @@ use std::path::PathBuf;
 use tokio_util::sync::CancellationToken;
 
 pub use create::create;
+pub use discover_servers::discover_servers;
 pub use follow_servers::follow_servers;
 pub use health::{Component, ComponentStatus, Health, Status, reported};
 pub use host_id::{HostId, NameTaken};

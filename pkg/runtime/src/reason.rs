@@ -6,6 +6,7 @@ use hyper_util::client::legacy;
 
 use crate::causes::causes;
 use crate::tls_reason::refused_certificate;
+use crate::transport::ConnectFailed;
 
 /// An error and its causes on one line, without redundant causes.
 ///
@@ -20,6 +21,7 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
         if cause
             .downcast_ref::<legacy::Error>()
             .is_some_and(legacy::Error::is_connect)
+            || cause.is::<ConnectFailed>()
         {
             text = "cannot connect".to_string();
         }

@@ -1,4 +1,4 @@
-//! Connects one client to several API servers: to the one that responded last, or if that fails, to the next.
+//! The API servers that a client knows. `transport` chooses among them.
 //!
 //! A kubeconfig names one server. An extension, which other clients ignore, lists all servers of the cluster:
 //! ```yaml
@@ -12,27 +12,26 @@
 //!       extension: ["https://10.0.0.1:6443", "https://10.0.0.2:6443"]
 //! ```
 //! They all present a certificate for the name in `tls-server-name`.
+//!
+//! An agent also stores the servers that it discovers, one URL per line, in a file next to its kubeconfig.
 
-use std::collections::BTreeMap;
-use std::future::Future;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use http::Uri;
-use hyper_util::client::legacy::connect::HttpConnector;
 use kube::config::Kubeconfig;
-use tower_service::Service;
+use svcnet_files::PRIVATE;
 
 use crate::kubeconfig::current_cluster;
-use crate::resolve::Resolver;
 
 /// The extension of a cluster in a kubeconfig.
 const EXTENSION: &str = "svcnet.io/servers";
 /// All servers have this name in their certificates.
 pub(crate) const SERVER_NAME: &str = "kubernetes.default.svc";
+/// Limits the connections that one failover opens.
+const DISCOVERED_MAX: usize = 16;
 
 /// The names or addresses of all servers of the current cluster.
 pub fn hosts(kubeconfig: &Kubeconfig) -> Vec<String> {
@@ -113,67 +112,34 @@ pub(crate) fn moved(servers: &str, nodes: &MovedNodes) -> Option<String> {
     has_moved.then(|| all.collect::<Vec<_>>().join(","))
 }
 
-/// Connects to one of several servers, whatever address is requested.
-#[derive(Debug, Clone)]
-pub(crate) struct AnyServer {
-    tcp: HttpConnector<Resolver>,
-    servers: Arc<[Uri]>,
-    /// The one that responded last.
-    current: Arc<AtomicUsize>,
+/// The file with the servers that were discovered for a kubeconfig.
+pub(crate) fn discovered_path(kubeconfig: &Path) -> PathBuf {
+    kubeconfig.with_extension("servers")
 }
 
-impl AnyServer {
-    /// With less than two servers, it connects to the requested address.
-    pub(crate) fn new(tcp: HttpConnector<Resolver>, servers: Vec<Uri>) -> Self {
-        Self {
-            tcp,
-            servers: servers.into(),
-            current: Arc::new(AtomicUsize::new(0)),
-        }
-    }
+pub(crate) fn read_discovered(path: &Path) -> Vec<Uri> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let urls = text.lines().filter(|line| line.starts_with("https://"));
+    urls.filter_map(|url| url.parse().ok())
+        .take(DISCOVERED_MAX)
+        .collect()
 }
 
-type Connection = <HttpConnector<Resolver> as Service<Uri>>::Response;
-type Error = <HttpConnector<Resolver> as Service<Uri>>::Error;
-
-impl Service<Uri> for AnyServer {
-    type Response = Connection;
-    type Error = Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Connection, Error>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.tcp.poll_ready(context)
+/// Leaves the file alone if it is up to date.
+pub(crate) fn write_discovered(path: &Path, servers: &BTreeSet<SocketAddr>) -> io::Result<()> {
+    let urls: Vec<String> = servers
+        .iter()
+        .map(|server| format!("https://{server}\n"))
+        .collect();
+    let text = urls.concat();
+    if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
+        return Ok(());
     }
-
-    fn call(&mut self, wanted: Uri) -> Self::Future {
-        if self.servers.len() < 2 {
-            return Box::pin(self.tcp.call(wanted));
-        }
-        let (mut tcp, servers, current) = (self.tcp.clone(), self.servers.clone(), self.current.clone());
-        Box::pin(async move {
-            let first = current.load(Ordering::Relaxed);
-            let mut tried = 0;
-            loop {
-                let index = (first + tried) % servers.len();
-                match tcp.call(servers[index].clone()).await {
-                    Ok(connection) => {
-                        if current.swap(index, Ordering::Relaxed) != index {
-                            tracing::info!(server = %servers[index], "connected to another API server");
-                        }
-                        return Ok(connection);
-                    }
-                    Err(error) if tried + 1 == servers.len() => return Err(error),
-                    Err(_) => tried += 1,
-                }
-            }
-        })
-    }
+    svcnet_files::replace(path, text.as_bytes(), PRIVATE)
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
-
     use super::*;
 
     #[test]
@@ -207,23 +173,5 @@ mod tests {
             Some("https://10.0.0.7:6443,https://10.0.0.2:6443")
         );
         assert_eq!(moved("https://api.test:6443", &nodes), None);
-    }
-
-    #[tokio::test]
-    async fn servers_that_do_not_answer_are_skipped() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let there: Uri = format!("https://{}", listener.local_addr().unwrap())
-            .parse()
-            .unwrap();
-        let away: Uri = "https://127.0.0.1:9".parse().unwrap();
-        let mut tcp = HttpConnector::new_with_resolver(Resolver);
-        tcp.enforce_http(false);
-        let mut any = AnyServer::new(tcp.clone(), vec![away.clone(), there]);
-        for _ in 0..2 {
-            any.call(away.clone()).await.unwrap();
-        }
-        assert_eq!(any.current.load(Ordering::Relaxed), 1);
-        let mut none = AnyServer::new(tcp, vec![away.clone(), away.clone()]);
-        assert!(none.call(away).await.is_err());
     }
 }

@@ -30,7 +30,7 @@ use svcnet_policy::userspace::Evaluator;
 use svcnet_probe::Prober;
 use svcnet_proxy::inspect::Inspector;
 use svcnet_runtime::join::{JoinToken, TokenReach};
-use svcnet_runtime::{Context, HostId, follow_servers, renew};
+use svcnet_runtime::{Context, HostId, discover_servers, follow_servers, renew};
 use tokio::sync::watch;
 
 use super::announcer::{self, AnnouncerFlags};
@@ -366,6 +366,9 @@ impl Agent<'_> {
             roles.push(ROLE_SERVER);
         }
         process.spawn("roles", RolesNote::new(ctx, &roles).run());
+        if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
+            process.spawn("servers", discover_servers(ctx, self.kubeconfig));
+        }
         if flags.runs("overlay") {
             let gateways = gateways_stay_reachable(cluster.ranges(), self.ranges_of, ctx.shutdown.clone());
             process.spawn("gateways", gateways);

@@ -1,5 +1,7 @@
 //! Watches each kind once for all roles of a process, and stores the last known objects on disk.
 
+mod settling;
+
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -7,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use kube::api::{ApiResource, GroupVersionKind, ListParams};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Resource, ResourceExt};
@@ -15,12 +18,14 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::Health;
+pub use self::settling::LeaseRenewals;
+use self::settling::Settling;
 use crate::encoded::{self, Encoded};
 use crate::journal::Journal;
 use crate::refusals::ForbiddenWatches;
 use crate::undecodable::{self, Skipped};
 use crate::watch_failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_back};
+use crate::{Health, if_any};
 
 /// A watch blocks when a subscriber lags behind by this many changes.
 const QUEUE_LENGTH: usize = 1024;
@@ -106,6 +111,7 @@ pub struct Informers {
     failures: Arc<Shared>,
     refusals: Arc<ForbiddenWatches>,
     undecodable: Arc<undecodable::Registry>,
+    renewals: LeaseRenewals,
 }
 
 impl Informers {
@@ -119,7 +125,13 @@ impl Informers {
             failures: Arc::default(),
             refusals: Arc::default(),
             undecodable: Arc::default(),
+            renewals: LeaseRenewals::default(),
         }
+    }
+
+    /// The handle through which the node's heartbeat reports its renewals.
+    pub fn lease_renewals(&self) -> LeaseRenewals {
+        self.renewals.clone()
     }
 
     /// Reports the kinds that this user may not watch, and undecodable objects, in `health`.
@@ -211,6 +223,7 @@ impl Informers {
                 .as_ref()
                 .map(|dir| Journal::new(dir.join(journal))),
             watching: WatchFailures::new(subject, self.failures.clone()),
+            settling: Settling::new(self.renewals.clone()),
             known: Delivered::Nothing,
             failures: self.failures.clone(),
             api: Api::all_with(self.client.clone(), &resource),
@@ -257,6 +270,7 @@ struct Task<K> {
     journal: Option<Journal>,
     skipped: Skipped,
     watching: WatchFailures,
+    settling: Settling<K>,
     known: Delivered,
     failures: Arc<Shared>,
     api: Api<Encoded>,
@@ -287,7 +301,7 @@ impl<K: Watched> Task<K> {
 
         let mut events = encoded::watch(self.api.clone(), config);
         let mut listed = Vec::new();
-        while let Some(event) = events.next().await {
+        while let Some(event) = self.next(&mut events).await {
             match event {
                 Err(error) => {
                     self.failed(Failure::of(&error)).await;
@@ -304,7 +318,7 @@ impl<K: Watched> Task<K> {
                 }
                 Ok(Event::InitDone) => self.listed(std::mem::take(&mut listed)).await,
                 Ok(Event::Apply(object)) => match self.decode(&object) {
-                    Some(Ok(object)) => self.apply(object).await,
+                    Some(Ok(object)) => self.changed(object).await,
                     Some(Err(Rejected { placeholder, error })) => {
                         self.skipped.insert(key(&*placeholder), error)
                     }
@@ -320,6 +334,26 @@ impl<K: Watched> Task<K> {
             for report in self.watching.worked() {
                 self.report(&report);
             }
+        }
+    }
+
+    /// Waits for the next event, and meanwhile delivers the held objects that are due.
+    async fn next<E>(&mut self, events: &mut BoxStream<'static, E>) -> Option<E> {
+        loop {
+            tokio::select! {
+                biased;
+                () = if_any(self.settling.deadline().map(tokio::time::sleep_until)) => {}
+                event = events.next() => return event,
+            }
+            for object in self.settling.release() {
+                self.apply(object).await;
+            }
+        }
+    }
+
+    async fn changed(&mut self, object: Arc<K>) {
+        if self.settling.hold(&object, self.journal.as_mut()).is_none() {
+            self.apply(object).await;
         }
     }
 
@@ -343,9 +377,13 @@ impl<K: Watched> Task<K> {
     /// Delivers a complete list.
     async fn listed(&mut self, items: Vec<Result<Arc<K>, Rejected<K>>>) {
         let (mut objects, mut errors) = (Vec::with_capacity(items.len()), BTreeMap::new());
+        self.settling.relisted();
         for item in items {
             match item {
-                Ok(object) => objects.push(object),
+                Ok(object) => {
+                    let kept = self.settling.hold(&object, self.journal.as_mut());
+                    objects.push(kept.unwrap_or(object));
+                }
                 Err(Rejected { placeholder, error }) => {
                     errors.insert(key(&*placeholder), error);
                     objects.extend(self.journal.is_none().then_some(placeholder));
@@ -444,6 +482,7 @@ impl<K: Watched> Task<K> {
     async fn delete(&mut self, object: Arc<K>) {
         let key = key(&*object);
         self.skipped.remove(&key);
+        self.settling.deleted(&key);
         self.send(Change::Delete(object)).await;
         self.journalled(|journal| journal.delete(&key));
     }
@@ -484,5 +523,7 @@ fn log(report: &Report) {
     }
 }
 
+#[cfg(test)]
+mod settling_tests;
 #[cfg(test)]
 mod tests;

@@ -1,107 +1,184 @@
-//! Chooses the connection for a request to the API.
+//! Sends the requests of an API client to one of the cluster's servers.
 //!
-//! Lists and watches share one connection in HTTP/2. An agent has about 40 watches, and a connection for each would take 55 kB in
-//! the server and 40 kB here. Other requests use HTTP/1.1: upgrades need it, and a heartbeat must not wait behind a large list.
+//! | module | |
+//! |---|---|
+//! | `failover` | chooses the server |
+//! | `session` | chooses the connection to that server |
+//! | `http2` | the connections that lists and watches share |
+//! | `connector` | TCP and TLS |
+//!
+//! After a switch of servers, a failed request is repeated only if it is a read, or if the former server cannot have processed it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+mod connector;
+mod failover;
+mod http2;
+mod session;
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, ResolveServerName};
-use hyper_util::client::legacy::{Client, Error};
-use hyper_util::rt::TokioExecutor;
+use http::{Method, Request, Response, StatusCode, Uri, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Bytes;
+use hyper_rustls::ResolveServerName;
+use hyper_util::client::legacy;
 use kube::client::Body;
 use rustls::ClientConfig;
-use tokio::time::{Instant, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tower::BoxError;
 
-use crate::servers::AnyServer;
+pub(crate) use self::connector::Connector;
+use self::failover::{Failover, Suspicion};
+pub(crate) use self::http2::ConnectFailed;
+use self::session::{Reply, Session, Target};
+use crate::nesting::NestingLimit;
 
-/// How long a connection takes new watches. A later one gets a new connection, which presents the current client certificate.
-const SHARED_FOR: Duration = Duration::from_secs(60);
-/// How long requests wait for the first one to connect, before they connect themselves.
-const FIRST_WITHIN: Duration = Duration::from_secs(1);
-/// Bytes that the server may send ahead on one watch.
-const STREAM_WINDOW: u32 = 1 << 20;
-/// More than all streams use together: a watch that nobody reads must not block the others.
-const CONNECTION_WINDOW: u32 = 1 << 30;
+/// A request without a response after this time starts a check of the server.
+const SLOW_REQUEST: Duration = Duration::from_millis(500);
+/// A heartbeat without a response after this time endangers the node's Lease.
+const SLOW_HEARTBEAT: Duration = Duration::from_millis(1500);
+/// The number of servers to which one request is sent at most.
+const ATTEMPTS_MAX: usize = 3;
 
-type Connector = HttpsConnector<AnyServer>;
-
-pub(crate) struct Transport {
-    http1: Client<Connector, Body>,
-    /// Offers HTTP/2. A server without it answers in HTTP/1.1.
-    connector: Connector,
-    shared: Mutex<Option<Shared>>,
+/// The servers of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ServerList {
+    /// Empty if the kubeconfig names only one.
+    pub(crate) configured: Vec<Uri>,
+    /// The file with further ones, which need not exist.
+    pub(crate) discovered: Option<PathBuf>,
 }
 
-#[derive(Clone)]
-struct Shared {
-    client: Client<Connector, Body>,
-    since: Instant,
-    /// Cancelled when the first request has its response, or has failed.
-    connected: CancellationToken,
+pub(crate) struct Transport {
+    failover: Arc<Failover>,
+    _checks: AbortOnDropHandle<()>,
 }
 
 impl Transport {
+    /// `url` is the server of the kubeconfig. Must be called in the runtime.
     pub(crate) fn new(
-        tcp: AnyServer,
-        mut tls: ClientConfig,
-        name: Arc<dyn ResolveServerName + Send + Sync>,
+        url: Uri,
+        servers: ServerList,
+        tls: ClientConfig,
+        name: &Arc<dyn ResolveServerName + Send + Sync>,
     ) -> Self {
-        let http1 = HttpsConnector::new(tcp.clone(), tls.clone(), false, name.clone());
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let target = |url| Target {
+            url,
+            name: name.clone(),
+        };
+        let configured: Vec<Target> = match servers.configured.len() {
+            0 | 1 => vec![target(url)],
+            _ => servers.configured.into_iter().map(target).collect(),
+        };
+        let first = configured[0].clone();
+        let failover = Arc::new(Failover::new(&first, configured, servers.discovered, tls));
         Self {
-            http1: Client::builder(TokioExecutor::new()).build(http1),
-            connector: HttpsConnector::new(tcp, tls, false, name),
-            shared: Mutex::default(),
+            _checks: AbortOnDropHandle::new(tokio::spawn(failover.clone().run())),
+            failover,
         }
     }
 
-    pub(crate) async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Incoming>, Error> {
-        if !is_list_or_watch(&request) {
-            return self.http1.request(request).await;
-        }
-        let (parts, body) = request.into_parts();
-        let (shared, first) = self.shared();
-        if first.is_none() {
-            _ = timeout(FIRST_WITHIN, shared.connected.cancelled()).await;
-        }
-        let sent = shared.client.request(Request::from_parts(parts.clone(), body));
-        match sent.await {
-            // HTTP/2 loses the causes of errors, such as why the server refused the client's certificate.
-            Err(error) if !error.is_connect() => {
-                let again = Request::from_parts(parts, Body::empty());
-                self.http1.request(again).await
+    pub(crate) async fn send(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = hyper::Error>>, BoxError> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect_bytes().await?);
+        let (response, permit) = self.send_to_any(&request).await?;
+
+        let mut limit = is_list_or_watch(&request).then(NestingLimit::default);
+        Ok(response.map(|body| {
+            body.map_frame(move |frame| {
+                let _held_by_the_body = &permit;
+                frame.map_data(|chunk| {
+                    let filtered = limit.as_mut().and_then(|limit| limit.filter(&chunk));
+                    filtered.map_or(chunk, Bytes::from)
+                })
+            })
+        }))
+    }
+
+    async fn send_to_any(&self, request: &Request<Bytes>) -> Result<Reply, BoxError> {
+        let suspicion = match is_heartbeat(request) {
+            true => Suspicion::Heartbeat,
+            false => Suspicion::Request,
+        };
+        let mut attempts = 0;
+        loop {
+            let session = self.failover.current();
+            let result = self.send_to(&session, request, suspicion).await;
+            attempts += 1;
+
+            if matches!(&result, Ok((response, _)) if !is_server_failure(response.status())) {
+                if suspicion == Suspicion::Heartbeat {
+                    self.failover.heartbeat_succeeded();
+                }
+                return result;
             }
-            result => result,
+            if attempts == ATTEMPTS_MAX || !may_repeat(request, &result) {
+                self.failover.suspect(&session, suspicion);
+                return result;
+            }
+            if !self.failover.replace(&session, suspicion).await {
+                return result;
+            }
         }
     }
 
-    /// The client for lists and watches. Its first user also gets a guard, for which the others wait.
-    fn shared(&self) -> (Shared, Option<DropGuard>) {
-        let mut current = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(shared) = current.as_ref().filter(|it| it.since.elapsed() < SHARED_FOR) {
-            return (shared.clone(), None);
+    /// Sends a request once, and reports the server if it is slow.
+    async fn send_to(
+        &self,
+        session: &Session,
+        request: &Request<Bytes>,
+        suspicion: Suspicion,
+    ) -> Result<Reply, BoxError> {
+        let mut response = pin!(session.send(request));
+        if let Ok(result) = timeout(SLOW_REQUEST, &mut response).await {
+            return result;
         }
-        // The connection of the former client closes with its last watch.
-        let shared = current.insert(Shared {
-            client: Client::builder(TokioExecutor::new())
-                .http2_initial_stream_window_size(STREAM_WINDOW)
-                .http2_initial_connection_window_size(CONNECTION_WINDOW)
-                .build(self.connector.clone()),
-            since: Instant::now(),
-            connected: CancellationToken::new(),
-        });
-        (shared.clone(), Some(shared.connected.clone().drop_guard()))
+        self.failover.suspect(session, Suspicion::Request);
+
+        if let Ok(result) = timeout(SLOW_HEARTBEAT.saturating_sub(SLOW_REQUEST), &mut response).await {
+            return result;
+        }
+        self.failover.suspect(session, suspicion);
+        response.await
     }
 }
 
-pub(crate) fn is_list_or_watch(request: &Request<Body>) -> bool {
+fn is_list_or_watch<B>(request: &Request<B>) -> bool {
     // kube names the verb of each request.
     matches!(request.extensions().get::<&str>(), Some(&("list" | "watch")))
 }
 
+/// Whether a request reads or writes the Lease of a node.
+fn is_heartbeat(request: &Request<Bytes>) -> bool {
+    let path = request.uri().path();
+    let namespaced = path.strip_prefix("/apis/coordination.k8s.io/v1/namespaces/");
+    let namespace = namespaced.and_then(|rest| rest.split('/').next());
+    namespace == Some(NAMESPACE_NODE_LEASE) && !is_list_or_watch(request)
+}
+
+fn is_server_failure(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+}
+
+/// Whether a failed request can be sent again without taking effect twice.
+fn may_repeat(request: &Request<Bytes>, result: &Result<Reply, BoxError>) -> bool {
+    // An upgrade may run a command in a container.
+    let is_read = request.method() == Method::GET && !request.headers().contains_key(header::UPGRADE);
+    let is_unprocessed = match result {
+        Ok((response, _)) => response.status() == StatusCode::TOO_MANY_REQUESTS,
+        Err(error) => error.downcast_ref().is_some_and(legacy::Error::is_connect),
+    };
+    is_read || is_unprocessed
+}
+
+#[cfg(test)]
+mod failover_tests;
 #[cfg(test)]
 mod tests;

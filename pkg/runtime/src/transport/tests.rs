@@ -1,3 +1,4 @@
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -15,10 +16,12 @@ use rustls::crypto::ring;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::STREAM_WINDOW;
+use super::http2::STREAM_WINDOW;
 use crate::connect;
 
 const WATCHES: usize = 20;
+/// The server's limit for one HTTP/2 connection.
+const STREAMS_MAX: u32 = 25;
 
 /// The requests so far: the client's address, the protocol and the headers.
 type Requests = Arc<Mutex<Vec<(SocketAddr, Version, HeaderMap)>>>;
@@ -59,7 +62,8 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, requests: Requests)
             let Ok(tls) = acceptor.accept(tcp).await else {
                 return;
             };
-            let builder = Builder::new(TokioExecutor::new());
+            let mut builder = Builder::new(TokioExecutor::new());
+            builder.http2().max_concurrent_streams(STREAMS_MAX);
             _ = builder.serve_connection(TokioIo::new(tls), respond).await;
         });
     }
@@ -87,6 +91,29 @@ async fn watches_share_a_connection_and_do_not_block_each_other() {
     for (from, version, _) in shared {
         assert_eq!((*from, *version), (shared[0].0, Version::HTTP_2));
     }
+}
+
+#[tokio::test]
+async fn watches_beyond_the_stream_limit_get_another_connection() {
+    let (client, requests) = client("h2", "").await;
+    let watches = join_all((0..=2 * STREAMS_MAX).map(|_| open(&client, "watch")));
+    let watches = tokio::time::timeout(Duration::from_secs(60), watches)
+        .await
+        .unwrap();
+    let connections = || {
+        let requests = requests.lock().unwrap();
+        requests
+            .iter()
+            .map(|(from, ..)| *from)
+            .collect::<HashSet<_>>()
+            .len()
+    };
+    assert_eq!(connections(), 3);
+
+    // Closed watches free their streams.
+    drop(watches);
+    let _watches = join_all((0..STREAMS_MAX).map(|_| open(&client, "watch"))).await;
+    assert_eq!(connections(), 3);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Leader election: of several processes, the holder of a Lease does some work, as in client-go (`tools/leaderelection`). The holder
 //! renews the Lease. Others acquire it when it was not renewed for its duration, by their own clocks. A holder that cannot renew stops
-//! earlier.
+//! earlier, or keeps running without writing until it learns whether it still holds the Lease ([`Candidate::hold`]).
 
 use std::time::Duration;
 
@@ -9,9 +9,11 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Api;
 use kube::api::PostParams;
+use kube::client::Body;
 use svcnet_api::types::ObjectKey;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tower::BoxError;
 
 use crate::Context;
 use crate::events::{Recorder, reference};
@@ -114,6 +116,8 @@ pub struct Candidate {
     identity: String,
     timing: Timing,
     observed: Observed,
+    /// When the last successful attempt to acquire or renew the Lease began.
+    renewed: watch::Sender<Option<Instant>>,
     recorder: Recorder,
 }
 
@@ -135,6 +139,7 @@ impl Candidate {
             identity: format!("{}_{:016x}", context.node_name, rand::random::<u64>()),
             timing,
             observed: Observed::default(),
+            renewed: watch::Sender::new(None),
             recorder,
         }
     }
@@ -182,16 +187,94 @@ impl Candidate {
         }
     }
 
+    /// Renews the Lease, and returns only when another process has acquired it. Unlike [`renew`](Self::renew), it outlasts a slow or
+    /// unavailable server, so the work must write through a [`fenced`](Self::fenced) client.
+    pub async fn hold(&mut self) {
+        let work = self.work;
+        let mut is_reported = false;
+        loop {
+            sleep(self.timing.retry).await;
+            let attempt = timeout(self.timing.renew, self.try_to_renew()).await;
+            let reason = match attempt {
+                Ok(Ok(false)) => return,
+                Ok(Ok(true)) => {
+                    if std::mem::take(&mut is_reported) {
+                        tracing::info!("renewed the Lease of {work} again");
+                    }
+                    continue;
+                }
+                Ok(Err(error)) => crate::reason(&error),
+                Err(_) => "the server did not respond in time".to_string(),
+            };
+
+            if !is_fresh(*self.renewed.borrow(), self.timing) && !std::mem::replace(&mut is_reported, true) {
+                tracing::warn!(reason, "cannot renew the Lease of {work}: writes are suspended");
+            }
+        }
+    }
+
+    /// The start of the last successful renewal. Each one shows that the server stores writes.
+    pub fn renewals(&self) -> watch::Receiver<Option<Instant>> {
+        self.renewed.subscribe()
+    }
+
+    /// A client that sends writes only while no other process can hold the Lease. Any other write waits for the next renewal and
+    /// then fails, because it may have been planned before a long pause.
+    pub fn fenced(&self) -> kube::Client {
+        let client = self.leases.clone().into_client();
+        let (namespace, renewals, timing) = (
+            client.default_namespace().to_string(),
+            self.renewals(),
+            self.timing,
+        );
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (client, mut renewals) = (client.clone(), renewals.clone());
+            async move {
+                if !request.method().is_safe() && !is_fresh(*renewals.borrow_and_update(), timing) {
+                    _ = renewals.changed().await;
+                    return Err(BoxError::from("the leader's Lease was not renewed in time"));
+                }
+                Ok(client.send(request).await?)
+            }
+        });
+        kube::Client::new(service, namespace)
+    }
+
+    /// Tries once to renew the Lease. False if another process may have held it since the last renewal.
+    async fn try_to_renew(&mut self) -> Result<bool, kube::Error> {
+        let began = Instant::now();
+        self.read().await?;
+        let is_ours = match self.observed.lease {
+            Some(_) => self.observed.holder() == self.identity,
+            // A server with the embedded store forgets this Lease when it restarts.
+            None => is_fresh(*self.renewed.borrow(), self.timing),
+        };
+        if !is_ours {
+            return Ok(false);
+        }
+        self.write(began).await
+    }
+
     /// Tries once to acquire or renew the Lease. True if this process holds it now.
     async fn try_to_hold(&mut self) -> Result<bool, kube::Error> {
-        let found = self.leases.get_opt(&self.key.name).await?;
-        match found {
-            Some(lease) => self.observed.see(lease, Instant::now()),
-            None => self.observed = Observed::default(),
-        }
+        let began = Instant::now();
+        self.read().await?;
         if self.observed.is_held_by_another(&self.identity, Instant::now()) {
             return Ok(false);
         }
+        self.write(began).await
+    }
+
+    async fn read(&mut self) -> Result<(), kube::Error> {
+        match self.leases.get_opt(&self.key.name).await? {
+            Some(lease) => self.observed.see(lease, Instant::now()),
+            None => self.observed = Observed::default(),
+        }
+        Ok(())
+    }
+
+    /// Writes this process as the holder, in an attempt that began at `began`. False if another candidate was first.
+    async fn write(&mut self, began: Instant) -> Result<bool, kube::Error> {
         let desired = self
             .observed
             .desired(&self.key, &self.identity, self.timing, Timestamp::now());
@@ -205,6 +288,7 @@ impl Candidate {
         match written {
             Ok(lease) => {
                 self.observed.see(lease, Instant::now());
+                self.renewed.send_replace(Some(began));
                 Ok(true)
             }
             // Another candidate was first.
@@ -230,7 +314,8 @@ impl Candidate {
 
     /// Lets others acquire the Lease immediately.
     pub async fn release(&mut self) {
-        let Some(mut lease) = self.observed.lease.take() else {
+        let is_ours = self.observed.holder() == self.identity;
+        let Some(mut lease) = self.observed.lease.take().filter(|_| is_ours) else {
             return;
         };
         let now = Timestamp::now();
@@ -246,7 +331,7 @@ impl Candidate {
         let params = PostParams::default();
         let written = self.leases.replace(&self.key.name, &params, &lease);
         // The server may be stopping too. Then the Lease must expire.
-        if let Ok(Err(error)) = tokio::time::timeout(self.timing.retry, written).await {
+        if let Ok(Err(error)) = timeout(self.timing.retry, written).await {
             tracing::debug!(reason = %error, "cannot release the Lease");
         }
     }
@@ -290,10 +375,18 @@ pub fn elect(
     receiver
 }
 
+/// Whether a renewal is so recent that no other process can have acquired the Lease.
+fn is_fresh(renewed: Option<Instant>, timing: Timing) -> bool {
+    renewed.is_some_and(|at| at.elapsed() < timing.renew)
+}
+
 /// Adds up to 20 % (client-go's `JitterFactor` of 1.2), so that candidates do not try at the same time.
 fn jittered(wait: Duration) -> Duration {
     wait.mul_f64(1.0 + 0.2 * rand::random::<f64>())
 }
+
+#[cfg(test)]
+mod outage_tests;
 
 #[cfg(test)]
 mod tests {
