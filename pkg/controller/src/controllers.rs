@@ -9,8 +9,9 @@ use svcnet_api::types::ObjectKey;
 use svcnet_runtime::controller::{self, Controller};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Component, Context, Informers};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::addresses::AddressController;
@@ -46,6 +47,15 @@ const CLUSTER_CIDR: &str = "cannot assign pod CIDRs to nodes (--cluster-cidr)";
 impl Controllers {
     /// Subscribes to the kinds that the controllers watch. The informers of the context must not have started, nor replay a journal.
     pub fn new(config: Config, context: &Context) -> anyhow::Result<Self> {
+        Self::with_renewals(config, context, None)
+    }
+
+    /// As [`new`](Self::new), with the renewals of the controllers' Lease.
+    pub(crate) fn with_renewals(
+        config: Config,
+        context: &Context,
+        renewals: Option<watch::Receiver<Option<Instant>>>,
+    ) -> anyhow::Result<Self> {
         let (client, shutdown) = (context.client.clone(), context.shutdown.clone());
         let (recorder, notices) = Recorder::new(COMPONENT);
         let node_networks = NodeNetworkController::new(&config.cluster_cidr).context(CLUSTER_CIDR)?;
@@ -76,7 +86,7 @@ impl Controllers {
         all.add(EndpointsController::new(recorder.clone()));
         all.add(AddressController::default());
         all.add(node_networks);
-        all.add(NodeLifeController::default());
+        all.add(NodeLifeController::new(&context.node_name, renewals));
         all.add(OrphanController::default());
         all.add(TaintController::default());
         all.add(SchedulerController::default());

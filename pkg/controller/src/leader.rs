@@ -1,5 +1,7 @@
 //! Of several processes, the holder of a Lease runs the controllers. A single server needs this too, as `svcnet controller` may run
 //! next to it.
+//!
+//! A holder that cannot renew its Lease suspends its writes, but keeps its caches until another process has acquired the Lease.
 
 use futures::future::BoxFuture;
 use svcnet_api::types::ObjectKey;
@@ -27,7 +29,7 @@ pub async fn lead(
     let lease = ObjectKey::new(NAMESPACE, config.selection.lease());
     let mut candidate = Candidate::new(context, lease, ("the controllers", COMPONENT), timing);
     let health = context.health.component("controller");
-    let mut term = LeaderTerm::new(&config, companion, context)?;
+    let mut term = LeaderTerm::new(&config, companion, context, &candidate)?;
     loop {
         health.not_ready("waiting for the controllers' Lease");
         // A standby is ready when it can take over.
@@ -38,7 +40,7 @@ pub async fn lead(
         let mut running = Box::pin(term.controllers.run());
         let ended = tokio::select! {
             ended = &mut running => Some(ended),
-            () = candidate.renew() => None,
+            () = candidate.hold() => None,
             () = context.shutdown.cancelled() => None,
         };
         term.stop.cancel();
@@ -52,7 +54,7 @@ pub async fn lead(
         }
         tracing::warn!("lost the controllers' Lease: waiting to acquire it again");
         candidate.report("stopped leading");
-        term = LeaderTerm::new(&config, companion, context)?;
+        term = LeaderTerm::new(&config, companion, context, &candidate)?;
     }
 }
 
@@ -65,14 +67,21 @@ struct LeaderTerm {
 impl LeaderTerm {
     /// The controllers do not share the process's watches, which replay the last known state until the server answers. That is right
     /// for a data plane, but controllers must decide by the present state.
-    fn new(config: &Config, companion: Option<Companion>, context: &Context) -> anyhow::Result<Self> {
+    fn new(
+        config: &Config,
+        companion: Option<Companion>,
+        context: &Context,
+        candidate: &Candidate,
+    ) -> anyhow::Result<Self> {
         let stop = context.shutdown.child_token();
         let context = Context {
             informers: context.informers.without_journal(stop.clone()),
             shutdown: stop.clone(),
+            client: candidate.fenced(),
             ..context.clone()
         };
-        let mut controllers = Controllers::new(config.clone(), &context)?;
+        let mut controllers =
+            Controllers::with_renewals(config.clone(), &context, Some(candidate.renewals()))?;
         if let Some(companion) = companion {
             controllers.accompany(companion(&context));
         }

@@ -11,12 +11,14 @@
 //! | `failures` | failed attempts, and when they count; pure |
 //! | `verdict` | from failures to faults and the node's readiness; pure |
 //! | `ask` | sends the probes |
+//! | `api_servers` | whether a failed server explains a failed probe |
 //! | `cause` | finds what stops packets |
 //! | `condition` | writes the Node's condition |
 //!
 //! Each probe has a new source port or echo identifier: a firewall that accepts established connections would otherwise
 //! hide that it drops new ones.
 
+mod api_servers;
 mod ask;
 mod cause;
 mod condition;

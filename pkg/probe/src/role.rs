@@ -27,7 +27,7 @@ use crate::status::{Facts, Fault};
 use crate::target::{Peers, ProbeTarget};
 use crate::verdict::{NodeReadiness, faults, verdict};
 use crate::view::View;
-use crate::{Config, ask};
+use crate::{Config, api_servers, ask};
 
 /// The interval while all probes succeed.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -238,7 +238,7 @@ impl State {
         let services = Api::<Service>::namespaced(self.client.clone(), "default");
         match timeout(API_TIMEOUT, services.get_leniently("kubernetes")).await {
             Ok(Ok(service)) => Some(service.as_ref().and_then(address)),
-            Ok(Err(kube::Error::Api(_))) => Some(None),
+            Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => Some(None),
             Ok(Err(_)) | Err(_) => None,
         }
     }
@@ -276,8 +276,8 @@ impl State {
         let connect = async {
             let address = service?;
             let result = match ask::connect(&probe_source, address, timeout).await {
-                // If the API server is down, this node is not the cause.
-                Err(_) if !self.api_answers().await => Ok(()),
+                // If an API server is down, this node is not the cause.
+                Err(_) if api_servers::is_any_down(&self.client).await => Ok(()),
                 result => result,
             };
             Some((ProbeTarget::Service { address }, result))

@@ -22,7 +22,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     match plan {
         Plan::NodeUnknown {
             node,
-            uid,
+            version,
             renewal,
             verdict,
         } => {
@@ -38,18 +38,18 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 LeaseStatus::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
                 _ => (REASON_UNKNOWN, "Kubelet stopped posting node status."),
             };
-            patch_node(writer, &node, &uid, "Unknown", reason, message).await?;
+            patch_node(writer, &node, &version, "Unknown", reason, message).await?;
             tracing::warn!(node, reason, "the node is down: its Lease has expired");
             delete_announcements(writer.client.clone(), &node).await;
-            let about = reference::<Node>(&node_key(&node), uid);
+            let about = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeNotReady");
             writer.recorder.normal(about, REASON_NODE_NOT_READY, message);
         }
-        Plan::NodeReady { node, uid } => {
+        Plan::NodeReady { node, version } => {
             let message = "the node's Lease is renewed again";
-            patch_node(writer, &node, &uid, "True", REASON_READY, message).await?;
+            patch_node(writer, &node, &version, "True", REASON_READY, message).await?;
             tracing::info!(node, "the node is up again");
-            let about = reference::<Node>(&node_key(&node), uid);
+            let about = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeReady");
             writer.recorder.normal(about, "NodeReady", message);
         }
@@ -70,14 +70,15 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 async fn patch_node(
     writer: &mut Writer<Event>,
     node: &str,
-    uid: &str,
+    version: &Version,
     status: &str,
     reason: &str,
     message: &str,
 ) -> Result<(), kube::Error> {
     let nodes: Api<Node> = Api::all(writer.client.clone());
     let condition = condition("Ready", status, Some(reason), Some(message));
-    let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
+    // A write that was delayed, such as by a paused server, must not undo what a later leader has decided.
+    let patch = json!({"metadata": version.precondition(), "status": {"conditions": [condition]}});
     let stored = patch_status(&nodes, node, patch).await?;
     writer.stored(Event::Node, stored);
     Ok(())

@@ -1,8 +1,11 @@
 //! Tracks which nodes are up: those that renew their Lease.
 //!
 //! Only the local clock counts, from the moment when a renewal was observed: clocks of nodes may be wrong, and watches lag
-//! behind. While this process is stopped or starved, its clock for the nodes stops too, so that they do not seem down. And
-//! while the server cannot store anything, nodes cannot renew their Leases either.
+//! behind. A node is excused for time in which its renewals could not have been observed:
+//!
+//! - while this process is stopped or starved;
+//! - while the store accepts no writes, which the renewals of the controllers' own Lease show;
+//! - while all other nodes are silent at once, because this host is then more likely to be the one that is cut off.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,8 +22,15 @@ const FIRST_LEASE_WITHIN: Duration = Duration::from_secs(20);
 /// How long nodes may take to renew their Leases once the server works again. They try every two seconds, and abandon an
 /// attempt after four.
 const RENEWED_WITHIN: Duration = Duration::from_secs(6);
-/// A tick that is late by this much means that this process was not running.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// Checks run twice a second. A longer gap than this means that this process was not running.
+const PAUSE_MIN: Duration = Duration::from_millis(1500);
+/// The controllers renew their Lease every 2 s. A stall of the store must count before it has cost a node two renewals.
+const STORE_STALL_MIN: Duration = Duration::from_millis(3500);
+/// The number of nodes whose simultaneous silence is suspicious. A single other node is more likely to have failed.
+const MASS_SILENCE_MIN: usize = 2;
+/// A node is no longer excused once its Lease has been expired for this long, counting only time in which this process and the
+/// store worked.
+const EXCUSED_MAX: Duration = Duration::from_secs(18);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseStatus {
@@ -51,13 +61,34 @@ impl Renewal {
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     nodes: HashMap<String, Record>,
-    last_tick: Option<Instant>,
+    last_check: Option<Instant>,
+    /// When the store last accepted a write of this process. `None` without leader election.
+    pub(super) store_verified: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Record {
     since: Instant,
     last: Option<ObservedRenewal>,
+    /// The time since the last renewal in which this process and the store worked.
+    silence: Duration,
+    excused_until: Option<Instant>,
+}
+
+impl Record {
+    /// How long the node may take for its next renewal.
+    fn duration(&self) -> Duration {
+        match &self.last {
+            Some(last) => last.renewal.duration.unwrap_or(LEASE_DURATION),
+            None => FIRST_LEASE_WITHIN,
+        }
+    }
+
+    fn excuse(&mut self, now: Instant) {
+        // A kubelet renews its Lease of 40 s every 10 s.
+        let of_lease = self.last.as_ref().map_or(Duration::ZERO, |_| self.duration() / 2);
+        self.excused_until = Some(now + RENEWED_WITHIN.max(of_lease));
+    }
 }
 
 #[derive(Debug)]
@@ -77,6 +108,8 @@ impl Liveness {
         self.nodes.entry(node.to_string()).or_insert(Record {
             since: now,
             last: None,
+            silence: Duration::ZERO,
+            excused_until: None,
         })
     }
 
@@ -86,7 +119,8 @@ impl Liveness {
 
     /// `is_new`: the Lease has just been written, rather than found in a list.
     pub(super) fn lease_seen(&mut self, node: &str, renewal: Renewal, is_new: bool, now: Instant) {
-        match &mut self.record(node, now).last {
+        let record = self.record(node, now);
+        match &mut record.last {
             Some(seen) if seen.renewal.time == renewal.time => seen.renewal = renewal,
             last => {
                 let is_proof = last.is_some() || is_new;
@@ -95,6 +129,7 @@ impl Liveness {
                     at: now,
                     is_proof,
                 });
+                record.silence = Duration::ZERO;
             }
         }
     }
@@ -109,14 +144,14 @@ impl Liveness {
         let Some(record) = self.nodes.get(node) else {
             return LeaseStatus::Undecided;
         };
-        let passed = |since: Instant| now.saturating_duration_since(since);
+        let since = record.last.as_ref().map_or(record.since, |last| last.at);
+        let is_overdue = now.saturating_duration_since(since) > record.duration();
+        let has_expired = is_overdue && record.excused_until.is_none_or(|until| now > until);
         match &record.last {
-            None if passed(record.since) > FIRST_LEASE_WITHIN => LeaseStatus::NeverRenewed,
+            None if has_expired => LeaseStatus::NeverRenewed,
             None => LeaseStatus::Undecided,
-            Some(last) if passed(last.at) > last.renewal.duration.unwrap_or(LEASE_DURATION) => {
-                LeaseStatus::LeaseExpired
-            }
-            Some(last) if is_suspect && !last.is_proof => LeaseStatus::Undecided,
+            Some(_) if has_expired => LeaseStatus::LeaseExpired,
+            Some(last) if is_suspect && (is_overdue || !last.is_proof) => LeaseStatus::Undecided,
             Some(_) => LeaseStatus::Alive,
         }
     }
@@ -124,29 +159,43 @@ impl Liveness {
     /// Gives all nodes time to renew their Leases after a failure of the server. Nodes that are down stay down
     /// until they do.
     pub(super) fn server_failed(&mut self, now: Instant) {
-        for record in self.nodes.values_mut() {
-            if let Some(last) = &mut record.last {
-                let duration = last.renewal.duration.unwrap_or(LEASE_DURATION);
-                let earliest = now + RENEWED_WITHIN;
-                last.at = last.at.max(earliest.checked_sub(duration).unwrap_or(now));
-                last.is_proof = false;
+        self.nodes.values_mut().for_each(|record| record.excuse(now));
+    }
+
+    /// Excuses the nodes if their renewals may have been missed. Must precede each verdict that marks a node as down. `is_witness`
+    /// selects the nodes whose renewals show that this host is connected.
+    pub(super) fn check(&mut self, now: Instant, is_witness: impl Fn(&str) -> bool) {
+        let since = |at: Instant| now.saturating_duration_since(at);
+        let elapsed = self.last_check.replace(now).map_or(Duration::ZERO, since);
+        let is_blind =
+            elapsed > PAUSE_MIN || self.store_verified.is_some_and(|at| since(at) > STORE_STALL_MIN);
+        if !is_blind {
+            self.nodes
+                .values_mut()
+                .for_each(|record| record.silence += elapsed);
+        }
+
+        if is_blind || self.are_all_silent(is_witness) {
+            for record in self.nodes.values_mut() {
+                if record.silence < record.duration() + EXCUSED_MAX {
+                    record.excuse(now);
+                }
             }
         }
     }
 
-    /// Postpones all deadlines by the time for which this process was not running.
-    pub(super) fn tick(&mut self, now: Instant, period: Duration) {
-        let last = self.last_tick.replace(now).unwrap_or(now);
-        let pause = now.saturating_duration_since(last);
-        if pause <= period + PAUSE_MIN {
-            return;
-        }
-        for record in self.nodes.values_mut() {
-            record.since += pause;
-            if let Some(last) = &mut record.last {
-                last.at += pause;
+    fn are_all_silent(&self, is_witness: impl Fn(&str) -> bool) -> bool {
+        let mut silent = 0;
+        for (node, record) in &self.nodes {
+            if record.last.is_none() || !is_witness(node) {
+                continue;
             }
+            if record.silence <= record.duration() / 2 {
+                return false;
+            }
+            silent += 1;
         }
+        silent >= MASS_SILENCE_MIN
     }
 }
 
@@ -242,13 +291,13 @@ mod tests {
     fn a_pause_of_this_process_does_not_kill_nodes() {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
         liveness.lease_seen("n1", renewal(1), false, start);
-        liveness.tick(start, SECOND);
-        liveness.tick(start + SECOND, SECOND);
+        liveness.check(start, |_| true);
+        liveness.check(start + SECOND, |_| true);
         let late = start + 100 * SECOND;
-        liveness.tick(late, SECOND);
+        liveness.check(late, |_| true);
         assert_eq!(liveness.verdict("n1", false, late), LeaseStatus::Alive);
         assert_eq!(
-            liveness.verdict("n1", false, late + 6 * SECOND),
+            liveness.verdict("n1", false, late + 7 * SECOND),
             LeaseStatus::LeaseExpired
         );
     }

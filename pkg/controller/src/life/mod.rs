@@ -15,10 +15,11 @@ use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Informers, Scope, Update};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::multimap::remove_member;
-use crate::pods::{Key, node_of};
+use crate::pods::{Key, node_key, node_of};
 use crate::versioned_index::{Version, VersionedIndex};
 
 use liveness::{LeaseStatus, Liveness, Renewal};
@@ -61,14 +62,14 @@ struct PodState {
 pub(crate) enum Plan {
     NodeUnknown {
         node: String,
-        uid: String,
+        version: Version,
         /// The last known renewal. The Lease is read again first, because the watch may lag behind.
         renewal: Option<Renewal>,
         verdict: LeaseStatus,
     },
     NodeReady {
         node: String,
-        uid: String,
+        version: Version,
     },
     PodNotReady {
         pod: ObjectKey,
@@ -93,6 +94,10 @@ impl fmt::Display for Plan {
 
 #[derive(Default)]
 pub(crate) struct NodeLifeController {
+    /// The node on which this process runs.
+    own_node: String,
+    /// The renewals of the controllers' Lease.
+    own_renewals: Option<watch::Receiver<Option<Instant>>>,
     liveness: Liveness,
     nodes: VersionedIndex<Ready>,
     /// When nodes with pods were deleted.
@@ -103,6 +108,24 @@ pub(crate) struct NodeLifeController {
 }
 
 impl NodeLifeController {
+    pub(crate) fn new(own_node: &str, own_renewals: Option<watch::Receiver<Option<Instant>>>) -> Self {
+        Self {
+            own_node: own_node.to_string(),
+            own_renewals,
+            ..Self::default()
+        }
+    }
+
+    /// Checks whether renewals of the nodes can be observed at present.
+    fn check_liveness(&mut self) {
+        self.liveness.store_verified = self.own_renewals.as_ref().and_then(|renewals| *renewals.borrow());
+        let is_witness = |name: &str| {
+            let node = self.nodes.get(&node_key(name));
+            name != self.own_node && node.is_some_and(|(_, ready)| *ready != Ready::Revoked)
+        };
+        self.liveness.check(Instant::now(), is_witness);
+    }
+
     fn verdict(&self, node: &ObjectKey, now: Instant) -> Option<(LeaseStatus, Ready)> {
         let (_, ready) = self.nodes.get(node)?;
         let verdict = self.liveness.verdict(&node.name, *ready == Ready::Revoked, now);
@@ -155,17 +178,17 @@ impl NodeLifeController {
     fn plan_node(&self, node: &ObjectKey) -> Option<Plan> {
         let (verdict, ready) = self.verdict(node, Instant::now())?;
         let (version, _) = self.nodes.get(node)?;
-        let (node, uid) = (node.name.clone(), version.uid.clone());
+        let (node, version) = (node.name.clone(), version.clone());
         match (verdict, ready) {
             (LeaseStatus::LeaseExpired | LeaseStatus::NeverRenewed, Ready::Yes | Ready::No) => {
                 Some(Plan::NodeUnknown {
                     renewal: self.liveness.renewal(&node),
                     node,
-                    uid,
+                    version,
                     verdict,
                 })
             }
-            (LeaseStatus::Alive, Ready::Revoked) => Some(Plan::NodeReady { node, uid }),
+            (LeaseStatus::Alive, Ready::Revoked) => Some(Plan::NodeReady { node, version }),
             _ => None,
         }
     }
@@ -231,7 +254,10 @@ impl Controller for NodeLifeController {
 
     fn plan(&mut self, key: &Key) -> Option<Plan> {
         match key {
-            Key::Node(node) => self.plan_node(node),
+            Key::Node(node) => {
+                self.check_liveness();
+                self.plan_node(node)
+            }
             Key::Pod(pod) => self.plan_pod(pod),
         }
     }
@@ -245,7 +271,7 @@ impl Controller for NodeLifeController {
     }
 
     fn tick(&mut self, now: Instant, mark: Mark<'_, Key>) {
-        self.liveness.tick(now, Self::PERIOD);
+        self.check_liveness();
         let nodes = self
             .nodes
             .iter()

@@ -30,7 +30,11 @@ impl World {
     }
 
     fn node(&mut self, status: &str, reason: &str) {
-        let mut metadata = self.meta("n1");
+        self.named_node("n1", status, reason);
+    }
+
+    fn named_node(&mut self, name: &str, status: &str, reason: &str) {
+        let mut metadata = self.meta(name);
         metadata["namespace"].take();
         let object = json!({"metadata": metadata,
             "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]}});
@@ -48,9 +52,13 @@ impl World {
     }
 
     fn lease(&mut self, second: i64) {
+        self.lease_of("n1", second);
+    }
+
+    fn lease_of(&mut self, node: &str, second: i64) {
         let time = jiff::Timestamp::from_second(second).unwrap();
         let object =
-            json!({"metadata": self.meta("n1"), "spec": {"leaseDurationSeconds": 6, "renewTime": time}});
+            json!({"metadata": self.meta(node), "spec": {"leaseDurationSeconds": 6, "renewTime": time}});
         self.hear(Event::Lease(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
@@ -143,4 +151,96 @@ async fn pods_of_a_deleted_node_are_not_ready_unless_it_registers_again() {
     );
     world.lease(9);
     assert_eq!(world.plans_after(1).await, ["mark pod ns/a ready again"]);
+}
+
+/// Ready nodes that have just renewed their Leases, and a controller on the node `server`.
+fn world_of(nodes: &[&str], own_renewals: Option<watch::Receiver<Option<Instant>>>) -> World {
+    let mut world = World::new();
+    world.controller = NodeLifeController::new("server", own_renewals);
+    for node in nodes {
+        world.named_node(node, "True", "KubeletReady");
+        world.lease_of(node, 1);
+    }
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_controller_marks_no_node_before_its_next_tick() {
+    let mut world = world_of(&["n1"], None);
+    assert!(world.plans_after(1).await.is_empty());
+
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!(world.controller.plan(&Key::Node(node_key("n1"))), None);
+    assert!(world.plans_after(5).await.is_empty());
+    assert_eq!(
+        world.plans_after(2).await,
+        ["mark node n1 unknown (LeaseExpired)"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_is_marked_while_the_store_accepts_no_writes() {
+    let own = watch::Sender::new(Some(Instant::now()));
+    let mut world = world_of(&["n1"], Some(own.subscribe()));
+    assert!(world.plans_after(120).await.is_empty());
+
+    let mut plans = Vec::new();
+    for _ in 0..4 {
+        own.send_replace(Some(Instant::now()));
+        plans.push(world.plans_after(2).await.len());
+    }
+    assert_eq!(plans, [0, 0, 0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chronically_slow_store_does_not_hide_a_dead_node() {
+    let own = watch::Sender::new(None);
+    let mut world = world_of(&["n1"], Some(own.subscribe()));
+    for _ in 0..12 {
+        own.send_replace(Some(Instant::now()));
+        world.plans_after(5).await;
+    }
+    assert_eq!(
+        world.plans_after(1).await,
+        ["mark node n1 unknown (LeaseExpired)"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_silence_of_all_other_nodes_is_tolerated_for_a_while() {
+    let mut world = world_of(&["server", "n1", "n2"], None);
+    let mut plans = Vec::new();
+    for second in 1..=16 {
+        world.lease_of("server", 2 * second);
+        plans.push(world.plans_after(2).await.len());
+    }
+    assert_eq!(plans[..14], [0; 14]);
+    assert_eq!(plans[15], 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_return_from_a_common_silence_one_after_another() {
+    let mut world = world_of(&["n1", "n2"], None);
+    assert!(world.plans_after(15).await.is_empty());
+
+    for second in [16, 18] {
+        world.lease_of("n1", second);
+        assert!(world.plans_after(2).await.is_empty());
+    }
+    world.lease_of("n1", 20);
+    assert_eq!(
+        world.plans_after(3).await,
+        ["mark node n2 unknown (LeaseExpired)"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_other_node_is_marked_when_its_lease_expires() {
+    let mut world = world_of(&["server", "n1"], None);
+    assert!(world.plans_after(3).await.is_empty());
+    world.lease_of("server", 4);
+    assert_eq!(
+        world.plans_after(4).await,
+        ["mark node n1 unknown (LeaseExpired)"]
+    );
 }
