@@ -22,6 +22,10 @@ use crate::server::Server;
 const REPAIR_EVERY: Duration = Duration::from_secs(5);
 /// Interval of the search for objects and tokens that have expired.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+/// How long a stopping server tries to leave the endpoints of the Service `kubernetes`.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it then still accepts connections, while the proxies of the nodes remove its endpoint.
+const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// MetalLB's is one of them because manifests for MetalLB put pools there.
 const NAMESPACES: [&str; 5] = [
@@ -100,8 +104,10 @@ pub(crate) async fn keep(server: Arc<Server>, port: u16) {
     let mut expire_tick = tokio::time::interval(EXPIRE_EVERY);
     let servers = &server.registry.servers;
     let mut advertised = servers.advertised.subscribe();
+    let mut records = None;
     loop {
         tokio::select! {
+            () = servers.changed(&mut records) => repair(&server, port).await,
             Ok(()) = advertised.changed() => {
                 let address = *advertised.borrow_and_update();
                 tracing::info!(%address, "the address at which others reach this server has changed");
@@ -118,6 +124,28 @@ pub(crate) async fn keep(server: Arc<Server>, port: u16) {
             }
             () = server.shutdown.cancelled() => return,
         }
+    }
+}
+
+/// Removes a stopping server from the endpoints of the Service `kubernetes`, if another server can take over.
+pub(crate) async fn leave(server: &Server, port: u16) {
+    let servers = &server.registry.servers;
+    let own = SocketAddr::new(servers.address(), port);
+    servers.leave();
+    if servers.all(port).contains(&own) {
+        return;
+    }
+
+    let leaving = async {
+        // Other servers restore the endpoint as long as the record exists.
+        let mut records = None;
+        while servers.announced().contains(&own) {
+            _ = tokio::time::timeout(LEAVE_TIMEOUT / 10, servers.changed(&mut records)).await;
+        }
+        repair(server, port).await;
+    };
+    if tokio::time::timeout(LEAVE_TIMEOUT, leaving).await.is_ok() {
+        tokio::time::sleep(LEAVE_DELAY).await;
     }
 }
 

@@ -19,6 +19,7 @@ mod account_secrets;
 mod auth;
 mod bootstrap;
 mod config;
+mod datastore;
 mod default_roles;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -52,6 +53,7 @@ use crate::auth::{SigningKey, TOKEN_COLLECTION, Tokens};
 pub use crate::config::{
     AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Limits, Page, RenderMetrics,
 };
+pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;
 use crate::http::connections;
 use crate::kubeconfigs::Kubeconfigs;
@@ -213,7 +215,8 @@ impl ApiServer {
         Ok(started)
     }
 
-    /// Serves until `shutdown` is cancelled. Then ends watches, finishes the requests in flight, and closes the store.
+    /// Serves until `shutdown` is cancelled. Then leaves the endpoints of the Service `kubernetes`, ends watches,
+    /// finishes the requests in flight, and closes the store.
     ///
     /// # Errors
     /// None at present: failures at run time are logged and shown at `/readyz`.
@@ -240,10 +243,11 @@ impl ApiServer {
                 .run_until_cancelled_owned(indexing)
                 .map(drop),
         );
-        let stop = server.shutdown.clone();
+        let (stopping, port) = (server.clone(), self.kubeconfigs.port());
         let stopper = tokio::spawn(async move {
             shutdown.cancelled().await;
-            stop.cancel();
+            bootstrap::leave(&stopping, port).await;
+            stopping.shutdown.cancel();
         });
         for address in &self.kubeconfigs.addresses {
             tracing::info!(%address, "serving the API");

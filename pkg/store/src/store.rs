@@ -250,6 +250,9 @@ impl Store {
 
     /// Why durable writes are refused, if they are.
     pub fn failure(&self) -> Option<Arc<str>> {
+        if let Backend::Etcd(etcd) = &self.backend {
+            return etcd.failure();
+        }
         let short = || {
             self.shared
                 .short

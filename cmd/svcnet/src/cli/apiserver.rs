@@ -186,6 +186,10 @@ pub(super) async fn start(
         });
     }
     host_address::has_addresses(&process.start, &addresses).await;
+    if let Some(etcd) = &options.datastore.etcd {
+        // Before the port is bound, so that clients are refused and try another server.
+        svcnet_apiserver::wait_for_datastore(etcd, &process.start).await?;
+    }
     let services = &cluster.service_cluster_ip_range;
     // For the Services `kubernetes` and `kube-dns`, whatever else the store contains.
     let first = services.iter().filter_map(|net| nth_host(net, 1));

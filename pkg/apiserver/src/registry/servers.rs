@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use serde_json::{Value, json};
-use svcnet_store::Store;
+use svcnet_store::{Store, Watcher};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +34,7 @@ pub(crate) struct Servers {
     pub(crate) advertised: watch::Sender<IpAddr>,
     /// Withdraws this server's record when cancelled.
     announced: Mutex<Option<CancellationToken>>,
+    is_leaving: AtomicBool,
 }
 
 impl Servers {
@@ -41,6 +43,7 @@ impl Servers {
             records: Records::new(store, COLLECTION),
             advertised: watch::Sender::new(advertised),
             announced: Mutex::default(),
+            is_leaving: AtomicBool::new(false),
         }
     }
 
@@ -50,7 +53,7 @@ impl Servers {
 
     /// Announces this server at its present address, and no longer at an earlier one.
     pub(crate) fn announce(&self, port: u16) {
-        if !self.records.store.is_shared() {
+        if !self.records.store.is_shared() || self.is_leaving() {
             return;
         }
         let address = self.address();
@@ -63,12 +66,48 @@ impl Servers {
         }
     }
 
-    /// The cluster's servers, including this one, that are reached by this server's address family.
+    /// Withdraws this server's record, before it stops.
+    pub(crate) fn leave(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+        announced.iter().for_each(CancellationToken::cancel);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
+    }
+
+    /// Returns when a server has come or gone since the previous call. `watcher` keeps the position, and starts as `None`.
+    pub(crate) async fn changed(&self, watcher: &mut Option<Watcher>) {
+        if watcher.is_none() {
+            *watcher = self.records.watch(None);
+        }
+        while let Some(changes) = watcher {
+            match changes.pending() {
+                Ok(pending) if pending.events.is_empty() => {}
+                Ok(_) => return,
+                Err(_compacted) => {
+                    *watcher = None;
+                    return;
+                }
+            }
+            if changes.changed().await.is_err() {
+                break;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// The cluster's servers that are reached by this server's address family. This one is among them, unless it is leaving and
+    /// another one remains.
     pub(crate) fn all(&self, port: u16) -> BTreeSet<SocketAddr> {
         let own = SocketAddr::new(self.address(), port);
         let mut all = BTreeSet::from([own]);
         let announced = self.announced().into_iter();
         all.extend(announced.filter(|a| a.is_ipv4() == own.is_ipv4() && !a.ip().is_loopback()));
+        if self.is_leaving() && all.len() > 1 {
+            all.remove(&own);
+        }
         all
     }
 

@@ -20,9 +20,11 @@ use crate::memory::Shared;
 /// Interval of compactions, and so the minimum time for which a revision is kept (kube-apiserver's
 /// `--etcd-compaction-interval`).
 const COMPACT_EVERY: Duration = Duration::from_secs(5 * 60);
-/// How long an object stays after its server's last sign of life, in seconds (as for kube-apiserver's `masterLeases`).
-const PRESENCE_TTL_SECS: i64 = 15;
-const PRESENCE_EVERY: Duration = Duration::from_secs(5);
+/// How long a record outlives its server, in seconds. Pods are routed to a failed server for that long, so it equals a node's Lease.
+const PRESENCE_TTL_SECS: i64 = 6;
+const PRESENCE_EVERY: Duration = Duration::from_secs(2);
+/// Leaves time to register at another member before the record expires.
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PRESENCE_RETRY: Duration = Duration::from_secs(1);
 /// Compacts etcd as kube-apiservers do: the first server to swap a key does it for all.
 pub(crate) struct Compactor {
@@ -141,7 +143,7 @@ impl ServerRecord {
             .stream("/etcdserverpb.Lease/LeaseKeepAlive", &alive)
             .await?;
         loop {
-            match timeout(PRESENCE_EVERY, answers.next::<LeaseKeepAliveResponse>()).await {
+            match timeout(PRESENCE_TIMEOUT, answers.next::<LeaseKeepAliveResponse>()).await {
                 Ok(Ok(Some(answer))) if answer.ttl > 0 => {}
                 Ok(Ok(_)) => return Ok(()),
                 // Try another member while the lease is still valid.

@@ -37,12 +37,12 @@ mod values;
 mod watcher;
 mod wire;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -71,6 +71,10 @@ const CLOSE_MAX: Duration = Duration::from_secs(2);
 /// If memory does not reach a revision within this time, another user of the etcd may have written it, and the store writes
 /// a value to pass it.
 const PROGRESS_AFTER: Duration = Duration::from_millis(100);
+/// How long a full etcd is reported after it has refused a write. The controllers' Lease is written more often.
+const FULL_REPORTED_FOR: Duration = Duration::from_secs(5);
+/// Part of etcd's message while its NOSPACE alarm is raised.
+const NO_SPACE: &str = "space exceeded";
 
 #[derive(Debug)]
 pub(crate) struct Etcd {
@@ -78,6 +82,8 @@ pub(crate) struct Etcd {
     channel: Arc<Channel>,
     codec: Arc<Codec>,
     syncs: mpsc::Sender<oneshot::Sender<Result<u64, SyncError>>>,
+    /// When etcd last refused a write because it is full, and the reason.
+    full: Mutex<Option<(Instant, Arc<str>)>>,
     /// Tasks that clean up when the store is closed.
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -128,6 +134,7 @@ impl Etcd {
             channel,
             codec,
             syncs,
+            full: Mutex::default(),
             tasks: TaskTracker::new(),
             _stops: stop.clone().drop_guard(),
             stop,
@@ -142,17 +149,30 @@ impl Etcd {
         answered.await.map_err(|_| closed())?
     }
 
+    /// Why etcd refuses all writes, if it has just done so.
+    pub(crate) fn failure(&self) -> Option<Arc<str>> {
+        let full = self.full.lock().unwrap_or_else(PoisonError::into_inner);
+        let (at, why) = full.as_ref()?;
+        (at.elapsed() < FULL_REPORTED_FOR).then(|| why.clone())
+    }
+
     /// Applies writes atomically.
     pub(crate) async fn commit(&self, writes: Vec<Write>) -> Result<Vec<Committed>, CommitError> {
         let Some(first) = writes.first().map(|w| w.key.clone()) else {
             return Ok(Vec::new());
         };
         let answer = if large::is_large(&writes) {
-            self.commit_large(&writes).await?
+            self.commit_large(&writes).await
         } else {
-            self.commit_plain(&writes, &first).await?
+            self.commit_plain(&writes, &first).await
         };
-        let revision = self.codec.revisions.of_header(answer.header);
+        if let Err(CommitError::Disk(why)) = &answer
+            && why.contains(NO_SPACE)
+        {
+            *self.full.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), why.clone()));
+        }
+
+        let revision = self.codec.revisions.of_header(answer?.header);
         // So that the next reader sees it. If the watch is down, the write is done anyway.
         _ = timeout(SEE_MAX, self.shared.reached(revision)).await;
         let committed = writes.into_iter().map(|write| Committed {
@@ -297,7 +317,7 @@ fn refused(error: CallError) -> CommitError {
 fn remedy(message: &str) -> Option<&'static str> {
     let known = [
         (
-            "space exceeded",
+            NO_SPACE,
             "free space there with `etcdctl defrag`, then `etcdctl alarm disarm`",
         ),
         (

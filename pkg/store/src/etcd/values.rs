@@ -36,6 +36,14 @@ impl SharedValues {
         Ok(answer.kvs.into_iter().next().map(|kv| kv.value))
     }
 
+    /// Why etcd cannot serve requests at present. `None` if it responds, even with a refusal.
+    pub async fn unavailable(&self) -> Option<String> {
+        match look(&self.channel, &self.codec, "compact").await {
+            Ok(_) | Err(CallError::Refused { .. }) => None,
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
     /// Sets a value unconditionally.
     pub async fn set(&self, name: &str, value: Bytes) -> anyhow::Result<()> {
         let put = PutRequest {

@@ -25,16 +25,16 @@ use crate::shared::until;
 
 const NETWORK: [u8; 3] = [172, 31, 77];
 
-fn address(host: u8) -> String {
+pub(crate) fn address(host: u8) -> String {
     let [a, b, c] = NETWORK;
     Ipv4Addr::new(a, b, c, host).to_string()
 }
 
 /// An agent without the roles that need several hosts, or would conflict with a server's own agent.
-struct Agent(Child);
+pub(crate) struct Agent(Child);
 
 impl Agent {
-    fn start(dir: &Path, name: &str, servers: &str, token: &str) -> Self {
+    pub(crate) fn start(dir: &Path, name: &str, servers: &str, token: &str) -> Self {
         let dir = dir.join(name);
         std::fs::create_dir_all(&dir).unwrap();
         let log = std::fs::File::create(dir.join("log")).unwrap();
@@ -55,7 +55,7 @@ impl Agent {
     }
 
     /// The number of Services that its proxy has programmed, once it reports one.
-    async fn services() -> Option<u32> {
+    pub(crate) async fn services() -> Option<u32> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 10_249)).await.ok()?;
         let ask = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         stream.write_all(ask).await.ok()?;
@@ -76,7 +76,7 @@ impl Drop for Agent {
 }
 
 /// The addresses behind the Service `kubernetes`, if its Endpoints and EndpointSlice agree.
-async fn behind_kubernetes(client: &kube::Client) -> Option<BTreeSet<String>> {
+pub(crate) async fn behind_kubernetes(client: &kube::Client) -> Option<BTreeSet<String>> {
     let endpoints: Api<Endpoints> = Api::namespaced(client.clone(), "default");
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
     let (endpoints, slice) = (
@@ -93,7 +93,7 @@ async fn behind_kubernetes(client: &kube::Client) -> Option<BTreeSet<String>> {
     (classic == slice).then_some(slice)
 }
 
-async fn service(client: &kube::Client, name: &str) {
+pub(crate) async fn service(client: &kube::Client, name: &str) {
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
     let service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
     services
@@ -102,20 +102,20 @@ async fn service(client: &kube::Client, name: &str) {
         .unwrap();
 }
 
-async fn renewed(client: &kube::Client, node: &str) -> Option<jiff::Timestamp> {
+pub(crate) async fn renewed(client: &kube::Client, node: &str) -> Option<jiff::Timestamp> {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
     Some(leases.get(node).await.ok()?.spec?.renew_time?.0)
 }
 
 /// A server with an explicit address.
-fn server(etcd: &Etcd, name: &str, host: u8) -> Server {
+pub(crate) fn server(etcd: &Etcd, name: &str, host: u8) -> Server {
     let own = address(host);
     let args = arguments(etcd, &["--node-ip", &own, "--bind-address", &own]);
     Server::new(&etcd.file(name), name, &args)
 }
 
 /// All servers use one port, as in production: an EndpointSlice has the same port for all of its addresses.
-fn arguments(etcd: &Etcd, further: &[&str]) -> Vec<String> {
+pub(crate) fn arguments(etcd: &Etcd, further: &[&str]) -> Vec<String> {
     let mut args = Server::on(etcd, "a-secret-of-our-own");
     args.extend(
         ["--secure-port", "6443"]
@@ -127,7 +127,7 @@ fn arguments(etcd: &Etcd, further: &[&str]) -> Vec<String> {
 }
 
 /// Waits until the Service leads to exactly these addresses.
-async fn until_behind(what: &str, client: &kube::Client, wanted: &[&String]) {
+pub(crate) async fn until_behind(what: &str, client: &kube::Client, wanted: &[&String]) {
     let wanted: BTreeSet<String> = wanted.iter().map(ToString::to_string).collect();
     until(what, async || {
         behind_kubernetes(client).await.as_ref() == Some(&wanted)
@@ -186,7 +186,7 @@ async fn dies() {
 }
 
 /// Runs `ip` in this thread's namespace.
-fn ip(words: &str) {
+pub(crate) fn ip(words: &str) {
     let status = Command::new("ip").args(words.split(' ')).status().unwrap();
     assert!(status.success(), "ip {words}");
 }
@@ -219,7 +219,7 @@ async fn moves() {
 }
 
 /// Runs the test on a single thread in a namespace with these addresses, which its child processes inherit.
-fn within(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
+pub(crate) fn within(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
     let netns = OwnedNetNs::unique("servers").unwrap();
     let mut rtnl = Rtnl::open_in(&netns).unwrap();
     rtnl.set_loopback_up().unwrap();

@@ -7,6 +7,7 @@ mod crash;
 mod died;
 #[path = "../../../../pkg/store/tests/etcd/mod.rs"]
 mod etcd;
+mod faults;
 mod isolated;
 mod load;
 mod process;

@@ -24,7 +24,7 @@ pub(crate) async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
     }
 }
 
-async fn holder(client: &kube::Client) -> String {
+pub(crate) async fn holder(client: &kube::Client) -> String {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
     let lease = leases.get_opt("svcnet-controller").await.ok().flatten();
     lease.and_then(|l| l.spec?.holder_identity).unwrap_or_default()
