@@ -10,6 +10,7 @@
 pub mod addr;
 mod attr;
 pub mod bridge_filter;
+pub mod changes;
 pub mod conntrack;
 pub mod descriptors;
 pub mod ethtool;
@@ -18,6 +19,7 @@ pub mod follow;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod genl;
+mod implicit;
 pub mod ip_protocol;
 pub mod iptables;
 pub mod ipvs;
@@ -34,6 +36,7 @@ pub mod network_rule;
 pub mod nft;
 mod notifications;
 pub mod packet;
+mod peer;
 mod pod_mtu;
 pub mod probe_source;
 pub mod process;

@@ -41,7 +41,7 @@ pub enum Group {
     Neighbour,
 }
 
-fn members(groups: &[Group]) -> impl Iterator<Item = MulticastGroup> {
+pub(crate) fn members(groups: &[Group]) -> impl Iterator<Item = MulticastGroup> {
     let members = |group: &Group| match group {
         Group::Link => &[MulticastGroup::Link][..],
         Group::Neighbour => &[MulticastGroup::Neigh],

@@ -189,6 +189,18 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
+    /// Makes the kernel resolve or confirm a neighbour, as a packet to it would. A permanent entry would become a dynamic one.
+    pub fn solicit_neighbour(&mut self, link: u32, address: IpAddr) -> Answer<'_, S, ()> {
+        let mut message = permanent(family(address), link, address, [0; 6]);
+        message.header.state = NeighbourState::None;
+        message.header.flags = NeighbourFlags::Use;
+        message
+            .attributes
+            .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
+        let about = ("resolve neighbour", format_args!("{address} dev #{link}"));
+        self.request(about, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
+    }
+
     pub fn replace_neighbour(&mut self, neighbour: Neighbour) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewNeighbour(neighbour.message());
         self.request(

@@ -138,6 +138,16 @@ impl Rtnl {
         )
     }
 
+    /// Undoes [`Self::redirect_ingress`], if necessary.
+    pub fn stop_redirecting(&mut self, link: u32) -> Result<(), Error> {
+        if !self.qdiscs(link)?.iter().any(|qdisc| qdisc.kind == "ingress") {
+            return Ok(());
+        }
+        let ingress = discipline(link, TcHandle::INGRESS, TcHandle::UNSPEC, "ingress", Vec::new());
+        let about = ("delete ingress discipline", format_args!("#{link}"));
+        self.delete(about, RouteNetlinkMessage::DelQueueDiscipline(ingress))
+    }
+
     pub fn qdiscs(&mut self, link: u32) -> Result<Vec<Qdisc>, Error> {
         let index = i32::try_from(link).unwrap_or(i32::MAX);
         let message = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(index));

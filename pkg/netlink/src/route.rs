@@ -23,6 +23,12 @@ pub const PROTOCOL_SVCNET: u8 = 115;
 /// The number of the main table.
 pub const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
+/// The number of the table of local and broadcast routes.
+pub const LOCAL: u32 = 255;
+
+/// `RTPROT_KERNEL`: routes that come and go with an address.
+pub const PROTOCOL_KERNEL: u8 = 2;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Scope {
     #[default]
@@ -169,7 +175,7 @@ impl Route {
     }
 }
 
-fn table_of(message: &RouteMessage) -> u32 {
+pub(crate) fn table_of(message: &RouteMessage) -> u32 {
     let attribute = message.attributes.iter().find_map(|a| match a {
         RouteAttribute::Table(table) => Some(*table),
         _ => None,
@@ -403,22 +409,30 @@ impl<S: Socket> Rtnl<S> {
 
     /// The default routes of all tables, each with the number of its table.
     pub fn default_routes(&mut self) -> Answer<'_, S, Vec<(u32, Route)>> {
+        self.routes_where(|_, route| route.destination.prefix_len() == 0)
+    }
+
+    /// The unicast routes of all tables that `is_wanted` accepts, each with the number of its table.
+    pub fn routes_where<'a>(
+        &'a mut self,
+        mut is_wanted: impl FnMut(u32, &Route) -> bool + Send + 'a,
+    ) -> Answer<'a, S, Vec<(u32, Route)>> {
         self.run(|mut rt| async move {
             let mut found = Vec::new();
             for family in [AddressFamily::Inet, AddressFamily::Inet6] {
                 let mut message = RouteMessage::default();
                 message.header.address_family = family;
                 message.header.kind = RouteType::Unicast;
+                let read = |answer| match answer {
+                    // A kernel without IPv6 responds with the routes of all families.
+                    RouteNetlinkMessage::NewRoute(m) if m.header.address_family == family => {
+                        let (table, route) = (table_of(&m), Route::of_any_table(&m)?);
+                        is_wanted(table, &route).then_some((table, route))
+                    }
+                    _ => None,
+                };
                 let message = RouteNetlinkMessage::GetRoute(message);
-                found.extend(
-                    rt.dump(("list", "default routes"), message, |answer| match answer {
-                        RouteNetlinkMessage::NewRoute(m) if m.header.destination_prefix_length == 0 => {
-                            Some((table_of(&m), Route::of_any_table(&m)?))
-                        }
-                        _ => None,
-                    })
-                    .await?,
-                );
+                found.extend(rt.dump(("list", "routes"), message, read).await?);
             }
             Ok(found)
         })

@@ -4,12 +4,12 @@ use std::fmt;
 use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::network_rule::NetworkRule;
-use crate::route::PROTOCOL_SVCNET;
+use crate::route::{LOCAL, PROTOCOL_SVCNET};
 use crate::rt::{Error, Rtnl};
 
 const WITHOUT_DEFAULT: RuleAttribute = RuleAttribute::SuppressPrefixLen(0);
@@ -68,6 +68,21 @@ impl Rtnl {
     /// The rules of svcnet, for both families.
     pub fn routing_rules(&mut self) -> Result<Vec<RoutingRule>, Error> {
         self.rules(RoutingRule::from_message)
+    }
+
+    /// The lowest priority number of the rules of other programs in a family, apart from the kernel's rule for the local table.
+    pub fn first_foreign_rule(&mut self, is_ipv6: bool) -> Result<Option<u32>, Error> {
+        let priorities = self.rules(|message| {
+            let is_foreign =
+                !message.attributes.contains(&protocol()) && u32::from(message.header.table) != LOCAL;
+            let priority = message.attributes.iter().find_map(|attribute| match attribute {
+                RuleAttribute::Priority(priority) => Some(*priority),
+                _ => None,
+            });
+            let is_of_family = (message.header.family == AddressFamily::Inet6) == is_ipv6;
+            (is_foreign && is_of_family).then_some(priority.unwrap_or(0))
+        })?;
+        Ok(priorities.into_iter().min())
     }
 
     pub fn add_routing_rule(&mut self, rule: RoutingRule) -> Result<(), Error> {

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use super::concat::Concat;
-use super::object::Verdict;
+use super::object::{Family, Verdict};
 use super::rule::Rule;
 use crate::attr::Writer;
 
@@ -158,16 +158,21 @@ impl Rule {
     /// Writes an address into the IP header, at the offset of its family. The kernel corrects the checksums of the transport
     /// header and of IPv4's own.
     pub(super) fn set_address(self, address: IpAddr, ipv4_offset: u32, ipv6_offset: u32) -> Self {
+        self.immediate(Concat::new().ip(address).as_bytes())
+            .store_address(Family::of(address), ipv4_offset, ipv6_offset)
+    }
+
+    /// The same for the address in the register.
+    pub(super) fn store_address(self, family: Family, ipv4_offset: u32, ipv6_offset: u32) -> Self {
         // NFT_PAYLOAD_CSUM_INET and where it is, or NFT_PAYLOAD_CSUM_NONE
-        let (offset, len, checksum, checksum_offset) = match address {
-            IpAddr::V4(_) => (ipv4_offset, 4, 1, 10),
-            IpAddr::V6(_) => (ipv6_offset, 16, 0, 0),
+        let (offset, len, checksum, checksum_offset) = match family {
+            Family::Ip => (ipv4_offset, 4, 1, 10),
+            Family::Ip6 => (ipv6_offset, 16, 0, 0),
         };
         let target = [(2, header::NETWORK), (3, offset), (4, len), (5, REG)];
         // NFT_PAYLOAD_L4CSUM_PSEUDOHDR
         let checksums = [(6, checksum), (7, checksum_offset), (8, 1)];
-        self.immediate(Concat::new().ip(address).as_bytes())
-            .numbers("payload", &[&target[..], &checksums].concat())
+        self.numbers("payload", &[&target[..], &checksums].concat())
     }
 }
 

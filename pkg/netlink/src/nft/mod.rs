@@ -32,6 +32,7 @@ mod rule;
 mod rule_tests;
 mod ruleset;
 mod socket;
+mod table_monitor;
 mod trace;
 mod uapi;
 mod userdata;
@@ -54,6 +55,7 @@ pub use object::{
 pub use rule::{EtherType, Rule};
 pub use ruleset::Ruleset;
 pub use socket::{Error, Socket};
+pub use table_monitor::TableMonitor;
 pub use trace::{Decision, Packet, TraceEvent, Tracer};
 pub use userdata::{TypeOf, comment_kept};
 pub use watch::{Event, Watch};

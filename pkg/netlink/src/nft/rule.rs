@@ -167,6 +167,11 @@ impl Rule {
         self.set_address(address.into(), 12, 8)
     }
 
+    /// `ip saddr set FIELD`, or `ip6`
+    pub fn set_saddr_from(self, family: Family, field: Field) -> Self {
+        self.load(family, &[field]).store_address(family, 12, 8)
+    }
+
     /// `ip daddr set ADDRESS`, or `ip6`
     pub fn set_daddr(self, address: impl Into<IpAddr>) -> Self {
         self.set_address(address.into(), 16, 24)

@@ -7,6 +7,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use super::batch::{MESSAGE_HEADER, SUBSYSTEM};
 use super::object::Table;
 use super::socket::Error;
+use super::table_monitor::{pause_all, resume_all};
 use super::uapi::*;
 use crate::attr::Reader;
 use crate::exchange::{NLMSG_HEADER, RawMessage};
@@ -33,7 +34,7 @@ pub enum Event {
 ///
 /// While it listens, the kernel creates a notification for each element, which doubles the cost of a large batch:
 /// [`Watch::pause`] it meanwhile.
-pub struct Watch(Subscription);
+pub struct Watch(pub(super) Subscription);
 
 impl Watch {
     pub fn open() -> Result<Self, Error> {
@@ -41,13 +42,17 @@ impl Watch {
         subscription.map(Self).map_err(Error::Open)
     }
 
-    /// Stops listening until [`Self::resume`]. Changes in between are not reported.
+    /// Stops listening until [`Self::resume`]. Changes in between are not reported. Also pauses each
+    /// [`TableMonitor`](super::TableMonitor) of this process.
     pub fn pause(&self) -> Result<(), Error> {
-        self.0.pause().map_err(Error::Receive)
+        self.0.pause().and_then(|()| pause_all()).map_err(Error::Receive)
     }
 
     pub fn resume(&self) -> Result<(), Error> {
-        self.0.resume().map_err(Error::Receive)
+        self.0
+            .resume()
+            .and_then(|()| resume_all())
+            .map_err(Error::Receive)
     }
 
     /// Passes all pending events to `each`; does not wait.

@@ -1,0 +1,66 @@
+//! The far end of a veth pair, read through the ID of its namespace ([`Link::peer_netns`]), without a path to that.
+
+use std::os::fd::AsRawFd;
+
+use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+
+use crate::addr::Address;
+use crate::link::Link;
+use crate::netns::NetNs;
+use crate::rt::{Error, Rtnl};
+
+impl Rtnl {
+    /// The far end of a veth pair with its addresses; `None` unless it is in another namespace.
+    pub fn peer_of(&mut self, link: &Link) -> Result<Option<(Link, Vec<IpNet>)>, Error> {
+        let (Some(index), Some(netns)) = (link.lower, link.peer_netns) else {
+            return Ok(None);
+        };
+        let about = ("read the peer of", link.name.as_str());
+        self.run(|mut rt| async move {
+            let mut message = LinkMessage::default();
+            message.header.index = index;
+            message.attributes.push(LinkAttribute::IfNetnsId(netns));
+            let read = |answer| match answer {
+                RouteNetlinkMessage::NewLink(m) => Some(Link::from_message(&m)),
+                _ => None,
+            };
+            let peer = rt.get(about, RouteNetlinkMessage::GetLink(message), read).await;
+            let Some(peer) = peer.or_else(Error::unless_gone)? else {
+                return Ok(None);
+            };
+
+            let mut message = AddressMessage::default();
+            message.header.index = index;
+            message.attributes.push(AddressAttribute::TargetNetNsId(netns));
+            let read = |answer| match answer {
+                RouteNetlinkMessage::NewAddress(m) => Address::from_message(&m).map(|address| address.net),
+                _ => None,
+            };
+            let addresses = rt
+                .dump(about, RouteNetlinkMessage::GetAddress(message), read)
+                .await?;
+            Ok(Some((peer, addresses)))
+        })
+    }
+
+    /// The ID by which this namespace knows another one; `None` if no link has led there.
+    pub fn id_of(&mut self, netns: &NetNs) -> Result<Option<i32>, Error> {
+        let mut message = NsidMessage::default();
+        message
+            .attributes
+            .push(NsidAttribute::Fd(netns.as_raw_fd().unsigned_abs()));
+        let about = ("look up the ID of", netns.path().display().to_string());
+        let read = |answer| match answer {
+            RouteNetlinkMessage::NewNsId(m) => m.attributes.iter().find_map(|attribute| match attribute {
+                NsidAttribute::Id(id) if *id >= 0 => Some(*id),
+                _ => None,
+            }),
+            _ => None,
+        };
+        self.run(|mut rt| async move { rt.get(about, RouteNetlinkMessage::GetNsId(message), read).await })
+    }
+}
