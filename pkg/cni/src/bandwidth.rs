@@ -54,7 +54,8 @@ pub fn apply(
     }
     if let Some(rate) = bandwidth.egress {
         let name = ifb_name(attachment);
-        // An unfinished ADD may have left one.
+        // An unfinished ADD may have left both.
+        rt.stop_redirecting(link.index)?;
         rt.delete_link_named(&name)?;
         rt.add_ifb(&name, mtu)?;
         if let Some(ifb) = rt.link(&name)? {
@@ -71,6 +72,27 @@ pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
         Some(link) => rt.delete_link(link.index),
         None => Ok(()),
     }
+}
+
+/// The limits that the kernel applies to an attachment. The burst is not read back: it is the largest one, a second.
+pub(crate) fn observe(rt: &mut Rtnl, attachment: &Attachment) -> Result<Bandwidth, rt::Error> {
+    let mut rate_on = |name: String| {
+        let Some(link) = rt.link(&name)? else {
+            return Ok(None);
+        };
+        let root = rt.qdiscs(link.index)?.into_iter().find(|qdisc| qdisc.root);
+        let rate_bits = root
+            .and_then(|root| root.rate_bytes)
+            .map(|bytes| bytes.saturating_mul(8));
+        Ok(rate_bits.map(|rate_bits| Rate {
+            rate_bits,
+            burst_bits: rate_bits,
+        }))
+    };
+    Ok(Bandwidth {
+        ingress: rate_on(host_name(attachment))?,
+        egress: rate_on(ifb_name(attachment))?,
+    })
 }
 
 /// Describes missing and wrong limits.

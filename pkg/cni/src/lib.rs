@@ -25,6 +25,7 @@ pub mod hostport;
 pub mod ipam;
 pub mod isolation;
 pub mod link;
+mod link_repair;
 mod loopback;
 mod network_loss;
 mod other_bridges;

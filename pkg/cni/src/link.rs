@@ -58,8 +58,10 @@ pub struct PodLink {
 }
 
 const HOST_PREFIX: &str = "veth";
+/// The start of the container ID of a [`placeholder`].
+const PLACEHOLDER_PREFIX: &str = "svcnet-recovered-";
 /// Length of [`hash_of`].
-pub(crate) const HASH_LENGTH: usize = 10;
+const HASH_LENGTH: usize = 10;
 
 /// The name of the host's end of an attachment's link. It is deterministic, so DEL works without a lease.
 pub fn host_name(attachment: &Attachment) -> String {
@@ -71,8 +73,34 @@ pub fn is_host_name(name: &str) -> bool {
     name.strip_prefix(HOST_PREFIX).is_some_and(is_hash)
 }
 
+/// Whether a link is the host's end of a container's link. `bridge` is the index of the bridge.
+pub(crate) fn is_host_end(link: &Link, bridge: Option<u32>) -> bool {
+    let is_port = bridge.is_some() && link.master == bridge;
+    is_host_name(&link.name) && (is_port || link.mac == Some(host_mac(&link.name).octets()))
+}
+
+/// Stands for the attachment of a link whose container ID is lost. Its links have the same names as those of the real one.
+pub(crate) fn placeholder(host_name: &str, ifname: &str) -> Option<Attachment> {
+    Attachment::new(&format!("{PLACEHOLDER_PREFIX}{}", hash_in(host_name)), ifname).ok()
+}
+
+/// The hash of a [`placeholder`]; `None` for other attachments.
+pub(crate) fn placeholder_hash(attachment: &Attachment) -> Option<&str> {
+    let hash = attachment.container().strip_prefix(PLACEHOLDER_PREFIX);
+    hash.filter(|hash| is_hash(hash))
+}
+
+/// The part of a link's name that comes from [`hash_of`].
+pub(crate) fn hash_in(name: &str) -> &str {
+    name.get(name.len().saturating_sub(HASH_LENGTH)..)
+        .unwrap_or_default()
+}
+
 /// The suffix of the names of an attachment's links.
 pub(crate) fn hash_of(attachment: &Attachment) -> String {
+    if let Some(hash) = placeholder_hash(attachment) {
+        return hash.to_string();
+    }
     let digest = Sha256::digest(format!("{}@{}", attachment.container(), attachment.ifname()));
     digest
         .iter()
@@ -140,7 +168,7 @@ impl PodLink {
     }
 
     /// The pod's routes: to each gateway directly, and to everything else through it.
-    fn routes(&self, link: u32) -> Vec<Route> {
+    pub(crate) fn routes(&self, link: u32) -> Vec<Route> {
         let mut routes = Vec::new();
         for (_, gateway) in &self.addresses {
             let direct = Route::on_link(IpNet::from(*gateway), link);

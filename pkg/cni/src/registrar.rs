@@ -375,7 +375,7 @@ fn runtime_uid(pod: &Pod) -> Option<&str> {
 }
 
 /// Whether the daemon has created the object.
-fn is_ours(pod: &Pod) -> bool {
+pub(crate) fn is_ours(pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
     labels
         .and_then(|labels| labels.get(LABEL_CREATED_BY))

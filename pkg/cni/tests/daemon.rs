@@ -7,6 +7,7 @@
 )]
 
 mod node;
+mod repair;
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -92,6 +93,8 @@ fn add_attaches_check_verifies_and_del_detaches() {
     other["prevResult"]["ips"][0]["address"] = json!("10.244.1.99/32");
     let error = node.plugin("CHECK", &container, &other).unwrap_err();
     assert_eq!(error["details"], "prevResult lacks the address 10.244.1.2");
+    // With a link of its own, the container is not repaired.
+    assert!(container.run("ip link add tun0 up type veth").0);
     assert!(container.run("ip route del default").0);
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
     assert_eq!(

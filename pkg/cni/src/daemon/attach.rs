@@ -81,7 +81,9 @@ impl Server {
             return Ok(());
         };
         let complete = link::check(rt, netns, &pod_link(&lease, network)).is_ok_and(|wrong| wrong.is_empty());
-        if complete {
+        // The repair of a link also completes that of an interrupted ADD, whose caller has no result yet.
+        let was_repaired = lock(&self.repaired).remove(attachment);
+        if complete && !was_repaired {
             return Err(exists(&link::Error::Exists(attachment.ifname().to_string())));
         }
         link::delete(rt, attachment).map_err(failed)?;

@@ -43,6 +43,7 @@ impl Server {
             isolation.release(IsolatedContainer::from(lease));
         }
         self.unmap_and_release(attachment, lease.as_ref())?;
+        lock(&self.repaired).remove(attachment);
         Ok(lease)
     }
 
@@ -101,7 +102,7 @@ impl Server {
     }
 
     /// Deletes our links without a lease: ADD writes the lease first, so they are orphaned. A link of a running container
-    /// stays: then the lease was lost.
+    /// stays: it has no address from which to rebuild its lease.
     pub(super) fn delete_orphans(&self) -> anyhow::Result<()> {
         let mut rt = Rtnl::open()?;
         let links = rt.links()?;
@@ -111,14 +112,11 @@ impl Server {
         for link in live.iter().map(|l| &l.name) {
             let has_lease = self.ipam().leases().any(|l| has_link(l, link));
             if !has_lease && lock(&self.unleased).insert(link.clone()) {
-                tracing::warn!(%link, "a container has no lease: another one may get its address");
+                tracing::warn!(%link, "the link of a running container has neither a lease nor an address");
             }
         }
         let is_left = |l: &&Link| {
-            let suffix = l
-                .name
-                .get(l.name.len().saturating_sub(link::HASH_LENGTH)..)
-                .unwrap_or_default();
+            let suffix = link::hash_in(&l.name);
             let serves_live = || live.iter().any(|live| live.name.ends_with(suffix));
             (is_port(l) && !l.lower_up) || (bandwidth::is_ifb_name(&l.name) && !serves_live())
         };
@@ -162,7 +160,7 @@ pub(crate) fn detach_without_daemon(
     bandwidth::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
     let Some(leases) = leases else { return Ok(()) };
     let lease = leases
-        .release(attachment)
+        .release(&leases.resolve(attachment))
         .context(code::IO, "failed to release the address")?;
     match lease {
         Some(lease) if !lease.runtime.port_mappings.is_empty() => {

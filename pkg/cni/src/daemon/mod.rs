@@ -5,6 +5,8 @@ mod check;
 mod container_lock;
 mod detach;
 mod probe_namespace;
+mod recover;
+mod repair;
 mod serve;
 
 pub(crate) use detach::detach_without_daemon;
@@ -22,9 +24,11 @@ use svcnet_api::read::node;
 use svcnet_api::types::PodCidr;
 use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, PROBE_NAME};
 use svcnet_netlink::Rtnl;
+use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::link::Kind;
-use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
+use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_netlink::probe_source::ProbeSource;
+use svcnet_netlink::route::PROTOCOL_KERNEL;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::{self, TooSmallForIpv6};
@@ -36,9 +40,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::hostport::{EmptyTables, LOOPBACK_SOURCE};
 use crate::ipam::{self, Ipam};
 use crate::registrar::Reporter;
-use crate::{Config, bridge, claims, conflist, cri, leases_dir, link, other_bridges, socket_path};
+use crate::{
+    Config, bridge, claims, conflist, cri, leases_dir, link, link_repair, other_bridges, socket_path,
+};
+use repair::Repairs;
 use serve::{Network, Server};
 
 const CALL_BYTES_MAX: u64 = 1 << 20;
@@ -85,6 +93,7 @@ impl CniDaemon {
             backoff: Backoff::default(),
             own: None,
             underlay: None,
+            bridge: None,
             has_wireguard: false,
             sysctls: Sysctls::new(&ctx.run_dir, "cni"),
             in_place: false,
@@ -113,11 +122,15 @@ impl CniDaemon {
 
     /// Runs until shutdown, which leaves pods and bridge in place.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let mut monitor = Monitor::open(&[Group::Link, Group::Address])?;
+        let topics = [Group::Link, Group::Address, Group::Route, Group::Neighbour].map(Topic::Of);
+        let mut monitor = ChangeMonitor::open(&topics)?;
+        let mut repairs = Repairs::new(Arc::clone(&self.server));
+        self.server.recover_leases().context("rebuild lost leases")?;
         let socket = self.maintainer.socket.clone();
         let mut listener =
             LocalSocket::open(&socket).with_context(|| format!("listen on {}", socket.display()))?;
         self.start_reporting();
+        self.spawn(repair::keep_host_ports(Arc::clone(&self.server)));
         self.maintainer.reconcile();
 
         let mut next_pass = Instant::now() + RESYNC;
@@ -135,19 +148,23 @@ impl CniDaemon {
                 }
                 events = monitor.next() => {
                     let events = events.context("watch the network")?;
+                    events.iter().for_each(|event| repairs.take(event));
                     if events.iter().any(|e| self.maintainer.concerns(e)) {
                         next_pass = next_pass.min(Instant::now() + SETTLE);
                     }
                 }
+                () = repairs.step() => {}
                 () = sleep_until(next_pass) => {
                     if Instant::now() >= next_reconciliation {
                         next_reconciliation = Instant::now() + RESYNC;
-                        self.maintainer.reconcile();
-                        let node = self.maintainer.node_name.clone();
-                        tokio::spawn(claims::delete_released(self.server.client.clone(), node));
+                        self.resync(&mut repairs);
                     }
+                    let previous = self.server.network();
                     let pause = self.maintainer.pass().await;
                     next_pass = Instant::now() + pause;
+                    if self.server.network() != previous {
+                        repairs.check_all();
+                    }
                 }
                 () = self.server.table_emptied.notified() => {
                     next_pass = next_pass.min(Instant::now() + EMPTY_TABLE_DELAY);
@@ -172,6 +189,16 @@ impl CniDaemon {
         Ok(())
     }
 
+    /// Checks what triggers no event.
+    fn resync(&self, repairs: &mut Repairs) {
+        self.maintainer.reconcile();
+        if !repairs.has_notifications() {
+            repairs.check_all();
+        }
+        let node = self.maintainer.node_name.clone();
+        tokio::spawn(claims::delete_released(self.server.client.clone(), node));
+    }
+
     /// Reports the attached containers to the policy role and to the API.
     fn start_reporting(&self) {
         let server = Arc::clone(&self.server);
@@ -188,8 +215,19 @@ impl CniDaemon {
                 .or_else(cri::Runtime::find),
             has_kubelet: config.has_kubelet,
         };
-        let registrar = self.server.registrar.clone();
-        tokio::spawn(registrar.run(reporter, self.server.pods(), self.shutdown.clone()));
+        let (server, shutdown) = (Arc::clone(&self.server), self.shutdown.clone());
+        self.spawn(async move {
+            // The registrar deletes the Pod objects that no lease names.
+            recover::identify_pods(&server, &reporter.node).await;
+            let (registrar, pods) = (server.registrar.clone(), server.pods());
+            drop(server);
+            registrar.run(reporter, pods, shutdown).await;
+        });
+    }
+
+    /// Runs a task until shutdown.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(task));
     }
 }
 
@@ -232,6 +270,8 @@ struct BridgeMaintainer {
     backoff: Backoff,
     own: Option<OwnNode>,
     underlay: Option<String>,
+    /// The index of the bridge.
+    bridge: Option<u32>,
     has_wireguard: bool,
     sysctls: Sysctls,
     /// Whether the last pass succeeded.
@@ -274,13 +314,23 @@ impl BridgeMaintainer {
         changed || first
     }
 
-    fn concerns(&self, event: &Event) -> bool {
+    fn concerns(&self, notification: &Notification) -> bool {
+        let event = match notification {
+            Notification::Event(event) => event,
+            Notification::Route(ChangeKind::Deleted, route) => {
+                let is_implicit = route.protocol == PROTOCOL_KERNEL && Some(route.link) == self.bridge;
+                return is_implicit || route.destination.addr() == LOOPBACK_SOURCE;
+            }
+            Notification::BridgeEntryDeleted(link) => return Some(*link) == self.bridge,
+            _ => return false,
+        };
         match event {
             Event::Lost | Event::Address(..) => true,
             Event::Link(happened, l) => {
                 let is_loose_port =
                     *happened == ChangeKind::Set && l.up && l.master.is_none() && l.name.starts_with("veth");
-                let is_lost_probe = *happened == ChangeKind::Deleted && l.name == PROBE_NAME;
+                let is_lost_probe =
+                    l.name == PROBE_NAME && (*happened == ChangeKind::Deleted || !link_repair::is_plugged(l));
                 // Every new bridge must get its own filter settings.
                 l.kind == Kind::Bridge
                     || l.name == BRIDGE_NAME
@@ -351,7 +401,8 @@ impl BridgeMaintainer {
             }
             tracing::info!(plan.ops = ops.len(), "bridge changed");
         }
-        self.server.reconcile_host_ports()?;
+        self.restore_implicit(&desired).await?;
+        self.server.verify_host_ports(EmptyTables::Remove)?;
         let network = Network {
             cidrs: own.cidrs,
             mtu,
@@ -370,6 +421,23 @@ impl BridgeMaintainer {
             ),
             None => Ok(()),
         }
+    }
+
+    /// Restores what the kernel has created for the bridge and its addresses.
+    async fn restore_implicit(&mut self, desired: &bridge::Desired) -> anyhow::Result<()> {
+        let link = self.rt.link(BRIDGE_NAME).await?.ok_or(link::Error::NoBridge)?;
+        self.bridge = Some(link.index);
+        self.rt
+            .restore_bridge_entry(link.index, desired.mac.octets())
+            .await?;
+        let restored = self
+            .rt
+            .restore_implicit(&link, |net| desired.addresses.contains(&net))
+            .await?;
+        if restored > 0 {
+            tracing::info!(plan.ops = restored, "restored routes of the bridge");
+        }
+        Ok(())
     }
 
     /// Whether another program has reverted something without an event since the last run. Replaces a deleted socket

@@ -15,6 +15,7 @@ use svcnet_netlink::probe_source::ProbeSource;
 use super::serve::{Network, Server, lock};
 use crate::ipam::RangeSet;
 use crate::link::{self, PodLink, mac_of};
+use crate::link_repair;
 
 /// The settings of the current namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,5 +105,5 @@ impl Server {
 
 fn is_plugged_in(rt: &mut Rtnl) -> Result<bool, link::Error> {
     let (bridge, own) = (rt.link(BRIDGE_NAME)?, rt.link(PROBE_NAME)?);
-    Ok(own.is_some_and(|own| own.up && own.master.is_some() && own.master == bridge.map(|b| b.index)))
+    Ok(own.is_some_and(|own| link_repair::is_plugged(&own) && own.master == bridge.map(|b| b.index)))
 }

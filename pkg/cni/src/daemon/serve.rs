@@ -59,6 +59,10 @@ pub(super) struct Server {
     host_ports: Mutex<HostPorts>,
     /// Notified when a table of host ports becomes empty.
     pub(super) table_emptied: Notify,
+    /// Notified when containers have host ports.
+    pub(super) ports_mapped: Notify,
+    /// The attachments whose links were repaired since their ADD.
+    pub(super) repaired: Mutex<BTreeSet<Attachment>>,
     /// Links of containers without a lease that were logged already.
     pub(super) unleased: Mutex<BTreeSet<String>>,
     pub(super) container_locks: ContainerLocks,
@@ -92,6 +96,8 @@ impl Server {
             not_ready_reason: Mutex::new(None),
             host_ports: Mutex::new(HostPorts::new(&config.cluster_dns)),
             table_emptied: Notify::new(),
+            ports_mapped: Notify::new(),
+            repaired: Mutex::default(),
             unleased: Mutex::default(),
             container_locks: ContainerLocks::default(),
             isolation: config.isolation.clone(),
@@ -158,12 +164,15 @@ impl Server {
         pods.map(|p| (p.namespace.clone(), p.name.clone())).collect()
     }
 
-    /// Syncs the host ports with the leases, including changes by other programs, and removes empty tables.
-    pub(super) fn reconcile_host_ports(&self) -> Result<(), hostport::Error> {
+    /// Syncs the host ports with the leases, including changes by other programs.
+    pub(super) fn verify_host_ports(&self, empty: EmptyTables) -> Result<(), hostport::Error> {
         let mut host_ports = lock(&self.host_ports);
         host_ports.invalidate();
         let desired = hostport::desired(self.ipam().leases());
-        sync(&mut host_ports, &desired, EmptyTables::Remove)
+        if !desired.is_empty() {
+            self.ports_mapped.notify_one();
+        }
+        sync(&mut host_ports, &desired, empty)
     }
 
     /// Maps the ports of a new lease.
@@ -173,6 +182,7 @@ impl Server {
         }
         let mut host_ports = lock(&self.host_ports);
         let desired = hostport::desired(self.ipam().leases());
+        self.ports_mapped.notify_one();
         sync(&mut host_ports, &desired, EmptyTables::Keep).context(code::KERNEL, "failed to map host ports")
     }
 
@@ -228,7 +238,11 @@ impl Server {
     }
 
     fn serve(&self, request: &Request) -> Result<Value, CniError> {
-        match (&request.attachment, request.command) {
+        let attachment = request
+            .attachment
+            .as_ref()
+            .map(|named| self.ipam().resolve(named));
+        match (&attachment, request.command) {
             (Some(attachment), Command::Add) => {
                 let added = self.add(attachment, request);
                 match &added {

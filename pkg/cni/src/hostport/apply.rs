@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 
 use svcnet_api::types::Protocol;
 use svcnet_api::wellknown::BRIDGE_NAME;
@@ -14,6 +15,7 @@ use super::plan::{EmptyTables, Observed, Operation, Plan, plan};
 use super::table::{self, HAIRPIN, LOOPBACK, LOOPBACK_SOURCE, PORTS, SETS};
 use super::{Desired, Frontend, Target, desired};
 use crate::ipam::Lease;
+use crate::protocol::{HostIp, PortMapping};
 
 /// The link on which ipvs mode, kube-proxy's too, keeps the addresses of Services.
 const IPVS_LINK: &str = "kube-ipvs0";
@@ -76,6 +78,8 @@ impl HostPorts {
                 Some(done) => done,
                 None => {
                     let observed = self.observe(&mut socket)?;
+                    // An intact table may have lost its route, or its bridge.
+                    desired.keys().copied().try_for_each(prepare_loopback)?;
                     self.try_sync(&mut socket, desired, &observed, empty)?
                 }
             };
@@ -197,6 +201,63 @@ pub fn missing<'a>(
         missing.extend(ports.into_iter().filter(|mapping| !is_held(mapping)));
     }
     Ok(missing)
+}
+
+/// The ports that the kernel maps to a container with these addresses.
+pub(crate) fn mappings_to(addresses: &[IpAddr]) -> Result<Vec<PortMapping>, Error> {
+    let is_readable =
+        |socket: &mut Socket, family| Ok(socket.sets(&table::table(family))?.iter().any(|set| set == PORTS));
+    let observed = match Socket::open() {
+        Err(error) if error.is_unsupported() => Observed::new(),
+        socket => observe(&mut socket?, is_readable)?,
+    };
+
+    let mut found = BTreeSet::new();
+    for (family, contents) in &observed {
+        for (slot, value) in contents.iter().flat_map(|contents| &contents.0) {
+            let target = Target::read(*family, value).filter(|target| addresses.contains(&target.address));
+            found.extend(Frontend::read(*family, slot).zip(target).and_then(mapping));
+        }
+    }
+
+    // A port that is open in each family of the container has no hostIP.
+    let on_all = |mapping: PortMapping, address: &IpAddr| PortMapping {
+        host_ip: Some(all_of_family(*address)),
+        ..mapping
+    };
+    let merged = found.iter().map(|mapping| {
+        let is_everywhere = addresses
+            .iter()
+            .all(|address| found.contains(&on_all(*mapping, address)));
+        PortMapping {
+            host_ip: mapping
+                .host_ip
+                .filter(|ip| matches!(ip, HostIp::One(_)) || !is_everywhere),
+            ..*mapping
+        }
+    });
+    Ok(merged.collect::<BTreeSet<_>>().into_iter().collect())
+}
+
+fn mapping((frontend, target): (Frontend, Target)) -> Option<PortMapping> {
+    Some(PortMapping {
+        host_port: NonZeroU16::new(frontend.port)?,
+        container_port: NonZeroU16::new(target.port)?,
+        protocol: frontend.protocol,
+        host_ip: Some(
+            frontend
+                .address
+                .map_or(all_of_family(target.address), HostIp::One),
+        ),
+    })
+}
+
+fn all_of_family(address: IpAddr) -> HostIp {
+    if address.is_ipv4() {
+        HostIp::All4
+    } else {
+        HostIp::All6
+    }
 }
 
 /// Reads our tables; `is_intact` decides whether one matches its declaration.

@@ -10,8 +10,10 @@ mod apply;
 mod plan;
 mod table;
 
+pub(crate) use apply::mappings_to;
 pub use apply::{Error, HostPorts, forget, missing};
 pub use plan::{EmptyTables, Observed, Operation, Plan, plan};
+pub(crate) use table::LOOPBACK_SOURCE;
 pub use table::{TABLE, TABLES};
 
 use std::collections::BTreeMap;

@@ -42,7 +42,7 @@ pub(super) const HAIRPIN: &str = "hairpin";
 pub(super) const LOOPBACK: &str = "loopback";
 pub(super) const SETS: [&str; 5] = [PORTS, ADDRESS_PORTS, ADDRESSES, HAIRPIN, LOOPBACK];
 /// Substitute source for packets from `::1`. The proxy has another one.
-pub(super) const LOOPBACK_SOURCE: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 2);
+pub(crate) const LOOPBACK_SOURCE: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 2);
 
 const DISPATCH: &str = "host-ports";
 

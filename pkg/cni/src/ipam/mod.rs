@@ -15,7 +15,8 @@
 //! # Crash recovery
 //! Each step is atomic: a killed process leaves the state before or after it, and at most a dot file, which the next start deletes.
 //! A power failure ends all containers, so a lost lease does no harm. A lease that was not synced may become an empty file, which
-//! the next start deletes too. The directory is not synced.
+//! the next start deletes too, like any damaged one. The directory is not synced. If the container of a deleted or missing file still
+//! runs, the daemon rebuilds its lease from the kernel before it assigns an address.
 //!
 //! # What will not scale
 //! All files are read at start: a node has hundreds of pods, not millions.
@@ -33,10 +34,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use crate::link;
 use crate::protocol::{Attachment, PodRef, RuntimeConfig};
 pub use ring::RangeSet;
 pub use used_up::is_used_up;
@@ -45,6 +48,8 @@ pub use used_up::is_used_up;
 const RELEASED_MAX: usize = 4096;
 /// The file of the lease released last.
 const LAST: &str = "last";
+/// The serial number of leases that were rebuilt from the kernel.
+pub(crate) const RECOVERED: u64 = 0;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
@@ -92,9 +97,8 @@ pub enum Error {
         path: PathBuf,
         source: io::Error,
     },
-    /// No address is assigned until the file is removed manually, because it is unknown which one this lease
-    /// contains.
-    #[error("{path} is not a lease: {source}. Remove it if its container is gone")]
+    /// Only logged: the file is deleted, and the daemon rebuilds the lease if its container runs.
+    #[error("{path} is not a lease: {source}")]
     NotALease {
         path: PathBuf,
         source: serde_json::Error,
@@ -132,6 +136,8 @@ pub struct Ipam {
     /// Addresses released since the start, with the number of the release.
     released: BTreeMap<IpAddr, u64>,
     releases: u64,
+    /// The attachments whose files were damaged at the start.
+    damaged: Vec<Attachment>,
 }
 
 /// A lease that survives a killed process, but not a power failure. Its address must not be reported before [`Self::sync`].
@@ -188,6 +194,7 @@ impl Ipam {
             last_in_file: 0,
             released: BTreeMap::new(),
             releases: 0,
+            damaged: Vec::new(),
         };
         ipam.read()?;
         Ok(ipam)
@@ -201,20 +208,19 @@ impl Ipam {
                 fs::remove_file(&path).map_err(at("remove", &path))?;
                 continue;
             }
-            let bytes = fs::read(&path).map_err(at("read", &path))?;
-            if bytes.is_empty() {
-                tracing::info!(
-                    lease = name,
-                    "deleted an empty lease file, as left by a power failure"
-                );
-                fs::remove_file(&path).map_err(at("remove", &path))?;
-                continue;
-            }
-            let lease: Lease = match serde_json::from_slice(&bytes) {
+            let lease = match read_lease(&path, name) {
                 Ok(lease) => lease,
-                // It only determines where the search for addresses continues.
-                Err(_) if name == LAST => continue,
-                Err(source) => return Err(Error::NotALease { path, source }),
+                Err(error) => {
+                    tracing::info!(%error, "deleting a damaged lease file");
+                    if let Err(error) = fs::remove_file(&path) {
+                        tracing::warn!(%error, lease = name, "cannot delete a damaged lease file");
+                    }
+                    let named = name
+                        .split_once('@')
+                        .and_then(|(id, ifname)| Attachment::new(id, ifname).ok());
+                    self.damaged.extend(named);
+                    continue;
+                }
             };
             self.note_last(&lease);
             if name == LAST {
@@ -231,6 +237,36 @@ impl Ipam {
         if self.last.as_ref().is_none_or(|last| last.serial < lease.serial) {
             self.last = Some(lease.clone());
         }
+    }
+
+    pub(crate) fn damaged(&self) -> impl Iterator<Item = &Attachment> {
+        self.damaged.iter()
+    }
+
+    /// Adds or replaces a rebuilt lease. Its addresses are taken even if it cannot be written.
+    pub(crate) fn adopt(&mut self, lease: Lease) -> Result<(), Error> {
+        let written = self.write(&lease);
+        self.taken.extend(&lease.addresses);
+        self.leases.insert(lease.attachment.clone(), lease);
+        // After a power failure there is no container left to protect.
+        written.map(drop)
+    }
+
+    /// The attachment under which a container's lease is stored: its own, or the placeholder of a rebuilt lease.
+    pub(crate) fn resolve(&self, attachment: &Attachment) -> Attachment {
+        let hash = link::hash_of(attachment);
+        let placeholder = self
+            .leases
+            .keys()
+            .find(|other| link::placeholder_hash(other) == Some(&hash));
+        placeholder.unwrap_or(attachment).clone()
+    }
+
+    /// When the file of a lease was written.
+    pub(crate) fn written_at(&self, attachment: &Attachment) -> Option<SystemTime> {
+        fs::metadata(self.path(attachment))
+            .and_then(|file| file.modified())
+            .ok()
     }
 
     pub fn get(&self, attachment: &Attachment) -> Option<&Lease> {
@@ -370,6 +406,7 @@ impl Ipam {
         let path = self.path(&lease.attachment);
         let draft = self.dir.join(format!(".{}", file_name(&lease.attachment)));
         let write = || -> io::Result<File> {
+            fs::create_dir_all(&self.dir)?;
             let mut file = File::create(&draft)?;
             file.write_all(&serde_json::to_vec(lease)?)?;
             fs::rename(&draft, &path)?;
@@ -385,11 +422,16 @@ impl Ipam {
             return Ok(None);
         };
         let path = self.path(attachment);
+        // Another program may have deleted the file.
+        let unless_missing = |result: io::Result<()>| match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other,
+        };
         if lease.serial > self.last_in_file {
-            fs::rename(&path, self.dir.join(LAST)).map_err(at("rename", &path))?;
+            unless_missing(fs::rename(&path, self.dir.join(LAST))).map_err(at("rename", &path))?;
             self.last_in_file = lease.serial;
         } else {
-            fs::remove_file(&path).map_err(at("remove", &path))?;
+            unless_missing(fs::remove_file(&path)).map_err(at("remove", &path))?;
         }
         let lease = self.leases.remove(attachment);
         for address in lease.iter().flat_map(|l| &l.addresses) {
@@ -407,6 +449,19 @@ impl Ipam {
     fn path(&self, attachment: &Attachment) -> PathBuf {
         self.dir.join(file_name(attachment))
     }
+}
+
+fn read_lease(path: &Path, name: &str) -> Result<Lease, Error> {
+    let bytes = fs::read(path).map_err(at("read", path))?;
+    let lease = serde_json::from_slice::<Lease>(&bytes).and_then(|lease| {
+        if name == LAST || name == file_name(&lease.attachment) {
+            Ok(lease)
+        } else {
+            Err(serde::de::Error::custom("it names another container"))
+        }
+    });
+    let path = path.to_path_buf();
+    lease.map_err(|source| Error::NotALease { path, source })
 }
 
 /// Container IDs contain no `@`, and neither part contains a slash.

@@ -169,7 +169,7 @@ fn a_lease_of_an_older_version_is_read() {
 }
 
 #[test]
-fn leases_are_locked_and_unreadable_ones_are_errors() {
+fn leases_are_locked_and_unreadable_ones_are_reported() {
     let dir = TempDir::new().unwrap();
     let ipam = Ipam::open(dir.path()).unwrap();
     assert!(matches!(Ipam::open(dir.path()), Err(Error::Locked(_))));
@@ -177,7 +177,9 @@ fn leases_are_locked_and_unreadable_ones_are_errors() {
     fs::write(dir.path().join("leases").join(LAST), "{").unwrap();
     drop(Ipam::open(dir.path()).unwrap());
     fs::write(dir.path().join("leases/c9@eth0"), "{").unwrap();
-    assert!(matches!(Ipam::open(dir.path()), Err(Error::NotALease { .. })));
+    let ipam = Ipam::open(dir.path()).unwrap();
+    assert_eq!(ipam.damaged().collect::<Vec<_>>(), [&attachment(9)]);
+    assert_eq!(ipam.leases().count(), 0);
 }
 
 /// A power failure may empty a lease that was not synced, and ends its container.

@@ -58,7 +58,8 @@ fn in_pods(lab: &Lab, askers: &Askers<'_>) {
     let cause = "large packets of the pod default/web are lost: its eth0 has the MTU 9000, but the node's end has 1450";
     staged(askers, "web", mtu, "visitor web:80", cause);
     lab.pod("broken", "n1", "app=broken");
-    shell(lab, "broken", "ip route flush all");
+    // The agent does not repair a pod that has links of its own.
+    shell(lab, "broken", "ip link add tun0 up type veth; ip route flush all");
     let cause = format!("the pod default/broken has no route to {}", lab.cluster_ip("web"));
     askers.name("broken web:80", &cause);
     shell(lab, "broken", "ip link set eth0 down");

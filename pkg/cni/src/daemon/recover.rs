@@ -1,0 +1,254 @@
+//! Rebuilds the leases of running containers whose files are damaged or missing.
+//!
+//! The kernel has their addresses, MAC address, namespace, host ports and rate limits. The name of a damaged file has the
+//! container's ID; without a file, a placeholder stands for it ([`link::placeholder`]). The API knows which pod has the address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use kube::api::{Api, ListParams};
+use svcnet_api::read::pod;
+use svcnet_api::types::{MacAddr, Pod};
+use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::link::Link;
+use svcnet_netlink::netns::NetNs;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::lenient::Lenient as _;
+use svcnet_runtime::reason;
+
+use super::serve::Server;
+use crate::ipam::{Lease, RECOVERED};
+use crate::link::{self, mac_of};
+use crate::protocol::{PodRef, RuntimeConfig};
+use crate::{bandwidth, conflist, hostport, registrar};
+
+/// A container with CAP_NET_ADMIN can give itself any number of addresses.
+const ADDRESSES_MAX: usize = 8;
+
+impl Server {
+    /// Gives a lease to each container link without one. Must run before any address is assigned, and before host ports are synced.
+    pub(super) fn recover_leases(&self) -> anyhow::Result<()> {
+        let mut rt = Rtnl::open()?;
+        let links = rt.links()?;
+        let bridge = links
+            .iter()
+            .find(|link| link.name == BRIDGE_NAME)
+            .map(|link| link.index);
+        let leased: BTreeSet<String> = self.attachments().iter().map(link::host_name).collect();
+        let is_unleased = |link: &&Link| link::is_host_end(link, bridge) && !leased.contains(&link.name);
+        let unleased: Vec<&Link> = links.iter().filter(is_unleased).collect();
+        if unleased.is_empty() {
+            return Ok(());
+        }
+
+        let gateways = bridge.map(|bridge| rt.addresses(Some(bridge))).transpose()?;
+        let networks: Vec<IpNet> = gateways
+            .into_iter()
+            .flatten()
+            .map(|gateway| gateway.net)
+            .collect();
+        let paths = namespace_paths(&mut rt);
+        for host in unleased {
+            let Some(mut lease) = self.lease_in_kernel(&mut rt, host, &networks)? else {
+                continue;
+            };
+            lease.netns = host
+                .peer_netns
+                .and_then(|id| paths.get(&id))
+                .cloned()
+                .unwrap_or_default();
+
+            tracing::warn!(link = host.name, address = ?lease.addresses, "rebuilt the lost lease of a running container");
+            if let Err(error) = self.ipam().adopt(lease) {
+                tracing::warn!(%error, "cannot write a rebuilt lease: the next start rebuilds it again");
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if the link has no address. `networks` are those of the bridge.
+    fn lease_in_kernel(
+        &self,
+        rt: &mut Rtnl,
+        host: &Link,
+        networks: &[IpNet],
+    ) -> anyhow::Result<Option<Lease>> {
+        let (end, observed) = match rt.peer_of(host) {
+            Ok(Some(peer)) => peer,
+            Ok(None) => return Ok(None),
+            // The namespace has ended meanwhile, and the link with it.
+            Err(_)
+                if rt
+                    .link(&host.name)?
+                    .is_none_or(|link| link.peer_netns.is_none_or(|id| id < 0)) =>
+            {
+                return Ok(None);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let mac = end.mac.map(MacAddr::new);
+        let mut addresses = pod_addresses(&observed, mac, networks);
+
+        let ipam = self.ipam();
+        addresses.retain(|address| !ipam.leases().any(|lease| lease.addresses.contains(address)));
+        addresses.truncate(ADDRESSES_MAX);
+        let named = ipam
+            .damaged()
+            .find(|named| link::host_name(named) == host.name)
+            .cloned();
+        drop(ipam);
+        let attachment = named.or_else(|| link::placeholder(&host.name, &end.name));
+        let (Some(attachment), Some(first)) = (attachment, addresses.first()) else {
+            return Ok(None);
+        };
+
+        let runtime = RuntimeConfig {
+            mac: mac.filter(|mac| *mac != mac_of(*first)),
+            port_mappings: hostport::mappings_to(&addresses)?,
+            bandwidth: bandwidth::observe(rt, &attachment)?,
+            ..RuntimeConfig::default()
+        };
+        Ok(Some(Lease {
+            serial: RECOVERED,
+            attachment,
+            addresses,
+            netns: PathBuf::new(),
+            pod: None,
+            network: conflist::NETWORK.to_string(),
+            runtime,
+            unpinned: false,
+        }))
+    }
+
+    fn unidentified(&self) -> Vec<Lease> {
+        let ipam = self.ipam();
+        let leases = ipam
+            .leases()
+            .filter(|lease| lease.serial == RECOVERED && lease.pod.is_none());
+        leases.cloned().collect()
+    }
+
+    /// Names the pod of each rebuilt lease, if exactly one of these has its address.
+    fn identify(&self, pods: &[Pod]) {
+        for mut lease in self.unidentified() {
+            let has_address = |pod: &&Pod| {
+                !pod::has_finished(pod)
+                    && pod::addresses(pod)
+                        .iter()
+                        .any(|address| lease.addresses.contains(address))
+            };
+            let owners: Vec<&Pod> = pods.iter().filter(has_address).collect();
+            let [owner] = owners[..] else { continue };
+
+            // The first address is the pod's primary one.
+            let order = pod::addresses(owner);
+            let mac = lease.runtime.mac.or(lease.addresses.first().copied().map(mac_of));
+            lease.addresses.sort_by_key(|address| {
+                order
+                    .iter()
+                    .position(|other| other == address)
+                    .unwrap_or(usize::MAX)
+            });
+            lease.runtime.mac = mac.filter(|mac| Some(*mac) != lease.addresses.first().copied().map(mac_of));
+            lease.runtime.by_kubelet = !registrar::is_ours(owner);
+            lease.pod = Some(PodRef {
+                namespace: owner.metadata.namespace.clone().unwrap_or_default(),
+                name: owner.metadata.name.clone().unwrap_or_default(),
+                // The runtime's uid may differ from the object's.
+                uid: None,
+            });
+
+            let _lock = self.container_locks.lock(lease.attachment.container());
+            let mut ipam = self.ipam();
+            if ipam
+                .get(&lease.attachment)
+                .is_some_and(|current| current.serial == RECOVERED)
+                && let Err(error) = ipam.adopt(lease)
+            {
+                tracing::warn!(%error, "cannot write a rebuilt lease: the next start rebuilds it again");
+            }
+        }
+        self.restore_isolation();
+    }
+}
+
+/// Waits until the API has named the pods of rebuilt leases. Returns at once if there are none.
+pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
+    let api: Api<Pod> = Api::all(server.client.clone());
+    let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
+    let mut backoff = Backoff::default();
+    while !server.unidentified().is_empty() {
+        match api.list_leniently(&on_node).await {
+            Ok(pods) => {
+                let (server, pods): (_, Vec<Pod>) = (Arc::clone(server), pods.into_iter().collect());
+                // Fails only while the runtime shuts down.
+                _ = tokio::task::spawn_blocking(move || server.identify(&pods)).await;
+                return;
+            }
+            Err(error) => {
+                let delay = backoff.failed(
+                    "cannot look up the pods of rebuilt leases, retrying",
+                    &reason(&error),
+                );
+                tokio::time::sleep(delay).await;
+            }
+        }
+    }
+}
+
+/// The addresses that the daemon may have given to a link, the one that its MAC address follows from first.
+fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -> Vec<IpAddr> {
+    let single = observed
+        .iter()
+        .filter(|net| net.prefix_len() == net.max_prefix_len());
+    let mut addresses: Vec<IpAddr> = single.map(IpNet::addr).collect();
+    // Sandboxes such as gVisor take the addresses off the link.
+    if let Some([0x0a, 0x58, a, b, c, d]) = mac.map(MacAddr::octets)
+        && !addresses.contains(&IpAddr::from([a, b, c, d]))
+    {
+        addresses.push([a, b, c, d].into());
+    }
+
+    // Without a network of the family, as while the bridge is down, any address may be a pod's.
+    addresses.retain(|address| {
+        let mut of_family = networks
+            .iter()
+            .filter(|net| net.addr().is_ipv4() == address.is_ipv4() && !is_link_local(net.addr()))
+            .peekable();
+        of_family.peek().is_none() || of_family.any(|net| net.contains(address))
+    });
+    addresses.sort_by_key(|address| (Some(mac_of(*address)) != mac, address.is_ipv6()));
+    addresses
+}
+
+fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
+}
+
+/// A path to each namespace that a link leads to, by its ID. A mount is preferred to a process, whose ID may be reused.
+fn namespace_paths(rt: &mut Rtnl) -> BTreeMap<i32, PathBuf> {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let mounts = mounts
+        .lines()
+        .filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+            [_, path, "nsfs", ..] => Some(PathBuf::from(path)),
+            _ => None,
+        });
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let processes = processes.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
+
+    let mut paths = BTreeMap::new();
+    for path in mounts.chain(processes.map(|process| process.path().join("ns/net"))) {
+        if let Ok(netns) = NetNs::open_path(&path)
+            && let Ok(Some(id)) = rt.id_of(&netns)
+        {
+            paths.entry(id).or_insert(path);
+        }
+    }
+    paths
+}

@@ -1,0 +1,284 @@
+//! Repairs the links of running containers when the kernel reports a change to them, and the tables of host ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::changes::{Notification, PeerDeletion, PeerMonitor};
+use svcnet_netlink::link::{Change, Link};
+use svcnet_netlink::monitor::{ChangeKind, Event};
+use svcnet_netlink::netns::NetNs;
+use svcnet_netlink::nft::TableMonitor;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::if_any;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::attach::pod_link;
+use super::serve::{Network, Server, lock};
+use crate::ipam::Lease;
+use crate::isolation::IsolatedContainer;
+use crate::link::{self, PodLink};
+use crate::{bandwidth, hostport, link_repair};
+
+/// Long enough for a runtime or chained plugin to finish a change of several steps.
+const SETTLE: Duration = Duration::from_millis(300);
+
+/// The containers whose links may be damaged.
+#[derive(Debug, Default)]
+struct Suspects {
+    all: bool,
+    /// By the suffix of their links' names.
+    hashes: BTreeSet<String>,
+    /// By the ID of their namespace.
+    namespaces: BTreeSet<i32>,
+}
+
+/// Why each repair failed, by the suffix of the link's name. `None` if a request for the container was in progress.
+type Failures = BTreeMap<String, Option<String>>;
+
+/// Collects suspects, and repairs them on a blocking thread.
+pub(super) struct Repairs {
+    server: Arc<Server>,
+    peers: Option<PeerMonitor>,
+    suspects: Suspects,
+    due: Option<Instant>,
+    running: Option<JoinHandle<anyhow::Result<Failures>>>,
+    backoff: Backoff,
+}
+
+impl Repairs {
+    pub(super) fn new(server: Arc<Server>) -> Self {
+        let peers = PeerMonitor::open().inspect_err(|error| {
+            tracing::info!(%error, "cannot watch the namespaces of pods (needs CAP_NET_BROADCAST): checking them once a minute");
+        });
+        Self {
+            server,
+            peers: peers.ok(),
+            suspects: Suspects::default(),
+            due: None,
+            running: None,
+            backoff: Backoff::default(),
+        }
+    }
+
+    /// Whether the kernel reports changes inside pods.
+    pub(super) fn has_notifications(&self) -> bool {
+        self.peers.is_some()
+    }
+
+    pub(super) fn check_all(&mut self) {
+        self.suspects.all = true;
+        self.schedule(SETTLE);
+    }
+
+    /// Takes an event of the host's namespace.
+    pub(super) fn take(&mut self, notification: &Notification) {
+        let (change, link) = match notification {
+            Notification::Event(Event::Lost) => return self.check_all(),
+            Notification::Event(Event::Link(change, link)) => (*change, link),
+            _ => return,
+        };
+        let is_intact = match &link.name {
+            name if link::is_host_name(name) => link.lower_up && link_repair::is_plugged(link),
+            name if bandwidth::is_ifb_name(name) => link.up,
+            _ => return,
+        };
+        if change == ChangeKind::Deleted || !is_intact {
+            self.suspects.hashes.insert(link::hash_in(&link.name).to_string());
+            self.schedule(SETTLE);
+        }
+    }
+
+    fn schedule(&mut self, delay: Duration) {
+        let deadline = Instant::now() + delay;
+        self.due = Some(self.due.map_or(deadline, |due| due.min(deadline)));
+    }
+
+    /// Waits for the next step, and takes it. Cancel safe.
+    pub(super) async fn step(&mut self) {
+        let due = self.due.filter(|_| self.running.is_none());
+        tokio::select! {
+            deletion = if_any(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
+                Ok(PeerDeletion::In(netns)) => {
+                    self.suspects.namespaces.insert(netns);
+                    self.schedule(SETTLE);
+                }
+                Ok(PeerDeletion::Anywhere) => self.check_all(),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot watch the namespaces of pods: checking them once a minute");
+                    self.peers = None;
+                }
+            },
+            () = if_any(due.map(sleep_until)) => {
+                let (server, suspects) = (Arc::clone(&self.server), std::mem::take(&mut self.suspects));
+                self.due = None;
+                self.running = Some(spawn_blocking(move || server.repair_links(&suspects)));
+            }
+            result = if_any(self.running.as_mut()) => {
+                self.running = None;
+                self.retry(result.unwrap_or_else(|error| Err(error.into())));
+            }
+        }
+    }
+
+    fn retry(&mut self, result: anyhow::Result<Failures>) {
+        let reason = match result {
+            Ok(failures) if failures.is_empty() => {
+                self.backoff.reset();
+                return;
+            }
+            Ok(failures) => {
+                self.suspects.hashes.extend(failures.keys().cloned());
+                failures.into_values().flatten().next()
+            }
+            Err(error) => {
+                self.suspects.all = true;
+                Some(format!("{error:#}"))
+            }
+        };
+        let delay = match reason {
+            Some(reason) => self
+                .backoff
+                .failed("cannot repair the link of a container, retrying", &reason),
+            None => SETTLE,
+        };
+        self.schedule(delay.max(SETTLE));
+    }
+}
+
+impl Server {
+    fn repair_links(&self, suspects: &Suspects) -> anyhow::Result<Failures> {
+        let mut failures = Failures::new();
+        // All links are checked when the network becomes known.
+        let Some(network) = self.network() else {
+            return Ok(failures);
+        };
+        let mut rt = Rtnl::open()?;
+        let mut hashes = suspects.hashes.clone();
+        if !suspects.namespaces.is_empty() {
+            let is_suspect = |link: &Link| {
+                link.peer_netns
+                    .is_some_and(|id| suspects.namespaces.contains(&id))
+            };
+            let links = rt.links()?.into_iter().filter(is_suspect);
+            hashes.extend(links.map(|link| link::hash_in(&link.name).to_string()));
+        }
+
+        for attachment in self.attachments() {
+            let hash = link::hash_of(&attachment);
+            if !suspects.all && !hashes.contains(&hash) {
+                continue;
+            }
+            let Some(_lock) = self.container_locks.try_lock(attachment.container()) else {
+                failures.insert(hash, None);
+                continue;
+            };
+            let Some(lease) = self.ipam().get(&attachment).cloned() else {
+                continue;
+            };
+            match self.repair_link(&mut rt, &lease, &network) {
+                Ok(false) => {}
+                Ok(true) => {
+                    tracing::info!(%attachment, address = ?lease.addresses, "repaired the link of a container");
+                    lock(&self.repaired).insert(attachment);
+                }
+                Err(error) => _ = failures.insert(hash, Some(format!("{attachment}: {error:#}"))),
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Returns whether anything was missing.
+    fn repair_link(&self, rt: &mut Rtnl, lease: &Lease, network: &Network) -> anyhow::Result<bool> {
+        let desired = pod_link(lease, network);
+        let netns = NetNs::open_path(&lease.netns).ok();
+        let mut is_repaired = match (rt.link(&desired.host_name)?, &netns) {
+            (Some(host), Some(netns)) => {
+                let is_replugged = link_repair::repair_host_end(rt, &host)?;
+                link_repair::repair_pod_end(rt, &host, netns, &desired)? || is_replugged
+            }
+            (Some(host), None) => link_repair::repair_host_end(rt, &host)?,
+            (None, Some(netns)) if self.is_namespace_of(lease, netns)? && !desired.addresses.is_empty() => {
+                self.recreate(rt, lease, netns, &desired)?;
+                true
+            }
+            (None, _) => return Ok(false),
+        };
+
+        let (attachment, limits) = (&lease.attachment, &lease.runtime.bandwidth);
+        if limits.egress.is_some()
+            && let Some(ifb) = rt.link(&bandwidth::ifb_name(attachment))?.filter(|ifb| !ifb.up)
+        {
+            rt.change_link(ifb.index, &Change::up())?;
+            is_repaired = true;
+        }
+        if !bandwidth::check(rt, attachment, limits, desired.mtu)?.is_empty() {
+            bandwidth::apply(rt, attachment, limits, desired.mtu)?;
+            is_repaired = true;
+        }
+        Ok(is_repaired)
+    }
+
+    /// Whether the lease's path still leads to its container, although no link proves that. A process ID may have been reused, and so
+    /// may a name: then the namespace is newer than the lease.
+    fn is_namespace_of(&self, lease: &Lease, netns: &NetNs) -> anyhow::Result<bool> {
+        if lease.netns.starts_with("/proc") || netns.id()? == NetNs::current()?.id()? {
+            return Ok(false);
+        }
+        let ipam = self.ipam();
+        let is_successor = |other: &Lease| {
+            other.netns == lease.netns
+                && other.attachment.ifname() == lease.attachment.ifname()
+                && other.serial > lease.serial
+        };
+        let created = fs::metadata(&lease.netns).and_then(|file| file.modified());
+        let is_older =
+            created.is_ok_and(|created| ipam.written_at(&lease.attachment).is_some_and(|at| created <= at));
+        Ok(is_older && !ipam.leases().any(is_successor))
+    }
+
+    fn recreate(&self, rt: &mut Rtnl, lease: &Lease, netns: &NetNs, desired: &PodLink) -> anyhow::Result<()> {
+        if Rtnl::open_in(netns)?.link(&desired.ifname)?.is_some() {
+            bail!("the container has another interface named {}", desired.ifname);
+        }
+        // The lease may be from an ADD that was interrupted before its policies were enforced.
+        if let Some(isolation) = &self.isolation {
+            isolation
+                .enforce(IsolatedContainer::from(lease))
+                .map_err(|reason| anyhow!(reason))?;
+        }
+        link::add(rt, netns, desired)?;
+        bandwidth::apply(rt, &lease.attachment, &lease.runtime.bandwidth, desired.mtu)?;
+        Ok(())
+    }
+}
+
+/// Restores the tables of host ports after changes by other programs. Subscribes only once a container has such a port.
+pub(super) async fn keep_host_ports(server: Arc<Server>) {
+    server.ports_mapped.notified().await;
+    let mut monitor = match TableMonitor::open(hostport::TABLE) {
+        Ok(monitor) => monitor,
+        Err(error) => {
+            return tracing::warn!(%error, "cannot watch the tables of host ports: checking them once a minute");
+        }
+    };
+
+    let mut backoff = Backoff::default();
+    loop {
+        let server = Arc::clone(&server);
+        match spawn_blocking(move || server.verify_host_ports(hostport::EmptyTables::Keep)).await {
+            Ok(Ok(())) => {
+                backoff.reset();
+                monitor.changed().await;
+            }
+            Ok(Err(error)) => {
+                sleep(backoff.failed("cannot restore host ports, retrying", &error.to_string())).await
+            }
+            Err(_) => return,
+        }
+    }
+}
