@@ -44,11 +44,16 @@ pub fn apply<'a, S: Socket>(
     };
     rt.run(|mut rt| async move {
         let mut errors = Vec::new();
-        for op in &plan.ops {
+        for (index, op) in plan.ops.iter().enumerate() {
             errors.extend(
-                apply_op(op, (&mut rt, nft, ethtool), &mut links, sysctls)
-                    .await
-                    .err(),
+                apply_op(
+                    (op, plan.ops.get(index + 1)),
+                    (&mut rt, nft, ethtool),
+                    &mut links,
+                    sysctls,
+                )
+                .await
+                .err(),
             );
         }
         errors
@@ -98,7 +103,7 @@ impl Links {
 }
 
 async fn apply_op(
-    op: &Operation,
+    (op, next): (&Operation, Option<&Operation>),
     (rt, nft, ethtool): (&mut Rtnl<Shared>, &mut nft::Socket, &mut Ethtool),
     links: &mut Links,
     sysctls: &Sysctls,
@@ -155,9 +160,11 @@ async fn apply_op(
             }
         }
         Operation::Masquerade(masquerade) => {
-            for ruleset in masquerade::rulesets(masquerade) {
-                nft.ensure(&ruleset).map_err(of_tables)?;
-            }
+            let nodes = match next {
+                Some(Operation::Nodes { added, .. }) => &added[..],
+                _ => &[],
+            };
+            masquerade::replace(nft, masquerade, nodes).map_err(of_tables)?;
         }
         Operation::Nodes { added, removed } => {
             masquerade::change_nodes(nft, added, removed).map_err(of_tables)?;

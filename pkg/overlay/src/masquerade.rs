@@ -170,6 +170,26 @@ pub(crate) fn read_nodes(nft: &mut Socket, masquerade: &Masquerade) -> Result<Ve
     Ok(nodes)
 }
 
+/// Replaces the tables that differ. `nodes` are added in the same transaction, because the guard drops VXLAN packets of all others.
+pub(crate) fn replace(nft: &mut Socket, masquerade: &Masquerade, nodes: &[IpAddr]) -> Result<(), nft::Error> {
+    let mut batch = Batch::new();
+    for ruleset in rulesets(masquerade) {
+        if ruleset.holds(nft, |_| false)? {
+            continue;
+        }
+        batch.remove_table(ruleset.table());
+        ruleset.create(&mut batch);
+        for address in nodes
+            .iter()
+            .filter(|address| table(Family::of(**address)) == *ruleset.table())
+        {
+            let key = Concat::new().ip(*address);
+            batch.add_element(ruleset.table(), NODES, &Element::key(key.as_bytes()));
+        }
+    }
+    nft.commit(batch)
+}
+
 pub(crate) fn change_nodes(nft: &mut Socket, added: &[IpAddr], removed: &[IpAddr]) -> Result<(), nft::Error> {
     let mut batch = Batch::new();
     for address in removed {

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use svcnet_api::types::MacAddr;
 use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::link::{Kind, Link};
-use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
+use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::rt::{Answer, Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::{self, NoUnderlay};
@@ -17,8 +17,6 @@ use crate::plan::{Observed, ObservedLink, UnexpectedRoute};
 use crate::tunnels::Channel;
 use crate::{Config, Kernel, KernelError, Mode, masquerade};
 
-/// `RTPROT_KERNEL`: routes that come and go with an address.
-const PROTOCOL_KERNEL: u8 = 2;
 /// `RTPROT_RA`: routes from router advertisements.
 const PROTOCOL_ADVERTISED: u8 = 9;
 

@@ -4,6 +4,8 @@
 //! which compares everything that the overlay owns.
 
 mod drift;
+mod report;
+mod restart;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +17,10 @@ use serde_json::json;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::VXLAN_NAME;
 use svcnet_api::wireguard::{ANNOTATION, Announcement};
-use svcnet_netlink::monitor::{Group, Monitor};
+use svcnet_netlink::changes::{ChangeMonitor, Topic};
+use svcnet_netlink::monitor::Group;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
-use svcnet_netlink::underlay::vxlan_overhead;
 use svcnet_runtime::{
     Change, Component, Context, Index, NodePart, Reconciler, Scope, SyncError, Trigger, if_any, one_node,
     reconcile,
@@ -28,12 +30,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::desired::{
-    Desired, Entry, Facts, RouteLink, Unreachable, announcement, desired, disagreement, has_vxlan, is_ipv6,
-    lacks_ipv6, own_node, peer, tunnel, vxlan_address, vxlan_mac, vxlan_mtu,
+    Desired, Facts, announcement, desired, has_vxlan, is_ipv6, lacks_ipv6, own_node, vxlan_mtu,
 };
-use crate::disagreement::route_conflict;
 use crate::observe::Links;
-use crate::path_mtu::{Encapsulated, Finding, ProbePath, Probes, Target};
+use crate::path_mtu::{Finding, Probes};
 use crate::plan::{Operation, Plan, plan};
 use crate::status::{Checksums, OverlayStatus};
 use crate::view::{NodeNet, View};
@@ -42,8 +42,13 @@ use crate::{Config, Kernel, apply, masquerade, observe};
 
 /// Other programs change links and routes in bursts.
 const SETTLE: Duration = Duration::from_millis(50);
-/// At one check a second, this leaves the node time to update its Node.
-const UNLISTED_CHECKS: u8 = 10;
+const TOPICS: [Topic; 5] = [
+    Topic::Of(Group::Link),
+    Topic::Of(Group::Address),
+    Topic::Of(Group::Route),
+    Topic::Of(Group::Neighbour),
+    Topic::Rules,
+];
 const NOW: Trigger = Trigger::SyncWithin(Duration::ZERO);
 
 /// The overlay of one node.
@@ -53,7 +58,7 @@ pub struct Overlay {
     shutdown: CancellationToken,
     node_changes: mpsc::Receiver<Change<Node>>,
     service_cidr_changes: mpsc::Receiver<Change<ServiceCIDR>>,
-    monitor: Monitor,
+    monitor: ChangeMonitor,
     monitor_error: Option<std::io::Error>,
     nodes: Index<NodeNet>,
     /// The nodes with `--overlay wireguard`.
@@ -75,6 +80,7 @@ pub struct Overlay {
     checked_generation: Option<u32>,
     /// Checks in a row that found this node's address missing in its Node.
     unlisted_checks: u8,
+    service_cidr_wait: restart::Wait,
 }
 
 /// This node's annotations for flannel and WireGuard, for the task that writes them.
@@ -109,7 +115,7 @@ impl Overlay {
             shutdown: ctx.shutdown.clone(),
             node_changes: nodes,
             service_cidr_changes: ctx.informers.subscribe(Scope::default()),
-            monitor: Monitor::open(&[Group::Link, Group::Address, Group::Route, Group::Neighbour])?,
+            monitor: ChangeMonitor::open(&TOPICS)?,
             monitor_error: None,
             nodes: Index::default(),
             encrypting: Index::default(),
@@ -124,6 +130,7 @@ impl Overlay {
             status: OverlayStatus::default(),
             checked_generation: None,
             unlisted_checks: 0,
+            service_cidr_wait: restart::Wait::new()?,
         })
     }
 
@@ -177,6 +184,7 @@ impl Reconciler for Overlay {
 
     async fn next(&mut self) -> Option<Trigger> {
         tokio::select! {
+            () = self.service_cidr_wait.expired() => Some(Trigger::Nothing),
             change = self.node_changes.recv() => Some(self.take_nodes(change?)),
             needs_sync = if_any(self.mesh.as_deref_mut().map(Mesh::next)) => {
                 Some(if needs_sync { Trigger::Sync } else { Trigger::Nothing })
@@ -205,16 +213,25 @@ impl Reconciler for Overlay {
     }
 
     async fn apply_pending(&mut self) -> Trigger {
-        let plan = std::mem::take(&mut self.pending);
-        let Some(Current { facts, .. }) = &self.current else {
-            return Trigger::Nothing;
+        let needs_sync = match &mut self.mesh {
+            Some(mesh) => mesh.tick_if_due(&mut self.kernel.rt).await,
+            None => false,
         };
-        let errors = self.apply(&plan, facts.underlay.link).await;
-        if errors.is_empty() { Trigger::Nothing } else { NOW }
+        let plan = std::mem::take(&mut self.pending);
+        if let Some(Current { facts, .. }) = &self.current
+            && !self.apply(&plan, facts.underlay.link).await.is_empty()
+        {
+            return NOW;
+        }
+        if needs_sync {
+            Trigger::Sync
+        } else {
+            Trigger::Nothing
+        }
     }
 
     fn is_listed(&self) -> bool {
-        self.nodes.is_synced()
+        self.nodes.is_synced() && (self.view.service_cidrs.is_synced() || self.service_cidr_wait.is_over())
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
@@ -234,20 +251,12 @@ impl Reconciler for Overlay {
         self.probes.is_stale |= previous != Some(&facts.foreign);
         let own = self.view.own().map_or(&[][..], |own| &own.pod_cidrs);
         let is_ipv6_only = !own.is_empty() && own.iter().all(is_ipv6);
-        if let Some(wanted) = self.config.mtu.filter(|_| self.current.is_none())
-            && has_vxlan(&self.config, &self.view)
-            && wanted > vxlan_mtu(&self.config, &facts)
-        {
-            let (link, mtu) = (&facts.underlay.name, vxlan_mtu(&self.config, &facts));
-            tracing::warn!(
-                link,
-                mtu,
-                "--mtu {wanted} plus the VXLAN header exceeds the MTU of the nodes' link: pods get a smaller \
-                    MTU"
-            );
-        }
         if let Some(why) = lacks_ipv6(&self.config, &facts).filter(|_| is_ipv6_only) {
             return Err(SyncError::Failed(why.to_string()));
+        }
+        if self.current.is_none() {
+            self.warn_of_large_mtu(&facts);
+            self.adopt_path_mtus(&facts).await?;
         }
         self.sync_wireguard(&facts).await?;
         let desired = desired(&self.config, &self.view, &facts);
@@ -272,6 +281,7 @@ impl Reconciler for Overlay {
             desired,
             links,
         });
+        self.restore_implicit(links).await?;
         match errors.as_slice() {
             [] => {
                 self.announce();
@@ -283,18 +293,34 @@ impl Reconciler for Overlay {
     }
 
     fn check(&mut self) -> Trigger {
-        let needs_sync = self.mesh.as_deref_mut().is_some_and(Mesh::tick);
+        if let Some(mesh) = &mut self.mesh {
+            mesh.request_tick();
+        }
         self.report();
         self.check_sender();
-        match (self.holds_tables(), needs_sync) {
-            (false, _) => NOW,
-            (true, true) => Trigger::Sync,
-            (true, false) => Trigger::Nothing,
+        if self.holds_tables() {
+            Trigger::Nothing
+        } else {
+            NOW
         }
     }
 }
 
 impl Overlay {
+    fn warn_of_large_mtu(&self, facts: &Facts) {
+        let (link, mtu) = (&facts.underlay.name, vxlan_mtu(&self.config, facts));
+        if let Some(wanted) = self.config.mtu.filter(|wanted| *wanted > mtu)
+            && has_vxlan(&self.config, &self.view)
+        {
+            tracing::warn!(
+                link,
+                mtu,
+                "--mtu {wanted} plus the VXLAN header exceeds the MTU of the nodes' link: pods get a smaller \
+                    MTU"
+            );
+        }
+    }
+
     async fn sync_wireguard(&mut self, facts: &Facts) -> Result<(), SyncError> {
         let Some(mesh) = self.mesh.as_mut().filter(|_| own_node(&self.view).is_ok()) else {
             return Ok(());
@@ -311,6 +337,7 @@ impl Overlay {
     }
 
     fn take_nodes(&mut self, change: Change<Node>) -> Trigger {
+        self.service_cidr_wait.start();
         if let Some(own) = one_node(&change, &self.view.own_name) {
             let annotations = own.map(|own| own.metadata.annotations.clone().unwrap_or_default());
             replace(&self.announced.observed, annotations);
@@ -414,155 +441,6 @@ impl Overlay {
             );
         }
         errors
-    }
-
-    /// Warns if this node keeps sending from an address that its Node does not list, as it briefly does after a change of address.
-    fn check_sender(&mut self) {
-        let Some(Current { facts, desired, .. }) = &self.current else {
-            return;
-        };
-        let is_guarded = desired.link.is_none() || desired.masquerade.guard.is_some();
-        self.unlisted_checks = if is_guarded {
-            0
-        } else {
-            self.unlisted_checks.saturating_add(1)
-        };
-        if self.unlisted_checks == UNLISTED_CHECKS {
-            tracing::warn!(
-                address = %facts.underlay.address,
-                "other nodes may drop this node's VXLAN packets: its Node object does not list the address that it sends from \
-                 (--node-ip)"
-            );
-        }
-    }
-
-    /// Updates `/status` and the targets of the probes, at most once a second.
-    fn report(&mut self) {
-        let Some(Current { facts, .. }) = &self.current else {
-            return;
-        };
-        let mut status = OverlayStatus {
-            mode: self.config.mode.to_string(),
-            link: facts.underlay.name.clone(),
-            address: Some(facts.underlay.address),
-            mtu: facts.underlay.mtu,
-            checksums: self.probes.checksums,
-            limited: self.view.path_mtus().clone(),
-            lacks_ipv6: self.lacks_ipv6(facts),
-            lacks_wireguard: self.lacks_wireguard(),
-            wireguard: self.mesh.as_deref().and_then(Mesh::status),
-            ..self.status.clone()
-        };
-        if let Some(reason) = status
-            .lacks_ipv6
-            .as_ref()
-            .filter(|_| self.status.lacks_ipv6.is_none())
-        {
-            tracing::warn!(reason, "the pod network is IPv4 only");
-        }
-        if let (None, Some(reason)) = (&self.status.lacks_wireguard, &status.lacks_wireguard) {
-            tracing::warn!(reason, "this node does not encrypt");
-        }
-        if std::mem::take(&mut self.probes.is_stale) {
-            self.report_peers(facts, &mut status);
-        }
-        if let Some(now) = &status.wireguard {
-            Mesh::log_changes(self.status.wireguard.as_ref(), now);
-        }
-        if status != self.status {
-            self.component.tell(&status);
-            self.status = status;
-        }
-    }
-
-    /// Why pods have no IPv6 although this node has a network for it.
-    fn lacks_ipv6(&self, facts: &Facts) -> Option<String> {
-        self.view.own()?.pod_cidrs.iter().find(|cidr| is_ipv6(cidr))?;
-        Some(lacks_ipv6(&self.config, facts)?.to_string())
-    }
-
-    fn lacks_wireguard(&self) -> Option<String> {
-        let mut others = self.encrypting.iter().map(|(key, ())| &key.name);
-        let other = others.find(|name| self.mesh.is_none() && **name != self.view.own_name)?;
-        Some(format!(
-            "{other} uses WireGuard, and this node does not: start it with --overlay wireguard, which also works behind a router"
-        ))
-    }
-
-    fn report_peers(&self, facts: &Facts, status: &mut OverlayStatus) {
-        let previous = std::mem::take(&mut status.unreachable);
-        let mut targets = BTreeMap::new();
-        for (name, node) in self.view.peers() {
-            let peer = peer(&self.config, &self.view, facts, name, node);
-            if let Some(reason) = peer.unreachable {
-                let text = reason.to_string();
-                // Every new node briefly has no address or pod CIDR.
-                let is_lasting = matches!(reason, Unreachable::NotOnLink(_) | Unreachable::Outside(..));
-                if is_lasting && previous.get(name) != Some(&text) {
-                    tracing::warn!(node = name, reason = text, "pods of a node are not reachable");
-                }
-                status.unreachable.insert(name.to_string(), text);
-            } else if let Some(text) = route_conflict(&facts.foreign, node) {
-                if previous.get(name) != Some(&text) {
-                    tracing::warn!(
-                        node = name,
-                        reason = text,
-                        "some pods of a node are not reachable"
-                    );
-                }
-                status.unreachable.insert(name.to_string(), text);
-            }
-            if let Some(target) = self.target(facts, name, node, &peer.entries) {
-                targets.insert(name.to_string(), target);
-            }
-        }
-        let is_direct = |target: &&Target| matches!(target.path, ProbePath::Direct { .. });
-        status.direct = targets.values().filter(is_direct).count();
-        status.encapsulated = targets.len() - status.direct;
-        let previous = std::mem::replace(&mut status.disagreement, disagreement(&self.config, &self.view));
-        if let (None, Some(reason)) = (previous, &status.disagreement) {
-            tracing::warn!(reason, "this node's address ranges do not match the cluster's");
-        }
-        #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
-        metrics::gauge!("svcnet_overlay_peers").set(self.view.peers().count() as f64);
-        self.probes.set_targets(targets);
-    }
-
-    /// How to probe the path to a peer: the same way as packets for its pods.
-    fn target(&self, facts: &Facts, name: &str, node: &NodeNet, entries: &[Entry]) -> Option<Target> {
-        let (own_address, mut neighbour) = (facts.underlay.address, None);
-        for entry in entries {
-            match entry {
-                Entry::Route {
-                    over: RouteLink::Underlay,
-                    gateway: Some(to),
-                    ..
-                } => {
-                    return Some(Target {
-                        path: ProbePath::Direct {
-                            from: own_address,
-                            to: *to,
-                        },
-                        size: facts.underlay.mtu,
-                    });
-                }
-                Entry::Neighbour { address, .. } => neighbour = neighbour.or(Some(*address)),
-                _ => {}
-            }
-        }
-        let to = neighbour?;
-        let (mac, peer) = tunnel(&self.config, &self.view, facts, name, node).ok()?;
-        let mut own = self.view.own()?.pod_cidrs.iter().map(|cidr| vxlan_address(*cidr));
-        Some(Target {
-            path: ProbePath::Encapsulated(Encapsulated {
-                nodes: (own_address, peer),
-                port: self.config.port,
-                vni: self.config.vni,
-                macs: (vxlan_mac(&self.view.own_name), mac),
-                ends: (own.find(|from| from.is_ipv4() == to.is_ipv4())?, to),
-            }),
-            size: vxlan_mtu(&self.config, facts) + vxlan_overhead(peer),
-        })
     }
 }
 

@@ -2,17 +2,46 @@
 
 use svcnet_api::types::MacAddr;
 use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_netlink::changes::Notification;
 use svcnet_netlink::monitor::{ChangeKind, Event};
-use svcnet_netlink::route::PROTOCOL_SVCNET;
+use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET};
+use svcnet_netlink::rt;
 
 use super::{Current, Overlay};
 use crate::desired::{Entry, Key};
-use crate::observe::{is_foreign, on_link_net};
+use crate::observe::{Links, is_foreign, on_link_net};
+use crate::wireguard::ROUTING_TABLE;
 use crate::{Mode, observe};
 
 impl Overlay {
-    /// Whether an event contradicts or may change the desired state.
-    pub(super) fn concerns(&self, event: &Event) -> bool {
+    /// Whether a notification contradicts or may change the desired state.
+    pub(super) fn concerns(&self, notification: &Notification) -> bool {
+        match notification {
+            Notification::Event(event) => self.concerns_event(event),
+            Notification::Route(ChangeKind::Deleted, route) => {
+                let mut own = self.current.iter().flat_map(|current| own_links(current.links));
+                route.table == ROUTING_TABLE
+                    || route.protocol == PROTOCOL_KERNEL && own.any(|link| link == route.link)
+            }
+            Notification::Rule(ChangeKind::Deleted, table) => *table == ROUTING_TABLE,
+            _ => false,
+        }
+    }
+
+    /// Restores the routes that the kernel has created for the addresses of the overlay's links.
+    pub(super) async fn restore_implicit(&mut self, links: Links) -> Result<(), rt::Error> {
+        let rt = &mut self.kernel.rt;
+        for index in own_links(links) {
+            if let Some(link) = rt.link_at(index).await?
+                && rt.restore_implicit(&link, |_| true).await? > 0
+            {
+                tracing::info!(link = link.name, "restored routes of a link");
+            }
+        }
+        Ok(())
+    }
+
+    fn concerns_event(&self, event: &Event) -> bool {
         let Some(Current {
             facts,
             desired,
@@ -80,4 +109,8 @@ impl Overlay {
         self.checked_generation = generation.filter(|_| holds);
         holds
     }
+}
+
+fn own_links(links: Links) -> impl Iterator<Item = u32> {
+    links.wireguard.into_iter().chain([links.vxlan]).flatten()
 }

@@ -17,7 +17,7 @@ use crate::desired::vxlan_address;
 /// Keeps the mapping of a router open while the agent is stopped; `wg(8)` recommends this interval.
 const KEEPALIVE_SECONDS: u16 = 25;
 /// Bytes that the relayed channel adds inside the direct one: IPv4 20, UDP 8, WireGuard 32.
-const RELAY_OVERHEAD: u32 = 60;
+pub(super) const RELAY_OVERHEAD: u32 = 60;
 
 pub(super) type States = BTreeMap<String, PeerState>;
 
@@ -87,6 +87,30 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
     desired.tunnels.needs_vxlan = !desired.tunnels.unencrypted.is_empty()
         || peers.any(|member| member.is_alive && sends_unencrypted(cluster, member));
     desired
+}
+
+/// The addresses of peers that a machine on this host's link may have too.
+pub(super) fn ambiguous_addresses(cluster: &Cluster, states: &States) -> BTreeSet<IpAddr> {
+    let mut found = BTreeSet::new();
+    for (name, member) in cluster
+        .peers
+        .iter()
+        .filter(|(_, member)| member.announced.is_some())
+    {
+        let Some(state) = states.get(name) else { continue };
+        let peer = Peer {
+            cluster,
+            name,
+            member,
+            state,
+        };
+        found.extend(
+            cluster
+                .unique_addresses(member)
+                .filter(|address| peer.is_ambiguous(*address)),
+        );
+    }
+    found
 }
 
 /// Whether a peer with WireGuard still sends to this node without it.
@@ -216,8 +240,13 @@ impl Peer<'_> {
         Some(Carrier::Through(channel))
     }
 
-    /// Whether an address of the peer belongs to another machine on this host's link, as when two homes use the same network.
+    /// Whether an address of the peer belongs to another machine on this host's link, or may do so.
     fn is_shadowed(&self, address: IpAddr) -> bool {
+        self.is_ambiguous(address) && !self.cluster.absent_here.contains(&address)
+    }
+
+    /// Whether an address of the peer is in this host's network although the peer is not, as when two homes use the same one.
+    fn is_ambiguous(&self, address: IpAddr) -> bool {
         let direct = &self.state.direct;
         let answers_there =
             direct.health() == Health::Answers && direct.endpoint.is_some_and(|end| end.ip() == address);

@@ -17,16 +17,20 @@ use svcnet_api::wellknown::VXLAN_NAME;
 use svcnet_api::wireguard::{ANNOTATION, ANNOTATION_REPLACE_KEY, Announcement, PublicKey};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::{self, Batch, Family, Ruleset};
-use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
+use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Device;
 use svcnet_runtime::{Change, Context, Index, Scope, resolve};
-use svcnet_wireguard::{Devices, Handle};
+use svcnet_wireguard::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::desired::{Desired, States, desired, may_leave, observations};
+use super::control::Control;
+use super::desired::{
+    Desired, RELAY_OVERHEAD, States, ambiguous_addresses, desired, may_leave, observations,
+};
 use super::keys::Keys;
+use super::local_hosts::LocalHosts;
 use super::peer_state::{Carrier, PeerState};
 use super::prober::Prober;
 use super::view::{Cluster, Host, Member};
@@ -62,13 +66,16 @@ pub(crate) struct Mesh {
     vpn_access: VpnAccess,
     states: States,
     keys: Keys,
-    devices: Devices,
+    /// In the order of [`Channel::ALL`].
+    devices: [Control; 3],
+    local_hosts: LocalHosts,
     handles: BTreeMap<Channel, Handle>,
     /// The result of the last sync.
     current: Option<Current>,
     prober: Prober,
     path_mtu: Probes,
     ticks: u64,
+    tick: Tick,
     api: Option<(watch::Receiver<Vec<IpAddr>>, AbortOnDropHandle<()>)>,
     /// The wall clock that this node has announced, and when it read it.
     clock: (Timestamp, Instant),
@@ -95,6 +102,15 @@ impl FormerWay {
             Self::UnusedSince(_) | Self::Gone => Self::Gone,
         }
     }
+}
+
+/// A tick waits for the devices, which neither the overlay's check nor the cancellable [`Mesh::next`] may do. So the check requests
+/// it, `next` returns for it, and it runs with the changes that are applied after each event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tick {
+    Requested,
+    Due,
+    Done,
 }
 
 struct Current {
@@ -125,12 +141,14 @@ impl Mesh {
             vpn_access: VpnAccess::default(),
             states: States::new(),
             keys: Keys::new(&ctx.data_dir),
-            devices: Devices::new(&ctx.run_dir),
+            devices: Channel::ALL.map(|channel| Control::new(&ctx.run_dir, channel.link())),
+            local_hosts: LocalHosts::default(),
             handles: BTreeMap::new(),
             current: None,
             prober: Prober::open().context("open a socket to probe WireGuard's paths (needs CAP_NET_RAW)")?,
             path_mtu: Probes::default(),
             ticks: 0,
+            tick: Tick::Done,
             api: None,
             clock: (Timestamp::now(), Instant::now()),
             former_way: FormerWay::Gone.next(is_leaving || rt.link(VXLAN_NAME)?.is_some()),
@@ -159,10 +177,15 @@ impl Mesh {
         overlay: OverlayState<'_>,
         kernel: &mut Kernel<Shared>,
     ) -> anyhow::Result<Option<Tunnels>> {
-        let cluster = self.cluster(overlay, &mut kernel.rt).await?;
+        let mut cluster = self.cluster(overlay, &mut kernel.rt).await?;
         let is_replaced = self.replace_key_if_due(&cluster).await?;
-        self.observe_devices();
-        let renewed = self.update_states(&cluster);
+        self.observe_devices().await;
+        let renewed = self.update_states(&cluster).await;
+        let (link, ambiguous) = (
+            overlay.facts.underlay.link,
+            ambiguous_addresses(&cluster, &self.states),
+        );
+        cluster.absent_here = self.local_hosts.follow(&mut kernel.rt, link, ambiguous).await?;
         let mut desired = desired(&cluster, &self.states);
         let is_needed = if cluster.host.is_leaving {
             !may_leave(&cluster, &desired)
@@ -285,18 +308,14 @@ impl Mesh {
         let mut peers: BTreeMap<String, Member> = members.collect();
         let own = peers.remove(&self.name).unwrap_or_default();
         self.states.retain(|name, _| peers.contains_key(name));
-        let routed: BTreeMap<IpNet, u32> = ours.iter().map(|route| (route.destination, route.link)).collect();
+        let routed: BTreeMap<IpNet, &Route> = ours.iter().map(|route| (route.destination, route)).collect();
         for (name, member) in &peers {
             self.states.entry(name.clone()).or_insert_with(|| {
-                let link = member
-                    .pod_cidrs
-                    .first()
-                    .and_then(|pods| links.get(routed.get(&pods.net())?));
-                let carrier = link.map(|link| {
-                    let channel = Channel::ALL.into_iter().find(|channel| channel.link() == link);
-                    channel.map_or(Carrier::Unencrypted, Carrier::Through)
-                });
-                PeerState::new(Prober::new_id(), carrier)
+                let route = member.pod_cidrs.first().and_then(|pods| routed.get(&pods.net()));
+                initial_state(
+                    route.and_then(|route| Some((*route, links.get(&route.link)?))),
+                    host.mtu,
+                )
             });
         }
         let mut cluster = Cluster::new(host, own, peers);
@@ -322,7 +341,7 @@ impl Mesh {
     }
 
     /// Takes what the peers announce, and returns those with a new key.
-    fn update_states(&mut self, cluster: &Cluster) -> Vec<String> {
+    async fn update_states(&mut self, cluster: &Cluster) -> Vec<String> {
         let (mut renewed, mut attempts) = (Vec::new(), Vec::new());
         for (name, member) in &cluster.peers {
             let Some(state) = self.states.get_mut(name) else {
@@ -347,7 +366,7 @@ impl Mesh {
                     .map(|(key, attempt)| (Channel::Direct, key, attempt)),
             );
         }
-        self.make_attempts(&attempts);
+        self.make_attempts(&attempts).await;
         renewed
     }
 
@@ -364,20 +383,18 @@ impl Mesh {
                 continue;
             };
             let port = channel.port(cluster.host.settings.port);
-            let handle = self
-                .devices
-                .ensure(rt, channel.link(), port, cluster.host.mtu)
-                .await?;
+            let control = &mut self.devices[channel as usize];
+            let handle = control.ensure(rt, port, cluster.host.mtu).await?;
             if self.handles.insert(channel, handle) != Some(handle) {
                 tracing::info!(link = handle.name, port, implementation = ?handle.implementation, "WireGuard is up");
             }
             apply::addresses(rt, handle.index, &device.addresses).await?;
-            let observed = self.devices.read(handle)?;
+            let observed = control.read(handle).await?;
             let key = self.keys.of(channel)?;
             let mut changes =
                 Vec::from_iter((observed.public_key != Some(key.public().0)).then(|| key.change()));
             changes.extend(plan::plan(device, &observed));
-            self.devices.change(handle, &changes)?;
+            control.change(handle, changes).await?;
         }
         let pods = cluster.own.pod_cidrs.iter().map(|cidr| cidr.net());
         let sources: Vec<IpNet> = pods.chain(desired.tunnels.clients.iter().copied()).collect();
@@ -463,6 +480,26 @@ impl Mesh {
         }
         was_set
     }
+}
+
+/// The state of a peer. It continues with the route that an earlier agent has set, with the name of its link, until probes have a
+/// result. `mtu` is that of the devices.
+fn initial_state(route: Option<(&Route, &String)>, mtu: u32) -> PeerState {
+    let Some((route, link)) = route else {
+        return PeerState::new(Prober::new_id(), None);
+    };
+    let Some(channel) = Channel::ALL.into_iter().find(|channel| channel.link() == link) else {
+        return PeerState::new(Prober::new_id(), Some(Carrier::Unencrypted));
+    };
+
+    let mut state = PeerState::new(Prober::new_id(), Some(Carrier::Through(channel)));
+    let overhead = if channel == Channel::Relayed {
+        RELAY_OVERHEAD
+    } else {
+        0
+    };
+    state.channel_mut(channel).path_mtu = route.mtu.filter(|limit| *limit < mtu.saturating_sub(overhead));
+    state
 }
 
 /// Keeps the addresses of the API's hosts up to date. They stay while a name does not resolve.

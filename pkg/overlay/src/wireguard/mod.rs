@@ -21,9 +21,11 @@
 
 mod addresses;
 mod apply;
+mod control;
 mod desired;
 mod endpoints;
 mod keys;
+mod local_hosts;
 mod mesh;
 mod peer_state;
 mod plan;

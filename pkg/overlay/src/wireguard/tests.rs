@@ -11,7 +11,9 @@ use svcnet_api::wireguard::{Announcement, PublicKey, Relay, VpnClient};
 use svcnet_netlink::wireguard::{Change, Device, Peer};
 
 use super::addresses::AddressKind;
-use super::desired::{DesiredDevice, DesiredPeer, Endpoint, States, desired, may_leave, observations};
+use super::desired::{
+    DesiredDevice, DesiredPeer, Endpoint, States, ambiguous_addresses, desired, may_leave, observations,
+};
 use super::endpoints::{candidates, own_port};
 use super::peer_state::{Carrier, ChannelState, PeerState};
 use super::plan::plan;
@@ -167,6 +169,23 @@ fn an_address_of_two_nodes_leads_to_neither() {
     let desired = desired(&cluster, &states(&cluster, &[]));
     assert_eq!(texts(desired.pod_routes.keys()), "192.168.1.12/32");
     assert_eq!(desired.devices[&Channel::Direct].peers.len(), 3);
+}
+
+#[test]
+fn pods_reach_a_node_of_another_site_unless_a_local_machine_has_its_address() {
+    let mut members = members();
+    let address: IpAddr = parse("192.168.1.14");
+    let shop = members.get_mut("n4").unwrap();
+    (shop.internal_ips, shop.addresses) = (vec![address], vec![address]);
+    let mut cluster = cluster("n2", &members);
+    let mut states = states(&cluster, &[]);
+    states.get_mut("n4").unwrap().direct.endpoint = Some(parse("198.51.100.2:51820"));
+
+    let is_tunnelled = |cluster: &Cluster| desired(cluster, &states).pod_routes.contains_key(&address.into());
+    assert_eq!(texts(ambiguous_addresses(&cluster, &states)), "192.168.1.14");
+    assert!(!is_tunnelled(&cluster));
+    cluster.absent_here.insert(address);
+    assert!(is_tunnelled(&cluster));
 }
 
 #[test]

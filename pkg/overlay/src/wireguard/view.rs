@@ -112,6 +112,8 @@ pub(super) struct Cluster {
     pub(super) host: Host,
     pub(super) own: Member,
     pub(super) peers: BTreeMap<String, Member>,
+    /// Addresses of peers at other sites that are in this host's network, but that no machine here has.
+    pub(super) absent_here: BTreeSet<IpAddr>,
     /// The oldest node with each key.
     key_holders: HashMap<PublicKey, String>,
     /// The addresses that several nodes have.
@@ -142,6 +144,7 @@ impl Cluster {
             host,
             own,
             peers,
+            absent_here: BTreeSet::new(),
             key_holders,
             shared,
         }

@@ -1,9 +1,13 @@
 //! Nodes behind routers that admit nothing from outside.
 
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
 use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Stream, assert_transfer};
-use crate::{assert_matrix, path, reaches, replace_key, shell, start_pods, status, status_says};
+use crate::{assert_matrix, path, reaches, replace_key, restart, shell, start_pods, status, status_says};
 
 /// Leaves the server only the ports of the API and of WireGuard.
 const FIREWALL: &str = "nft -f - <<EOF
@@ -72,6 +76,36 @@ fn assert_kubelet_answers(lab: &Lab, node: &str) {
     );
 }
 
+/// Both sites use 192.168.1.0/24. Only the shop's node has .14, until a machine at home gets it too.
+fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
+    let listen = |node| {
+        let netns = NetNs::open(&lab.namespace(node)).unwrap();
+        netns.run(|| TcpListener::bind("0.0.0.0:9100")).unwrap().unwrap()
+    };
+    let _in_shop = listen("n4");
+    let (pod, to) = (
+        NetNs::open(&lab.namespace("web2")).unwrap(),
+        "192.168.1.14:9100".parse().unwrap(),
+    );
+    let connects = || {
+        pod.run(|| TcpStream::connect_timeout(&to, Duration::from_secs(1)))
+            .unwrap()
+            .is_ok()
+    };
+    until("a pod at home reaches the host in the shop", || {
+        connects().then_some(())
+    });
+
+    // A restart probes the address at once.
+    shell(lab, "n3", "ip address add 192.168.1.14/32 dev lo");
+    restart(lab, "n2", &[]);
+    until("the machine at home takes precedence", || {
+        let routes = shell(lab, "n2", "ip route show table 11551820");
+        (!routes.contains("192.168.1.14")).then_some(())
+    });
+    shell(lab, "n3", "ip address delete 192.168.1.14/32 dev lo");
+}
+
 #[test]
 fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     let lab = Lab::up(&["--site", "home=2", "--site", "shop=1"]);
@@ -82,6 +116,7 @@ fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     assert_matrix(&lab, &pods);
     assert_kubelet_answers(&lab, "n4");
     assert_transfer(&lab, "n1", "n4", "192.168.1.14");
+    assert_pods_reach_the_other_sites_host(&lab);
     let endpoint = |from: &str, to: &str, prefix: &str| {
         until(&format!("{from} sends to {to} at {prefix}"), || {
             let peer = path(&lab, from, to, "direct");

@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use svcnet_api::wireguard::PublicKey;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Peer;
 use svcnet_runtime::if_any;
 
-use super::{Current, FormerWay, Mesh};
+use super::{Current, FormerWay, Mesh, Tick};
 use crate::desired::vxlan_address;
 use crate::path_mtu::{Finding, ProbePath, Target};
 use crate::wireguard::addresses::AddressKind;
@@ -29,6 +31,10 @@ const KEY_RETRY_SECONDS: u64 = 10;
 impl Mesh {
     /// Waits for a reply to a probe or for other news, and returns whether that needs a sync.
     pub(crate) async fn next(&mut self) -> bool {
+        if self.tick == Tick::Requested {
+            self.tick = Tick::Due;
+            return false;
+        }
         let api = self.api.as_mut().map(|(addresses, _)| addresses.changed());
         tokio::select! {
             reply = self.prober.receive() => reply.is_ok_and(|reply| self.take_reply(&reply)),
@@ -72,8 +78,16 @@ impl Mesh {
         has_changed
     }
 
-    /// Call once a second. Returns whether a sync is due.
-    pub(crate) fn tick(&mut self) -> bool {
+    /// Call once a second.
+    pub(crate) fn request_tick(&mut self) {
+        self.tick = Tick::Requested;
+    }
+
+    /// Reads and probes the channels if that was requested. Returns whether a sync is due.
+    pub(crate) async fn tick_if_due(&mut self, rt: &mut Rtnl<Shared>) -> bool {
+        if std::mem::replace(&mut self.tick, Tick::Done) == Tick::Done {
+            return false;
+        }
         self.ticks += 1;
         let summary = |state: &PeerState| {
             (
@@ -88,18 +102,19 @@ impl Mesh {
             state.relayed.expire_probe();
             state.keyless_seconds = state.key.map_or(state.keyless_seconds.saturating_add(1), |_| 0);
         }
-        self.observe_devices();
+        self.observe_devices().await;
         let has_changed = !self.states.values().map(summary).eq(before);
-        self.probe_due();
+        self.probe_due().await;
+        let has_changed = self.local_hosts.tick(rt).await || has_changed;
         let is_grace_over = self.former_way.next(self.former_way == FormerWay::Needed) != self.former_way;
         let retries_key = self.ticks.is_multiple_of(KEY_RETRY_SECONDS) && self.is_key_due();
         self.follow_clock() || has_changed || is_grace_over || retries_key
     }
 
     /// Reads endpoints and handshakes. The next sync repairs a device that cannot be read.
-    pub(super) fn observe_devices(&mut self) {
+    pub(super) async fn observe_devices(&mut self) {
         for (channel, handle) in &self.handles {
-            let Ok(device) = self.devices.read(*handle) else {
+            let Ok(device) = self.devices[*channel as usize].read(*handle).await else {
                 continue;
             };
             if let (Channel::Vpn, Some(current)) = (channel, &mut self.current) {
@@ -119,7 +134,7 @@ impl Mesh {
         }
     }
 
-    fn probe_due(&mut self) {
+    async fn probe_due(&mut self) {
         let Some(Current { cluster, .. }) = &self.current else {
             return;
         };
@@ -144,7 +159,7 @@ impl Mesh {
                 probes.push((id, channel, ends));
             }
         }
-        self.make_attempts(&attempts);
+        self.make_attempts(&attempts).await;
         for (id, channel, ends) in probes {
             self.prober.send(id, channel, ends);
         }
@@ -168,7 +183,7 @@ impl Mesh {
         }
     }
 
-    pub(super) fn make_attempts(&mut self, attempts: &[(Channel, PublicKey, Attempt)]) {
+    pub(super) async fn make_attempts(&mut self, attempts: &[(Channel, PublicKey, Attempt)]) {
         let Some(Current { desired, .. }) = &self.current else {
             return;
         };
@@ -182,7 +197,7 @@ impl Mesh {
                 ))
             });
             let changes: Vec<_> = changes.flatten().collect();
-            if let Err(error) = self.devices.change(*handle, &changes) {
+            if let Err(error) = self.devices[*channel as usize].change(*handle, changes).await {
                 tracing::debug!(error = format!("{error:#}"), "cannot try another endpoint");
             }
         }

@@ -39,8 +39,10 @@ impl Mesh {
         // A handshake that this node starts now is ignored, and keeps it from starting one later, when it could cross that of a
         // peer. On the relayed channel it must leave before the direct one holds its packets.
         if let Some(relayed) = self.handles.get(&Channel::Relayed) {
-            self.devices
-                .change(*relayed, &[self.keys.of(Channel::Relayed)?.change()])?;
+            let changes = vec![self.keys.of(Channel::Relayed)?.change()];
+            self.devices[Channel::Relayed as usize]
+                .change(*relayed, changes)
+                .await?;
             self.probe_now(|_| true);
             sleep(HANDSHAKE_PAUSE).await;
         }

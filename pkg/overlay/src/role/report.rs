@@ -1,0 +1,170 @@
+//! Reports the overlay's state, and chooses the paths to probe.
+
+use std::collections::BTreeMap;
+
+use svcnet_netlink::underlay::vxlan_overhead;
+
+use super::{Current, Overlay};
+use crate::desired::{
+    Entry, Facts, RouteLink, Unreachable, disagreement, is_ipv6, lacks_ipv6, peer, tunnel, vxlan_address,
+    vxlan_mac, vxlan_mtu,
+};
+use crate::disagreement::route_conflict;
+use crate::path_mtu::{Encapsulated, ProbePath, Target};
+use crate::status::OverlayStatus;
+use crate::view::NodeNet;
+use crate::wireguard::Mesh;
+
+/// At one check a second, this leaves the node time to update its Node.
+const UNLISTED_CHECKS: u8 = 10;
+
+impl Overlay {
+    /// Warns if this node keeps sending from an address that its Node does not list, as it briefly does after a change of address.
+    pub(super) fn check_sender(&mut self) {
+        let Some(Current { facts, desired, .. }) = &self.current else {
+            return;
+        };
+        let is_guarded = desired.link.is_none() || desired.masquerade.guard.is_some();
+        self.unlisted_checks = if is_guarded {
+            0
+        } else {
+            self.unlisted_checks.saturating_add(1)
+        };
+        if self.unlisted_checks == UNLISTED_CHECKS {
+            tracing::warn!(
+                address = %facts.underlay.address,
+                "other nodes may drop this node's VXLAN packets: its Node object does not list the address that it sends from \
+                 (--node-ip)"
+            );
+        }
+    }
+
+    /// Updates `/status` and the targets of the probes, at most once a second.
+    pub(super) fn report(&mut self) {
+        let Some(Current { facts, .. }) = &self.current else {
+            return;
+        };
+        let mut status = OverlayStatus {
+            mode: self.config.mode.to_string(),
+            link: facts.underlay.name.clone(),
+            address: Some(facts.underlay.address),
+            mtu: facts.underlay.mtu,
+            checksums: self.probes.checksums,
+            limited: self.view.path_mtus().clone(),
+            lacks_ipv6: self.lacks_ipv6(facts),
+            lacks_wireguard: self.lacks_wireguard(),
+            wireguard: self.mesh.as_deref().and_then(Mesh::status),
+            ..self.status.clone()
+        };
+        if let Some(reason) = status
+            .lacks_ipv6
+            .as_ref()
+            .filter(|_| self.status.lacks_ipv6.is_none())
+        {
+            tracing::warn!(reason, "the pod network is IPv4 only");
+        }
+        if let (None, Some(reason)) = (&self.status.lacks_wireguard, &status.lacks_wireguard) {
+            tracing::warn!(reason, "this node does not encrypt");
+        }
+        if std::mem::take(&mut self.probes.is_stale) {
+            self.report_peers(facts, &mut status);
+        }
+        if let Some(now) = &status.wireguard {
+            Mesh::log_changes(self.status.wireguard.as_ref(), now);
+        }
+        if status != self.status {
+            self.component.tell(&status);
+            self.status = status;
+        }
+    }
+
+    /// Why pods have no IPv6 although this node has a network for it.
+    fn lacks_ipv6(&self, facts: &Facts) -> Option<String> {
+        self.view.own()?.pod_cidrs.iter().find(|cidr| is_ipv6(cidr))?;
+        Some(lacks_ipv6(&self.config, facts)?.to_string())
+    }
+
+    fn lacks_wireguard(&self) -> Option<String> {
+        let mut others = self.encrypting.iter().map(|(key, ())| &key.name);
+        let other = others.find(|name| self.mesh.is_none() && **name != self.view.own_name)?;
+        Some(format!(
+            "{other} uses WireGuard, and this node does not: start it with --overlay wireguard, which also works behind a router"
+        ))
+    }
+
+    fn report_peers(&self, facts: &Facts, status: &mut OverlayStatus) {
+        let previous = std::mem::take(&mut status.unreachable);
+        let mut targets = BTreeMap::new();
+        for (name, node) in self.view.peers() {
+            let peer = peer(&self.config, &self.view, facts, name, node);
+            if let Some(reason) = peer.unreachable {
+                let text = reason.to_string();
+                // Every new node briefly has no address or pod CIDR.
+                let is_lasting = matches!(reason, Unreachable::NotOnLink(_) | Unreachable::Outside(..));
+                if is_lasting && previous.get(name) != Some(&text) {
+                    tracing::warn!(node = name, reason = text, "pods of a node are not reachable");
+                }
+                status.unreachable.insert(name.to_string(), text);
+            } else if let Some(text) = route_conflict(&facts.foreign, node) {
+                if previous.get(name) != Some(&text) {
+                    tracing::warn!(
+                        node = name,
+                        reason = text,
+                        "some pods of a node are not reachable"
+                    );
+                }
+                status.unreachable.insert(name.to_string(), text);
+            }
+            if let Some(target) = self.target(facts, name, node, &peer.entries) {
+                targets.insert(name.to_string(), target);
+            }
+        }
+        let is_direct = |target: &&Target| matches!(target.path, ProbePath::Direct { .. });
+        status.direct = targets.values().filter(is_direct).count();
+        status.encapsulated = targets.len() - status.direct;
+        let previous = std::mem::replace(&mut status.disagreement, disagreement(&self.config, &self.view));
+        if let (None, Some(reason)) = (previous, &status.disagreement) {
+            tracing::warn!(reason, "this node's address ranges do not match the cluster's");
+        }
+        #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
+        metrics::gauge!("svcnet_overlay_peers").set(self.view.peers().count() as f64);
+        self.probes.set_targets(targets);
+    }
+
+    /// How to probe the path to a peer: the same way as packets for its pods.
+    fn target(&self, facts: &Facts, name: &str, node: &NodeNet, entries: &[Entry]) -> Option<Target> {
+        let (own_address, mut neighbour) = (facts.underlay.address, None);
+        for entry in entries {
+            match entry {
+                Entry::Route {
+                    over: RouteLink::Underlay,
+                    gateway: Some(to),
+                    ..
+                } => {
+                    return Some(Target {
+                        path: ProbePath::Direct {
+                            from: own_address,
+                            to: *to,
+                        },
+                        size: facts.underlay.mtu,
+                    });
+                }
+                Entry::Neighbour { address, .. } => neighbour = neighbour.or(Some(*address)),
+                _ => {}
+            }
+        }
+        let to = neighbour?;
+        let (mac, peer) = tunnel(&self.config, &self.view, facts, name, node).ok()?;
+        let mut own = self.view.own()?.pod_cidrs.iter().map(|cidr| vxlan_address(*cidr));
+        Some(Target {
+            path: ProbePath::Encapsulated(Encapsulated {
+                nodes: (own_address, peer),
+                port: self.config.port,
+                vni: self.config.vni,
+                macs: (vxlan_mac(&self.view.own_name), mac),
+                ends: (own.find(|from| from.is_ipv4() == to.is_ipv4())?, to),
+            }),
+            size: vxlan_mtu(&self.config, facts) + vxlan_overhead(peer),
+        })
+    }
+}

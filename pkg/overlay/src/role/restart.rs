@@ -1,0 +1,86 @@
+//! Keeps what an earlier process has set up until this one knows better.
+
+use std::time::Duration;
+
+use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
+use svcnet_netlink::underlay::vxlan_overhead;
+use svcnet_netlink::{Rtnl, rt};
+use svcnet_runtime::if_any;
+use tokio::time::{Instant, sleep_until};
+
+use super::Overlay;
+use crate::desired::Facts;
+use crate::observe::Links;
+
+/// APIs before Kubernetes 1.33 have no ServiceCIDRs, so their list may never arrive.
+const SERVICE_CIDR_TIMEOUT: Duration = Duration::from_secs(2);
+const OURS: RouteFilter = RouteFilter {
+    protocol: Some(PROTOCOL_SVCNET),
+    link: None,
+};
+
+/// Delays the first sync until the ServiceCIDRs are listed: without them, it would delete their routes and masquerade their traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    ForNodes,
+    Until(Instant),
+    Over,
+}
+
+impl Wait {
+    /// A host without routes of svcnet has nothing to lose.
+    pub(super) fn new() -> Result<Self, rt::Error> {
+        let is_new = Rtnl::open()?.routes(OURS)?.is_empty();
+        Ok(if is_new { Self::Over } else { Self::ForNodes })
+    }
+
+    /// Call when Nodes arrive: other lists should follow soon.
+    pub(super) fn start(&mut self) {
+        if *self == Self::ForNodes {
+            *self = Self::Until(Instant::now() + SERVICE_CIDR_TIMEOUT);
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        *self == Self::Over
+    }
+
+    /// Completes once, at the deadline.
+    pub(super) async fn expired(&mut self) {
+        let deadline = if let Self::Until(deadline) = *self {
+            Some(deadline)
+        } else {
+            None
+        };
+        if_any(deadline.map(sleep_until)).await;
+        *self = Self::Over;
+    }
+}
+
+impl Overlay {
+    /// Takes the path MTUs from the kernel's routes. Otherwise large packets would be lost until the probes find them again.
+    pub(super) async fn adopt_path_mtus(&mut self, facts: &Facts) -> Result<(), rt::Error> {
+        let vxlan = Links::read(&mut self.kernel.rt, facts).await?.vxlan;
+        for route in self.kernel.rt.routes(OURS).await? {
+            let Some(mtu) = route.mtu else { continue };
+            let path_mtu = match route.link {
+                link if Some(link) == vxlan => mtu.saturating_add(vxlan_overhead(facts.underlay.address)),
+                link if link == facts.underlay.link => mtu,
+                _ => continue,
+            };
+
+            let mut peers = self.view.peers();
+            let peer =
+                peers.find(|(_, node)| node.pod_cidrs.iter().any(|pods| pods.net() == route.destination));
+            let name = peer.map(|(name, _)| name.to_string());
+            drop(peers);
+            // The MTU of an IPv6 route may be larger than that of the path.
+            if let Some(name) =
+                name.filter(|name| self.view.path_mtu(name).is_none_or(|known| path_mtu < known))
+            {
+                self.view.set_path_mtu(&name, Some(path_mtu));
+            }
+        }
+        Ok(())
+    }
+}
