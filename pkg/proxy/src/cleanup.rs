@@ -6,10 +6,12 @@ use crate::{mode, uplinks};
 
 /// Removes everything, and returns the modes that had left something. Not while a proxy runs.
 pub fn cleanup(sysctls: &Sysctls) -> Result<Vec<Mode>, String> {
-    let uplinks = uplinks::cleanup().map_err(|error| error.to_string());
+    let uplinks =
+        uplinks::cleanup().and_then(|_| sysctls.path().parent().map_or(Ok(()), uplinks::restore_filtering));
+    let uplinks = uplinks.map_err(|error| error.to_string());
     match (mode::cleanup(sysctls), uplinks) {
         (Err(modes), Err(uplinks)) => Err(format!("{modes}; {uplinks}")),
-        (Err(why), Ok(_)) | (Ok(_), Err(why)) => Err(why),
-        (Ok(cleared), Ok(_)) => Ok(cleared),
+        (Err(why), Ok(())) | (Ok(_), Err(why)) => Err(why),
+        (Ok(cleared), Ok(())) => Ok(cleared),
     }
 }

@@ -133,7 +133,7 @@ impl Proxy {
         _ = timeout(FIRST_CONFIG, configs.wait_for(Option::is_some)).await;
         let first = configs.borrow_and_update().clone().unwrap_or_default();
         let (choice, desired) = watch::channel(None);
-        tasks.spawn(uplinks::keep(desired.clone()));
+        let [relayed, ingress] = uplinks::start(&mut tasks, &self.ctx.run_dir);
         let (condition, observed) = watch::channel(None);
         let node = self.ctx.node_name.clone();
         tasks.spawn(notices.write(client.clone(), Some(node.clone())));
@@ -146,6 +146,7 @@ impl Proxy {
             proxy_health: proxy_health.clone(),
             checks,
             choice,
+            relayed,
             recorder,
             node,
         };
@@ -173,13 +174,12 @@ impl Proxy {
                     let node = current(&change);
                     if let Some(node) = node {
                         proxy_health.set_node(node);
+                        uplinks::publish(&ingress, uplinks::ingress_ports(node));
                     }
                     condition.send_replace(node.map(|node| NodeCondition::of(node, CONDITION)));
                     Message::Update(Update::Node(change))
                 }
-                Ok(()) = configs.changed() => {
-                    Message::Config(configs.borrow_and_update().clone().unwrap_or_default())
-                }
+                Ok(()) = configs.changed() => Message::Config(configs.borrow_and_update().clone().unwrap_or_default()),
                 else => break,
             };
             if !matches!(work, Message::Inspect(_)) {
@@ -303,6 +303,8 @@ struct Outputs {
     proxy_health: ProxyHealth,
     checks: watch::Sender<Checks>,
     choice: watch::Sender<Option<Choice>>,
+    /// The frontends that relays serve.
+    relayed: watch::Sender<uplinks::Served>,
     recorder: Recorder,
     /// The name of this node.
     node: String,
@@ -524,6 +526,15 @@ impl Worker {
         self.facts.frontends = self.engine.frontend_count();
         self.facts.last_sync = Some(now);
         self.out.health.tell(&self.facts);
+        let relayed = (self.facts.mode == Mode::Userspace).then(|| self.engine.desired());
+        uplinks::publish(
+            &self.out.relayed,
+            relayed
+                .into_iter()
+                .flatten()
+                .map(|frontend| frontend.key)
+                .collect(),
+        );
         if let Some(checks) = self.engine.take_checks() {
             self.out.checks.send_replace(checks);
         }

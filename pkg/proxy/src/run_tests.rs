@@ -24,6 +24,7 @@ fn worker() -> (Fake, Health, mpsc::Sender<Message>, std::thread::JoinHandle<()>
         proxy_health: ProxyHealth::default(),
         checks: watch::Sender::default(),
         choice: watch::Sender::default(),
+        relayed: watch::Sender::default(),
         recorder: Recorder::new("test").0,
         node: "n1".to_string(),
     };

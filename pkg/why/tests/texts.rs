@@ -262,6 +262,9 @@ fn unknown_names() {
         "no Service has the address 10.96.9.9\n\
          hint: kubectl get svc -A -o wide: the Service may have been recreated with another address\n"
     );
+    assert!(
+        end(&world.why("visitor", "n1:9100")).contains("port 9100 of the host n1, which is not a node port")
+    );
     assert_eq!(
         end(&world.why("outside", "n1:31000")),
         "no Service has the node port 31000\nhint: node ports in use: none\n"

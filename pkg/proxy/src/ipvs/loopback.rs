@@ -32,6 +32,8 @@ fn addresses(family: Family) -> (IpAddr, IpAddr) {
     }
 }
 
+pub(super) const STAND_INS: [IpAddr; 2] = [IpAddr::V4(STAND_IN), IpAddr::V6(STAND_IN6)];
+
 /// Adds the substitute addresses to this host.
 pub(super) fn prepare(links: &mut Rtnl, families: &[Family]) {
     for family in families {

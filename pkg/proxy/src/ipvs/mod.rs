@@ -54,6 +54,7 @@ use crate::backend::{Backend, HostSettings, Report};
 use crate::error::Error as BackendError;
 use crate::model::{Frontend, FrontendKey};
 use crate::nftables::layout::Networks;
+use crate::nftables::loopback::RouteWatch;
 use crate::scheduler::Scheduler;
 use crate::sysctls::Sysctls;
 use apply::Kernel;
@@ -104,6 +105,7 @@ pub struct Ipvs {
     networks: Networks,
     watch: Watch,
     listener: Listener,
+    routes: RouteWatch,
     state: State,
     link: Option<u32>,
     schedulers: Schedulers,
@@ -155,6 +157,7 @@ impl Ipvs {
             sysctls: config.sysctls.clone(),
             watch,
             listener,
+            routes: RouteWatch::open()?,
             state: State::default(),
             link: None,
             schedulers: Schedulers::default(),
@@ -353,7 +356,10 @@ impl Backend for Ipvs {
     }
 
     fn touched(&mut self) -> Result<bool, BackendError> {
-        let (port, mut touched) = (self.kernel.tables.port(), false);
+        let (port, mut touched) = (
+            self.kernel.tables.port(),
+            self.routes.has_lost(&loopback::STAND_INS),
+        );
         self.watch
             .drain(|event| match event {
                 nft::Event::Changed { table, port: by } => {
@@ -370,6 +376,6 @@ impl Backend for Ipvs {
     }
 
     fn wake(&self) -> Vec<BorrowedFd<'_>> {
-        vec![self.watch.as_fd(), self.listener.as_fd()]
+        vec![self.watch.as_fd(), self.listener.as_fd(), self.routes.as_fd()]
     }
 }

@@ -7,10 +7,13 @@
 //! address: masquerading replaces it first.
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::{AsFd, BorrowedFd};
 
-use svcnet_netlink::Rtnl;
+use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
 use svcnet_netlink::local::LocalFor;
+use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, PRIORITY_RAW, PRIORITY_SRCNAT, Rule, Ruleset};
+use svcnet_netlink::{Rtnl, rt};
 
 use super::elements::{FrontendKind, List};
 
@@ -22,6 +25,30 @@ pub(crate) fn prepare(links: &mut Rtnl, purpose: LocalFor, stand_in: IpAddr) {
     if let Err(error) = links.add_local_address(purpose, stand_in, None) {
         // A host without IPv6 on loopback has no ::1 either.
         tracing::debug!(%error, "node ports will not answer on loopback");
+    }
+}
+
+/// Reports deleted routes, because another program may delete those of substitute addresses.
+pub(crate) struct RouteWatch(ChangeListener);
+
+impl RouteWatch {
+    pub(crate) fn open() -> Result<Self, rt::Error> {
+        ChangeListener::open(&[Topic::Of(Group::Route)]).map(Self)
+    }
+
+    /// Whether the route of one of these addresses may have been deleted since the last call. Does not block.
+    pub(crate) fn has_lost(&mut self, stand_ins: &[IpAddr]) -> bool {
+        let is_loss = |notification: &Notification| match notification {
+            Notification::Route(ChangeKind::Deleted, route) => stand_ins.contains(&route.destination.addr()),
+            other => *other == Notification::Event(Event::Lost),
+        };
+        self.0.drain().map_or(true, |all| all.iter().any(is_loss))
+    }
+}
+
+impl AsFd for RouteWatch {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

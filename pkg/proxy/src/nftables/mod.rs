@@ -22,6 +22,7 @@ mod shared_chain;
 mod stale;
 
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::time::Instant;
 
 use nix::errno::Errno;
@@ -55,6 +56,7 @@ pub struct Nftables {
     /// Families with support for session affinity.
     sticky: Vec<Family>,
     watch: Watch,
+    routes: loopback::RouteWatch,
     networks: Networks,
     state: State,
     /// TCP connections to check at the [`Backend::tidy`] after the next: an endpoint that gets no new connections may
@@ -89,6 +91,7 @@ impl Nftables {
             links: Rtnl::open().map_err(|error| Error::Open(error.source))?,
             families,
             watch: Watch::open()?,
+            routes: loopback::RouteWatch::open().map_err(|error| Error::Open(error.source))?,
             networks: Networks {
                 pods: pod_networks.to_vec(),
                 services: service_networks.to_vec(),
@@ -127,6 +130,12 @@ impl Nftables {
         let own = if result.is_ok() { 1 } else { 0 };
         self.missed_change |= self.socket.generation()? != before?.wrapping_add(own);
         result
+    }
+
+    fn prepare_loopback(&mut self) {
+        if self.families.contains(&Family::Ip6) && self.networks.answers_on_loopback6() {
+            loopback::prepare(&mut self.links, LocalFor::Loopback, loopback::STAND_IN);
+        }
     }
 
     fn apply(&mut self, plan: &Plan, stale: &StaleConnections) -> Result<Report, Error> {
@@ -185,9 +194,7 @@ impl Backend for Nftables {
         let (state, plan, gone) = plan::converge(observed, frontends);
         self.state = state;
         tracing::trace!(%plan, "converge");
-        if self.families.contains(&Family::Ip6) && self.networks.answers_on_loopback6() {
-            loopback::prepare(&mut self.links, LocalFor::Loopback, loopback::STAND_IN);
-        }
+        self.prepare_loopback();
         Ok(self.apply(&plan, &StaleConnections::of_everything(gone))?)
     }
 
@@ -248,6 +255,9 @@ impl Backend for Nftables {
     }
 
     fn touched(&mut self) -> Result<bool, BackendError> {
+        if self.routes.has_lost(&[loopback::STAND_IN]) {
+            self.prepare_loopback();
+        }
         let (port, mut touched) = (self.socket.port(), std::mem::take(&mut self.missed_change));
         self.watch.drain(|event| match event {
             Event::Changed { table, port: by } => touched |= table.name == layout::TABLE && by != port,
@@ -257,7 +267,7 @@ impl Backend for Nftables {
     }
 
     fn wake(&self) -> Vec<std::os::fd::BorrowedFd<'_>> {
-        vec![std::os::fd::AsFd::as_fd(&self.watch)]
+        vec![self.watch.as_fd(), self.routes.as_fd()]
     }
 }
 

@@ -1,33 +1,28 @@
-//! Computes the routes and rules for replies from the host's default routes. Pure.
+//! Computes the routes and rules for replies from the host's routes. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use svcnet_netlink::nft::{
-    Chain, ChainKind, DataType, Family, Field, Hook, PRIORITY_DSTNAT, Rule, Ruleset, Set, Table,
-};
-use svcnet_netlink::route::{MAIN, PROTOCOL_SVCNET, Route, Scope};
+use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_netlink::link::{Kind, Link};
+use svcnet_netlink::nft::Family;
+use svcnet_netlink::route::{MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};
 use svcnet_netlink::routing_rule::RoutingRule;
 
-pub(super) const TABLE: &str = "svcnet-uplinks";
-/// After a connection's destination is translated, and before the packet is routed.
-const AFTER_DSTNAT: i32 = PRIORITY_DSTNAT + 5;
-/// Number of the routing table of link 0, and priority of the first rule.
+/// Number of the routing table of link 0.
 const ROUTING_TABLES: u32 = 115_000;
+/// The priority of the rules, unless another program has a rule before it.
 const PRIORITY: u32 = 115;
-/// The maximum number of clients behind an uplink; replies to further ones take the host's default route.
-const CLIENTS_MAX: u32 = 65_536;
-/// How long a client is remembered after its last packet: longer than TCP's keep-alive of two hours.
-const CLIENT_MS: u64 = 24 * 3600 * 1000;
 
-/// A link with a default route of its own that is not the host's first choice.
+/// A link whose requests might be answered through another one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Uplink {
     pub(super) link: u32,
     pub(super) name: String,
-    pub(super) gateway: Option<IpAddr>,
+    /// The routes of its table: the host's routes through it.
+    pub(super) routes: Vec<Route>,
 }
 
 /// By family: routes and rules of IPv4 and IPv6 are independent.
@@ -48,39 +43,130 @@ impl fmt::Display for Desired {
     }
 }
 
-/// `routes` are the default routes of all tables; `name` is that of a link.
-pub(super) fn desired(routes: &[(u32, Route)], name: impl Fn(u32) -> Option<String>) -> Desired {
+/// Whether a link is a VPN's, or another tunnel. IPIP links carry the pod traffic of other container networks.
+pub(super) fn is_tunnel(link: &Link) -> bool {
+    link.no_arp && link.kind != Kind::Other("ipip".to_string()) && !OWN_LINKS.contains(&link.name.as_str())
+}
+
+/// Whether a routing table is that of an uplink.
+pub(super) fn is_own_table(table: u32) -> bool {
+    table
+        .checked_sub(ROUTING_TABLES)
+        .is_some_and(|link| u16::try_from(link).is_ok())
+}
+
+/// `routes` are those of all tables.
+pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
     let mut desired = Desired::default();
     for family in [Family::Ip, Family::Ip6] {
-        let mut routes: Vec<&(u32, Route)> = routes
-            .iter()
-            .filter(|(_, route)| Family::of(route.destination.addr()) == family)
-            .filter(|(_, route)| route.protocol != PROTOCOL_SVCNET)
-            .collect();
+        let is_of_host = |(table, route): &&(u32, Route)| {
+            let address = route.destination.addr();
+            let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+            Family::of(address) == family
+                && !is_link_local
+                && (*table == MAIN || route.protocol != PROTOCOL_SVCNET)
+        };
+        let mut routes: Vec<(u32, Route)> = routes.iter().filter(is_of_host).copied().collect();
         // The main table first, and the best route of each.
         routes.sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
-        let first = match routes.first() {
-            // With several next hops, the kernel already balances.
-            Some((MAIN, first)) if first.link != 0 => first.link,
-            _ => continue,
-        };
-        let mut seen = BTreeSet::from([0, first]);
-        let uplinks: BTreeSet<Uplink> = routes
-            .into_iter()
-            .filter(|(_, route)| seen.insert(route.link) && source(family, route.link).is_some())
-            .filter_map(|(_, route)| {
-                Some(Uplink {
-                    link: route.link,
-                    name: name(route.link)?,
-                    gateway: route.gateway,
-                })
-            })
-            .collect();
+
+        let uplinks = uplinks(family, &routes, links);
         if !uplinks.is_empty() {
             desired.0.insert(family, uplinks);
         }
     }
     desired
+}
+
+fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<Uplink> {
+    let tunnels: BTreeSet<u32> = links
+        .iter()
+        .filter(|link| is_tunnel(link))
+        .map(|link| link.index)
+        .collect();
+    let is_main_default =
+        |(table, route): &&(u32, Route)| *table == MAIN && route.destination.prefix_len() == 0;
+    // With several next hops (link 0), the kernel balances on purpose.
+    let first = routes
+        .iter()
+        .find(is_main_default)
+        .map(|(_, route)| route.link)
+        .filter(|link| *link != 0);
+    // The links that take packets away from the main table's choice.
+    let diverts = |(table, route): &&(u32, Route)| {
+        let length = route.destination.prefix_len();
+        let is_into_tunnel = length > 0 && route.protocol != PROTOCOL_KERNEL && tunnels.contains(&route.link);
+        *table != MAIN || length == 1 || is_into_tunnel
+    };
+    let diverting: BTreeSet<u32> = routes
+        .iter()
+        .filter(diverts)
+        .map(|(_, route)| route.link)
+        .collect();
+
+    let mut uplinks = BTreeSet::new();
+    for link in links {
+        let is_inner = link.loopback || OWN_LINKS.contains(&link.name.as_str());
+        if is_inner || source(family, link.index).is_none() {
+            continue;
+        }
+        let own: Vec<(u32, Route)> = routes
+            .iter()
+            .filter(|(_, route)| route.link == link.index)
+            .copied()
+            .collect();
+        let is_diverted = diverting.iter().any(|other| *other != link.index);
+        let has_lost_default = is_diverted || first.is_some_and(|first| tunnels.contains(&first));
+        let default = default_route(&own, has_lost_default);
+
+        let is_second = default.is_some() && first.is_some_and(|first| first != link.index);
+        let is_network = |(_, route): &(u32, Route)| {
+            route.protocol == PROTOCOL_KERNEL
+                && route.destination.prefix_len() < route.destination.max_prefix_len()
+        };
+        let has_clients = default.is_some() || own.iter().any(is_network) && !link.is_inner_bridge(links);
+        if is_second || is_diverted && has_clients {
+            uplinks.insert(Uplink {
+                link: link.index,
+                name: link.name.clone(),
+                routes: table_routes(&own, default),
+            });
+        }
+    }
+    uplinks
+}
+
+/// The default route of a link among its `routes`. OpenVPN sets two halves in its place, or replaces it and leaves only a host route
+/// to its server; the latter counts if the link `has_lost_default`.
+fn default_route(routes: &[(u32, Route)], has_lost_default: bool) -> Option<Route> {
+    let routes = || routes.iter().map(|(_, route)| route);
+    let of_length = |length| routes().find(|route| route.destination.prefix_len() == length);
+    let to_server = routes().find(|route| {
+        let is_host = route.destination.prefix_len() == route.destination.max_prefix_len();
+        has_lost_default && is_host && route.gateway.is_some() && route.protocol != PROTOCOL_SVCNET
+    });
+
+    let route = of_length(0).or(of_length(1)).or(to_server)?;
+    Some(Route {
+        destination: IpNet::new(route.destination.addr(), 0).ok()?.trunc(),
+        ..*route
+    })
+}
+
+/// The best route to each destination, in the form in which the kernel reports svcnet's.
+fn table_routes(routes: &[(u32, Route)], default: Option<Route>) -> Vec<Route> {
+    let mut seen = BTreeSet::new();
+    let all = default.iter().chain(routes.iter().map(|(_, route)| route));
+    let copies = all
+        .filter(|route| seen.insert(route.destination))
+        .map(|route| Route {
+            mtu: route.mtu,
+            ..match route.gateway {
+                Some(gateway) => Route::via(route.destination, gateway, route.link),
+                None => Route::on_link(route.destination, route.link),
+            }
+        });
+    copies.collect()
 }
 
 /// The source address that represents a link while a reply is routed. No packet leaves the host with it: 240.0.0.0/4 is
@@ -94,152 +180,150 @@ pub fn source(family: Family, link: u32) -> Option<IpAddr> {
     })
 }
 
+/// The priority of the rules, given that of the first rule of another program.
+///
+/// A rule that is added without a priority, as by wg-quick, gets the number before the first one. So the rules move ahead of it
+/// afterwards. They avoid 0 as long as they can: further rules would all get 0 too, and so be evaluated in the wrong order.
+pub(super) fn priority(first_foreign: Option<u32>) -> u32 {
+    first_foreign.map_or(PRIORITY, |first| first.saturating_sub(1).min(PRIORITY))
+}
+
 impl Uplink {
     pub(super) fn routing_table(&self) -> u32 {
         ROUTING_TABLES + self.link
     }
 
-    /// The default route for replies.
-    pub(super) fn route(&self, family: Family) -> Route {
-        let any: IpAddr = match family {
-            Family::Ip => Ipv4Addr::UNSPECIFIED.into(),
-            Family::Ip6 => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let anywhere = IpNet::new(any, 0).unwrap_or_else(|_| any.into());
-        match self.gateway {
-            Some(gateway) => Route::via(anywhere, gateway, self.link),
-            None => Route {
-                scope: Scope::Link,
-                ..Route::on_link(anywhere, self.link)
-            },
-        }
-    }
-
-    /// More specific routes of the main table take precedence.
-    pub(super) fn rules(&self, family: Family) -> impl Iterator<Item = RoutingRule> {
-        let (main, own) = (
-            (PRIORITY, MAIN, true),
-            (PRIORITY + 1, self.routing_table(), false),
-        );
-        let source = source(family, self.link);
-        source.into_iter().flat_map(move |source| {
-            [main, own].map(|(priority, table, without_default)| RoutingRule {
-                priority,
-                source,
-                table,
-                without_default,
-            })
+    /// A reply that the table has no route for continues with the host's rules.
+    pub(super) fn rule(&self, family: Family, priority: u32) -> Option<RoutingRule> {
+        Some(RoutingRule {
+            priority,
+            source: source(family, self.link)?,
+            table: self.routing_table(),
+            without_default: false,
         })
     }
-
-    fn set(&self) -> String {
-        format!("from-{}", self.link)
-    }
-}
-
-pub(super) fn table(family: Family) -> Table {
-    Table::new(family, TABLE)
-}
-
-pub(super) fn ruleset(family: Family, uplinks: &BTreeSet<Uplink>) -> Ruleset {
-    let types: &[DataType] = match family {
-        Family::Ip => &[DataType::Ipv4, DataType::Ipv4],
-        Family::Ip6 => &[DataType::Ipv6, DataType::Ipv6],
-    };
-    let key = [Field::OriginalSaddr, Field::OriginalDaddr];
-    let mut ruleset = Ruleset::new(table(family), "svcnet proxy, replies through several uplinks")
-        .chain(Chain::base(
-            "prerouting",
-            ChainKind::Filter,
-            Hook::Prerouting,
-            AFTER_DSTNAT,
-        ))
-        .chain(Chain::base(
-            "output",
-            ChainKind::Route,
-            Hook::Output,
-            AFTER_DSTNAT,
-        ));
-    for uplink in uplinks {
-        let name = uplink.set();
-        let mut set = Set::of("", types)
-            .dynamic(CLIENTS_MAX)
-            .comment("client . address of a Service");
-        set.name = name.clone().into();
-        let arrival = Rule::new("prerouting")
-            .in_link(&uplink.name)
-            .ct_original()
-            .ct_dnat()
-            .update_set(family, &name, &key, CLIENT_MS)
-            .comment(format!("requests on {}", uplink.name));
-        ruleset = ruleset.set(set).rule(arrival);
-        for chain in ["prerouting", "output"] {
-            let Some(source) = source(family, uplink.link) else {
-                continue;
-            };
-            let answer = Rule::new(chain)
-                .ct_reply()
-                .ct_dnat()
-                .in_set(family, &key, &name)
-                .set_saddr(source)
-                .comment(format!("replies through {}", uplink.name));
-            ruleset = ruleset.rule(answer);
-        }
-    }
-    ruleset
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn route(table: u32, text: &str, link: u32, metric: u32) -> (u32, Route) {
-        let gateway: IpAddr = text.parse().unwrap();
-        let any = if gateway.is_ipv4() { "0.0.0.0/0" } else { "::/0" };
-        let route = Route::via(any.parse().unwrap(), gateway, link);
-        (
-            table,
-            Route {
-                metric,
-                protocol: 3,
-                ..route
+    /// `eth2`, `eth3`, `eth4`, the tunnel `tun5` and the bridge `docker6`.
+    fn links() -> Vec<Link> {
+        let names = ["eth2", "eth3", "eth4", "tun5", "docker6"];
+        let link = |(index, name): (u32, &str)| Link {
+            index,
+            name: name.to_string(),
+            mac: None,
+            mtu: 1500,
+            up: true,
+            lower_up: true,
+            loopback: false,
+            no_arp: name == "tun5",
+            master: None,
+            lower: None,
+            peer_netns: None,
+            kind: if name == "docker6" {
+                Kind::Bridge
+            } else {
+                Kind::Device
             },
-        )
+            port: None,
+        };
+        (2..).zip(names).map(link).collect()
+    }
+
+    /// `DESTINATION GATEWAY LINK TABLE`, the best first. The gateway `-` is none, and `kernel` the network of an address.
+    fn of(routes: &[&str]) -> Vec<String> {
+        let route = |(metric, text): (u32, &&str)| {
+            let words: Vec<&str> = text.split(' ').collect();
+            let route = Route {
+                gateway: words[1].parse().ok(),
+                protocol: if words[1] == "kernel" { PROTOCOL_KERNEL } else { 3 },
+                metric,
+                ..Route::on_link(words[0].parse().unwrap(), words[2].parse().unwrap())
+            };
+            (words.get(3).map_or(MAIN, |table| table.parse().unwrap()), route)
+        };
+        let routes: Vec<_> = (0..).zip(routes).map(route).collect();
+        let text = |uplink: &Uplink| {
+            let routes = uplink.routes.iter().map(|route| match route.gateway {
+                Some(gateway) => format!("{} via {gateway}", route.destination),
+                None => route.destination.to_string(),
+            });
+            format!("{}: {}", uplink.name, routes.collect::<Vec<_>>().join(", "))
+        };
+        desired(&routes, &links())
+            .0
+            .values()
+            .flatten()
+            .map(text)
+            .collect()
+    }
+
+    const DEFAULT: &str = "0.0.0.0/0 10.0.0.1 2";
+    const LAN: &str = "10.0.0.0/24 kernel 2";
+    const DOCKER: &str = "172.17.0.0/16 kernel 6";
+    const FIRST: &str = "eth2: 0.0.0.0/0 via 10.0.0.1, 10.0.0.0/24";
+
+    #[test]
+    fn ordinary_hosts_have_no_uplinks() {
+        for routes in [
+            &[][..],
+            &[DEFAULT, LAN, DOCKER, "0.0.0.0/0 10.0.0.2 2"],
+            &[
+                DEFAULT,
+                LAN,
+                "192.0.2.0/24 kernel 3",
+                "198.51.100.0/24 192.0.2.1 3",
+            ],
+            &[DEFAULT, LAN, "10.8.0.0/24 kernel 5"],
+            &["0.0.0.0/0 - 5", LAN],
+            &["0.0.0.0/0 - 0", "0.0.0.0/0 192.0.2.1 3"],
+        ] {
+            assert_eq!(of(routes), [""; 0], "{routes:?}");
+        }
     }
 
     #[test]
     fn other_links_with_default_routes_are_uplinks() {
-        let names = |link: u32| Some(format!("eth{link}"));
-        let of = |routes: &[(u32, Route)]| -> Vec<String> {
-            let desired = desired(routes, names);
-            let all = desired
-                .0
-                .iter()
-                .flat_map(|(family, all)| all.iter().map(move |uplink| (family, uplink)));
-            all.map(|(family, uplink)| format!("{family} {} {}", uplink.name, uplink.gateway.unwrap()))
-                .collect()
-        };
-        let main = route(MAIN, "10.0.0.1", 2, 100);
-        assert!(of(&[]).is_empty());
-        assert!(
-            of(&[main, route(MAIN, "10.0.0.2", 2, 200)]).is_empty(),
-            "one link"
+        assert_eq!(
+            of(&[DEFAULT, "0.0.0.0/0 192.0.2.1 3"]),
+            ["eth3: 0.0.0.0/0 via 192.0.2.1"]
         );
-        assert!(of(&[route(MAIN, "10.0.0.1", 0, 0), route(MAIN, "192.0.2.1", 3, 9)]).is_empty());
-        let second = route(MAIN, "192.0.2.1", 3, 200);
-        assert_eq!(of(&[second, main]), ["ip eth3 192.0.2.1"]);
-        let elsewhere = [
-            main,
-            route(101, "192.0.2.9", 3, 0),
-            second,
-            route(7, "198.51.100.1", 4, 0),
-        ];
-        assert_eq!(of(&elsewhere), ["ip eth3 192.0.2.1", "ip eth4 198.51.100.1"]);
-        let six = [
-            main,
-            route(MAIN, "fe80::1", 2, 1024),
-            route(MAIN, "fe80::2", 3, 2048),
-        ];
-        assert_eq!(of(&six), ["ip6 eth3 fe80::2"]);
+        assert_eq!(
+            of(&[DEFAULT, "::/0 fe80::1 2", "::/0 fe80::2 3"]),
+            ["eth3: ::/0 via fe80::2"]
+        );
+        assert_eq!(
+            of(&[DEFAULT, LAN, "0.0.0.0/0 192.0.2.9 3 101", "0.0.0.0/0 192.0.2.1 3"]),
+            [FIRST, "eth3: 0.0.0.0/0 via 192.0.2.1"]
+        );
+    }
+
+    #[test]
+    fn a_vpn_makes_the_other_links_uplinks() {
+        let wg_quick = of(&[
+            DEFAULT,
+            LAN,
+            DOCKER,
+            "192.0.2.0/24 kernel 3",
+            "0.0.0.0/0 - 5 51820",
+        ]);
+        assert_eq!(wg_quick, [FIRST, "eth3: 192.0.2.0/24", "tun5: 0.0.0.0/0"]);
+        assert_eq!(of(&[DEFAULT, LAN, "0.0.0.0/1 - 5", "128.0.0.0/1 - 5"])[0], FIRST);
+        assert_eq!(of(&[DEFAULT, LAN, "10.0.0.0/24 - 5 52"]), [FIRST]);
+        assert_eq!(of(&[DEFAULT, LAN, "203.0.113.0/24 10.8.0.1 5"]), [FIRST]);
+
+        let replaced = of(&["0.0.0.0/0 10.8.0.1 5", LAN, "198.51.100.7/32 10.0.0.1 2"]);
+        assert_eq!(replaced, [format!("{FIRST}, 198.51.100.7/32 via 10.0.0.1")]);
+    }
+
+    #[test]
+    fn the_rules_precede_those_of_other_programs() {
+        assert_eq!(
+            [None, Some(5210), Some(113), Some(0)].map(priority),
+            [115, 115, 112, 0]
+        );
     }
 }

@@ -2,125 +2,243 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use svcnet_netlink::nft::{Family, Socket};
-use svcnet_netlink::route::{MAIN, PROTOCOL_SVCNET, Route};
+use anyhow::bail;
+use svcnet_netlink::link::Link;
+use svcnet_netlink::nft::{Batch, Contents, Family, Socket};
+use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};
 use svcnet_netlink::routing_rule::RoutingRule;
+use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, rt, sysctl};
 
-use super::desired::{Desired, desired, ruleset, table};
+use super::desired::{Desired, desired, is_own_table, is_tunnel, priority, source};
+use super::table::{SETS, contents, ruleset, table};
+use crate::model::FrontendKey;
 
-/// The default routes of our tables, and our rules.
-type Routing = (BTreeSet<(u32, Route)>, BTreeSet<RoutingRule>);
+/// The routes that are read for each link and table, besides default routes and networks of the link. A host may have a full BGP table.
+const ROUTES_MAX: usize = 1024;
+/// The kernel applies the larger one of this and a link's own value: 1 is strict, 2 loose.
+pub(super) const RP_FILTER: &str = "net/ipv4/conf/all/rp_filter";
 
-fn observe(links: &mut Rtnl, routes: &[(u32, Route)]) -> Result<Routing, rt::Error> {
-    let ours = routes
-        .iter()
-        .filter(|(table, route)| *table != MAIN && route.protocol == PROTOCOL_SVCNET);
-    Ok((
-        ours.copied().collect(),
-        links.routing_rules()?.into_iter().collect(),
-    ))
-}
-
-fn routing(desired: &Desired) -> Routing {
-    let mut routing = Routing::default();
-    for (family, uplinks) in &desired.0 {
-        for uplink in uplinks {
-            routing.0.insert((uplink.routing_table(), uplink.route(*family)));
-            routing.1.extend(uplink.rules(*family));
-        }
-    }
-    routing
+/// The routes of our tables, and our rules.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Routing {
+    routes: BTreeSet<(u32, Route)>,
+    rules: BTreeSet<RoutingRule>,
 }
 
 /// What [`converge`] found.
 pub(super) struct UplinkState {
     pub(super) uplinks: Desired,
     pub(super) changed: bool,
-    /// All links with a default route.
+    /// The links with routes that matter, by index: default routes, those of other tables, and those of uplinks.
     pub(super) links: BTreeSet<u32>,
+    pub(super) tunnels: BTreeSet<u32>,
 }
 
-pub(super) fn converge() -> anyhow::Result<UplinkState> {
+/// `served` are the frontends that sockets of this process serve. Without `sysctls`, strict reverse path filtering is an error.
+pub(super) fn converge(
+    served: &BTreeSet<FrontendKey>,
+    sysctls: Option<&Sysctls>,
+) -> anyhow::Result<UplinkState> {
     let mut rtnl = Rtnl::open()?;
-    let routes = rtnl.default_routes()?;
-    let links: BTreeSet<u32> = routes.iter().map(|(_, route)| route.link).collect();
-    let mut names = BTreeMap::new();
-    for link in links.iter().filter(|link| **link != 0) {
-        names.extend(rtnl.link_at(*link)?.map(|found| (*link, found.name)));
+    let (routes, links) = (read_routes(&mut rtnl)?, rtnl.links()?);
+    let mut uplinks = desired(&routes, &links);
+    let mut socket = open_tables()?;
+    if socket.is_none() {
+        uplinks = Desired::default();
     }
-    let mut uplinks = desired(&routes, |link| names.get(&link).cloned());
-    let is_strict = uplinks.0.contains_key(&Family::Ip) && checks_strictly();
-    if is_strict {
+
+    let accepted = if uplinks.0.contains_key(&Family::Ip) {
+        accept_asymmetric_paths(&mut rtnl, &links, sysctls)
+    } else {
+        Ok(())
+    };
+    if accepted.is_err() {
         uplinks.0.remove(&Family::Ip);
     }
-    let changed = apply(&mut rtnl, &routes, &uplinks)?;
-    if is_strict {
-        // The kernel would drop the replies, which arrive on a link that does not lead to their source.
-        anyhow::bail!("the kernel checks source addresses strictly; set net.ipv4.conf.all.rp_filter=2");
+
+    let changed = apply(&mut rtnl, socket.as_mut(), &routes, &uplinks, served)?;
+    if let Some(sysctls) = sysctls.filter(|_| !uplinks.0.contains_key(&Family::Ip)) {
+        sysctls.restore(&[RP_FILTER])?;
     }
+    accepted?;
+
+    let matters = |(table, route): &&(u32, Route)| *table != MAIN || route.destination.prefix_len() <= 1;
     Ok(UplinkState {
         uplinks,
         changed,
-        links,
+        links: routes
+            .iter()
+            .filter(matters)
+            .map(|(_, route)| route.link)
+            .collect(),
+        tunnels: links
+            .iter()
+            .filter(|link| is_tunnel(link))
+            .map(|link| link.index)
+            .collect(),
     })
 }
 
-/// Whether links drop packets whose source is reached through another link. The larger value of `all` and the link's own
-/// applies, and new links inherit `default`.
-fn checks_strictly() -> bool {
-    let value = |of: &str| sysctl::read(&format!("net/ipv4/conf/{of}/rp_filter")).unwrap_or_default();
-    let (all, default) = (value("all"), value("default"));
-    all == "1" || (all == "0" && default == "1")
+/// `None` if the kernel has no nf_tables.
+fn open_tables() -> anyhow::Result<Option<Socket>> {
+    match Socket::open().and_then(|mut socket| socket.generation().map(|_| socket)) {
+        Err(error) if error.is_unsupported() => Ok(None),
+        socket => Ok(Some(socket?)),
+    }
 }
 
-fn apply(links: &mut Rtnl, routes: &[(u32, Route)], wanted: &Desired) -> anyhow::Result<bool> {
-    let (observed, desired) = (observe(links, routes)?, routing(wanted));
-    let mut changed = observed != desired;
-    for rule in observed.1.difference(&desired.1) {
-        links.delete_routing_rule(*rule)?;
+fn read_routes(rtnl: &mut Rtnl) -> Result<Vec<(u32, Route)>, rt::Error> {
+    let mut counts: BTreeMap<(u32, u32), usize> = BTreeMap::new();
+    rtnl.routes_where(move |table, route| {
+        let is_essential =
+            route.destination.prefix_len() <= 1 || route.protocol == PROTOCOL_KERNEL || is_own_table(table);
+        let count = counts.entry((table, route.link)).or_default();
+        *count += 1;
+        table != LOCAL && (is_essential || *count <= ROUTES_MAX)
+    })
+}
+
+/// Strict reverse path filtering would drop the requests, whose source is routed through another link, and the replies, whose source
+/// represents a link. Loose filtering only needs any route to those.
+fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sysctls>) -> anyhow::Result<()> {
+    let value = |of: &str| sysctl::read(&format!("net/ipv4/conf/{of}/rp_filter")).unwrap_or_default();
+    // New links inherit `default`.
+    let names = links.iter().map(|link| link.name.as_str());
+    let values: BTreeSet<String> = names.chain(["all", "default"]).map(value).collect();
+
+    let is_filtering = values.contains("1") || values.contains("2");
+    if let Some(source) = source(Family::Ip, 1).filter(|_| is_filtering)
+        && !matches!(rtnl.route_to(source), Ok(Some(_)))
+    {
+        bail!("reverse path filtering needs a route to 240.115.0.0/16, such as a default route");
     }
-    for (table, route) in observed.0.difference(&desired.0) {
-        links.delete_route_in(*table, *route)?;
-    }
-    for (table, route) in desired.0.difference(&observed.0) {
-        links.replace_route_in(*table, *route)?;
-    }
-    for rule in desired.1.difference(&observed.1) {
-        links.add_routing_rule(*rule)?;
-    }
-    let mut socket = match Socket::open() {
-        Err(error) if error.is_unsupported() && wanted.is_empty() => return Ok(changed),
-        socket => socket?,
-    };
-    for family in [Family::Ip, Family::Ip6] {
-        changed |= match wanted.0.get(&family) {
-            Some(uplinks) => socket.ensure(&ruleset(family, uplinks))?,
-            None => match socket.remove(&table(family)) {
-                Err(error) if error.is_unsupported() => false,
-                removed => removed?,
-            },
+
+    if values.contains("1") && value("all") != "2" {
+        let Some(sysctls) = sysctls else {
+            bail!("the kernel checks source addresses strictly; set net.ipv4.conf.all.rp_filter=2");
         };
+        sysctls.set(RP_FILTER, "2")?;
+        tracing::info!(
+            "set net.ipv4.conf.all.rp_filter=2: strict filtering drops requests that arrive on another link than the host's routes choose"
+        );
+    }
+    Ok(())
+}
+
+fn observe(rtnl: &mut Rtnl, routes: &[(u32, Route)]) -> Result<Routing, rt::Error> {
+    let is_ours = |(table, route): &&(u32, Route)| is_own_table(*table) && route.protocol == PROTOCOL_SVCNET;
+    Ok(Routing {
+        routes: routes.iter().filter(is_ours).copied().collect(),
+        rules: rtnl.routing_rules()?.into_iter().collect(),
+    })
+}
+
+fn routing(rtnl: &mut Rtnl, desired: &Desired) -> Result<Routing, rt::Error> {
+    let mut routing = Routing::default();
+    for (family, uplinks) in &desired.0 {
+        let priority = priority(rtnl.first_foreign_rule(*family == Family::Ip6)?);
+        for uplink in uplinks {
+            routing
+                .routes
+                .extend(uplink.routes.iter().map(|route| (uplink.routing_table(), *route)));
+            routing.rules.extend(uplink.rule(*family, priority));
+        }
+    }
+    Ok(routing)
+}
+
+/// Adds before it deletes, so that replies always have a route.
+fn apply(
+    rtnl: &mut Rtnl,
+    socket: Option<&mut Socket>,
+    routes: &[(u32, Route)],
+    wanted: &Desired,
+    served: &BTreeSet<FrontendKey>,
+) -> anyhow::Result<bool> {
+    let (observed, desired) = (observe(rtnl, routes)?, routing(rtnl, wanted)?);
+    let mut changed = observed != desired;
+    for (table, route) in desired.routes.difference(&observed.routes) {
+        rtnl.replace_route_in(*table, *route)?;
+    }
+    for rule in desired.rules.difference(&observed.rules) {
+        rtnl.add_routing_rule(*rule)?;
+    }
+
+    if let Some(socket) = socket {
+        for family in [Family::Ip, Family::Ip6] {
+            changed |= apply_table(socket, family, wanted, served)?;
+        }
+    }
+
+    for rule in observed.rules.difference(&desired.rules) {
+        rtnl.delete_routing_rule(*rule)?;
+    }
+    let key = |(table, route): &(u32, Route)| (*table, route.destination, route.metric);
+    let replaced: BTreeSet<_> = desired.routes.iter().map(key).collect();
+    for (table, route) in observed
+        .routes
+        .iter()
+        .filter(|route| !replaced.contains(&key(route)))
+    {
+        rtnl.delete_route_in(*table, *route)?;
     }
     Ok(changed)
 }
 
+/// Returns whether the table was created or removed.
+fn apply_table(
+    socket: &mut Socket,
+    family: Family,
+    wanted: &Desired,
+    served: &BTreeSet<FrontendKey>,
+) -> anyhow::Result<bool> {
+    let table = table(family);
+    let Some(uplinks) = wanted.0.get(&family) else {
+        return match socket.remove(&table) {
+            Err(error) if error.is_unsupported() => Ok(false),
+            removed => Ok(removed?),
+        };
+    };
+
+    let (ruleset, mut batch) = (ruleset(family, uplinks), Batch::new());
+    let is_intact = ruleset.holds(socket, |_| false)?;
+    let observed = if is_intact {
+        socket.contents(&table, &SETS)?
+    } else {
+        batch.remove_table(&table);
+        ruleset.create(&mut batch);
+        Contents::default()
+    };
+    for change in contents(family, served).changes_from(&observed) {
+        batch.change(&table, &change);
+    }
+    socket.commit(batch)?;
+    Ok(!is_intact)
+}
+
 /// Whether [`cleanup`] has anything to delete.
 pub fn is_there() -> anyhow::Result<bool> {
-    let mut links = Rtnl::open()?;
-    let routes = links.default_routes()?;
-    if observe(&mut links, &routes)? != Routing::default() {
+    let mut rtnl = Rtnl::open()?;
+    let routes = read_routes(&mut rtnl)?;
+    if observe(&mut rtnl, &routes)? != Routing::default() {
         return Ok(true);
     }
-    match Socket::open().and_then(|mut socket| socket.has_any(table)) {
-        Err(error) if error.is_unsupported() => Ok(false),
-        found => Ok(found?),
-    }
+    Ok(open_tables()?
+        .map(|mut socket| socket.has_any(table))
+        .transpose()?
+        == Some(true))
 }
 
 /// Deletes the tables, rules and routes, and returns whether any existed.
 pub fn cleanup() -> anyhow::Result<bool> {
-    let mut links = Rtnl::open()?;
-    let routes = links.default_routes()?;
-    apply(&mut links, &routes, &Desired::default())
+    let mut rtnl = Rtnl::open()?;
+    let routes = read_routes(&mut rtnl)?;
+    apply(
+        &mut rtnl,
+        open_tables()?.as_mut(),
+        &routes,
+        &Desired::default(),
+        &BTreeSet::new(),
+    )
 }

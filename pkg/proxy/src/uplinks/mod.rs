@@ -1,96 +1,197 @@
-//! On hosts with several uplinks, replies of a Service leave through the link on which the request arrived.
+//! On hosts with several uplinks or a VPN, replies of Services, host ports and the ingress leave through the link on which the request
+//! arrived.
 //!
-//! The kernel routes a reply by its destination. The reply to a client behind the router of a second uplink would take the default
-//! route of the first, where it is lost. So clients are remembered by link, and replies to them have a source address that
-//! represents that link while they are routed: a routing rule sends them to the link's own default route. The translation of the
-//! connection then replaces that source by the Service's address, as always. Neither `meta mark` nor `ct mark` is used.
+//! The kernel routes a reply by its destination. The reply to a client behind the router of one link may take the default route of
+//! another, where it is lost. So clients are remembered by link, and replies to them have a source address that represents that link
+//! while they are routed: a routing rule, ahead of all others, sends them to a table with the link's own routes. The translation of
+//! the connection then replaces that source by the Service's address, as always; for connections without translation a rule does.
+//! Neither `meta mark` nor `ct mark` is used, because VPN clients do.
 //!
 //! ```text
 //! prerouting: iifname eth1, to a Service:  update @from-3 { client . address timeout 1d }
-//!             answers to @from-3:          ip saddr set 240.115.0.3
-//! ip rule:    from 240.115.0.3 lookup main suppress_prefixlength 0;  from 240.115.0.3 lookup 115003
-//! ip route:   table 115003: default via 192.0.2.1 dev eth1
+//!             replies to @from-3:          ip saddr set 240.115.0.3
+//! ip rule:    from 240.115.0.3 lookup 115003
+//! ip route:   table 115003: default via 192.0.2.1 dev eth1;  192.0.2.0/24 dev eth1
 //! ```
 //!
-//! An uplink is a link with a default route in any table. A host with one uplink gets no table, rule or route. In ipvs and
-//! userspace mode, replies already have the Service's address when they are routed, so the operator's own rules apply.
+//! `desired.rs` decides which links are uplinks. A host without any gets no table, rule or route. IPVS translates without conntrack's
+//! DNAT, so the operator's own rules apply to its Services.
 
 mod desired;
 mod kernel;
+mod table;
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use svcnet_netlink::monitor::{Event, Group, Monitor};
+use k8s_openapi::api::core::v1::Node;
+use svcnet_api::wellknown::ANNOTATION_INGRESS_PORTS;
+use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
+use svcnet_netlink::monitor::{ChangeKind, Event, Group};
+use svcnet_netlink::nft::{Family, TableMonitor};
+use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_SVCNET};
+use svcnet_netlink::sysctls::Sysctls;
+use svcnet_runtime::if_any;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 pub use desired::source;
+use kernel::UplinkState;
 pub use kernel::{cleanup, is_there};
 
-use crate::mode::Choice;
-use crate::proxy_mode::Mode;
+use crate::model::{FrontendKey, Protocol};
 
 /// Links and routes often change in bursts.
 const SETTLE: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Programs the kernel once, and returns the names of the uplinks besides the first.
+/// The frontends that sockets of this process serve; `None` until they are known.
+pub(crate) type Served = Option<Arc<BTreeSet<FrontendKey>>>;
+
+/// Programs the kernel once, for translated connections, and returns the names of the uplinks.
 pub fn program() -> anyhow::Result<String> {
-    Ok(kernel::converge()?.uplinks.to_string())
+    Ok(kernel::converge(&BTreeSet::new(), None)?.uplinks.to_string())
 }
 
-/// Maintains the kernel's state while the proxy is in nftables mode.
-pub(crate) async fn keep(mut choice: watch::Receiver<Option<Choice>>) {
-    let mut reported = None;
+/// The ports on which the ingress of a node listens.
+pub(crate) fn ingress_ports(node: &Node) -> BTreeSet<FrontendKey> {
+    let annotations = node.metadata.annotations.as_ref();
+    let text = annotations.and_then(|all| all.get(ANNOTATION_INGRESS_PORTS));
+    let ports = text
+        .into_iter()
+        .flat_map(|text| text.split(','))
+        .filter_map(|port| port.parse().ok());
+    let in_both_families = |port| {
+        [Family::Ip, Family::Ip6].map(|family| FrontendKey::NodePort {
+            family,
+            protocol: Protocol::Tcp,
+            port,
+        })
+    };
+    ports.flat_map(in_both_families).collect()
+}
+
+/// Passes frontends to [`keep`], and wakes it only if they have changed.
+pub(crate) fn publish(sender: &watch::Sender<Served>, frontends: BTreeSet<FrontendKey>) {
+    if sender.borrow().as_deref() != Some(&frontends) {
+        sender.send_replace(Some(Arc::new(frontends)));
+    }
+}
+
+/// Restores the host's reverse path filtering.
+pub(crate) fn restore_filtering(run_dir: &Path) -> anyhow::Result<()> {
+    sysctls(run_dir).restore(&[kernel::RP_FILTER])?;
+    Ok(())
+}
+
+fn sysctls(run_dir: &Path) -> Sysctls {
+    Sysctls::new(run_dir, "uplinks")
+}
+
+/// Starts the task, and returns the channels for the frontends of relays and of the ingress.
+pub(crate) fn start(tasks: &mut JoinSet<()>, run_dir: &Path) -> [watch::Sender<Served>; 2] {
+    let (relays, ingress) = (watch::Sender::default(), watch::Sender::default());
+    tasks.spawn(keep(relays.subscribe(), ingress.subscribe(), sysctls(run_dir)));
+    [relays, ingress]
+}
+
+/// Maintains the kernel's state. That of an earlier process stays until the served frontends are known.
+async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<Served>, sysctls: Sysctls) {
+    let topics = [Group::Link, Group::Address, Group::Route].map(Topic::Of);
+    let topics = [&topics[..], &[Topic::Rules, Topic::Ipv4Settings]].concat();
+    let (mut reported, mut tables) = (None, None);
+    if relays.wait_for(Option::is_some).await.is_err() {
+        return;
+    }
+
     loop {
-        let mode = choice.borrow_and_update().as_ref().map(|choice| choice.used);
-        if mode != Some(Mode::Nftables) {
-            // Another mode took over. Without nf_tables there is nothing to delete.
-            _ = mode.map(|_| cleanup());
-            if choice.changed().await.is_err() {
-                return;
-            }
+        // Subscribes before reading, so that no change is missed.
+        let monitor = ChangeMonitor::open(&topics);
+        let both = [
+            relays.borrow_and_update().clone(),
+            ingress.borrow_and_update().clone(),
+        ];
+        let served = both
+            .iter()
+            .flatten()
+            .flat_map(|keys| keys.iter().copied())
+            .collect();
+        let sysctls = sysctls.clone();
+        let converged = tokio::task::spawn_blocking(move || kernel::converge(&served, Some(&sysctls)));
+        let Ok(result) = converged.await else { return };
+        report(&result, &mut reported);
+
+        let has_tables = !matches!(&result, Ok(found) if found.uplinks.is_empty());
+        if !has_tables {
+            tables = None;
+        } else if tables.is_none()
+            && let Ok(monitor) = TableMonitor::open(table::TABLE)
+        {
+            // Checks again, for changes before the subscription.
+            tables = Some(monitor);
             continue;
         }
-        // Subscribes before reading, so that no change is missed.
-        let monitor = Monitor::open(&[Group::Link, Group::Route]);
-        let result = kernel::converge();
-        let reason = result.as_ref().err().map(ToString::to_string);
-        match &result {
-            Ok(found) if found.changed && !found.uplinks.is_empty() => {
-                tracing::info!(uplinks = %found.uplinks, "replies leave through the link on which the \
-                    requests arrive");
-            }
-            Err(error) if reason != reported => {
-                tracing::warn!(%error, "replies to clients behind a second uplink may be lost, retrying");
-            }
-            _ => {}
-        }
-        reported = reason;
+
         let change = async {
-            match (monitor, result) {
-                (Ok(monitor), Ok(found)) => next_change(monitor, &found.links).await,
+            match (monitor, &result) {
+                (Ok(monitor), Ok(found)) => next_change(monitor, found).await,
                 _ => tokio::time::sleep(RETRY).await,
             }
         };
         tokio::select! {
-            changed = choice.changed() => if changed.is_err() { return },
+            Ok(()) = relays.changed(), if has_tables => {}
+            Ok(()) = ingress.changed(), if has_tables => {}
+            () = if_any(tables.as_mut().map(TableMonitor::changed)) => {}
             () = change => {}
         }
     }
 }
 
-/// Waits for a change of a default route, or of a link that has one.
-async fn next_change(mut monitor: Monitor, links: &BTreeSet<u32>) {
-    let concerns = |event: &Event| match event {
-        Event::Route(_, route) => route.destination.prefix_len() == 0,
-        Event::Link(_, link) => links.contains(&link.index),
-        Event::Lost => true,
+/// Logs a change, or an error unless it is the `reported` one.
+fn report(result: &anyhow::Result<UplinkState>, reported: &mut Option<String>) {
+    let reason = result.as_ref().err().map(ToString::to_string);
+    match result {
+        Ok(found) if found.changed && !found.uplinks.is_empty() => {
+            tracing::info!(uplinks = %found.uplinks, "replies leave through the link on which the requests arrive");
+        }
+        Err(error) if reason != *reported => {
+            tracing::warn!(%error, "replies to clients behind a second uplink or beside a VPN may be lost, retrying");
+        }
+        _ => {}
+    }
+    *reported = reason;
+}
+
+/// Waits for a change that may alter the uplinks, or that has removed something of ours.
+async fn next_change(mut monitor: ChangeMonitor, found: &UplinkState) {
+    let has_uplinks = !found.uplinks.is_empty();
+    let has_tunnel_default = !found.links.is_disjoint(&found.tunnels);
+    let concerns = |notification: &Notification| match notification {
+        Notification::Route(_, route) if route.table == LOCAL || !route.is_unicast() => false,
+        Notification::Route(change, route) if route.table != MAIN => {
+            route.protocol != PROTOCOL_SVCNET
+                || *change == ChangeKind::Deleted && desired::is_own_table(route.table)
+        }
+        Notification::Route(_, route) => {
+            has_uplinks
+                || has_tunnel_default
+                || route.destination.prefix_len() <= 1
+                || found.tunnels.contains(&route.link)
+        }
+        // The kernel deletes the IPv4 routes of a link or an address without a notification.
+        Notification::Event(Event::Link(_, link)) => {
+            found.links.contains(&link.index) || desired::is_tunnel(link)
+        }
+        Notification::Event(Event::Address(_, address)) => has_uplinks && found.links.contains(&address.link),
+        Notification::Rule(..) | Notification::Ipv4Settings => has_uplinks,
+        Notification::Event(Event::Lost) => true,
         _ => false,
     };
     // If the subscription ends, the caller opens another one.
-    while let Ok(events) = monitor.next().await {
-        if events.iter().any(concerns) {
+    while let Ok(notifications) = monitor.next().await {
+        if notifications.iter().any(concerns) {
             break;
         }
     }

@@ -42,8 +42,9 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_netlink::Rtnl;
+use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::local::LocalFor;
-use svcnet_netlink::monitor::{Event, Group, Monitor};
+use svcnet_netlink::monitor::{Event, Group};
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -296,7 +297,7 @@ impl Drop for Userspace {
 
 /// Restores addresses that other programs delete, and retries what failed, until the backend is dropped.
 async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
-    let mut monitor = Monitor::open(&[Group::Route, Group::Address])
+    let mut monitor = ChangeMonitor::open(&[Group::Route, Group::Address].map(Topic::Of))
         .inspect_err(
             |error| tracing::warn!(%error, "cannot watch addresses: deleted ones will not be restored"),
         )
@@ -316,13 +317,13 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
             None => inner.held.has_unserved(),
             Some(Err(_)) => true,
             Some(Ok(events)) => events.iter().any(|event| match event {
-                Event::LocalDeleted(ip) => inner.desired.addresses.contains_key(ip),
+                Notification::Event(Event::LocalDeleted(ip)) => inner.desired.addresses.contains_key(ip),
                 // An address on a link was not made local. It may be deleted with the link, like those of ipvs mode after a switch.
-                Event::Address(_, address) => {
+                Notification::Event(Event::Address(_, address)) => {
                     inner.node_port_networks.is_some()
                         || inner.desired.addresses.contains_key(&address.net.addr())
                 }
-                event => *event == Event::Lost,
+                event => *event == Notification::Event(Event::Lost),
             }),
         };
         if needed && let Err(error) = inner.converge() {

@@ -280,7 +280,7 @@ fn reply_route(
     } else {
         VXLAN_NAME
     };
-    let by_uplink = uplinks::source(Family::of(to), arrives).filter(|_| here.mode == Mode::Nftables);
+    let by_uplink = uplinks::source(Family::of(to), arrives).filter(|_| here.mode != Mode::Ipvs);
     let packet = match rtnl.link(from).ok()? {
         Some(link) => Packet::through(by_uplink.unwrap_or(endpoint.at.ip()), link.index, client),
         None => Packet::to(client),

@@ -21,6 +21,8 @@ use crate::reason::{Reason, list, reason, suggest};
 
 /// Limit of ExternalNames that point to each other.
 const HOPS_MAX: usize = 8;
+/// Kubernetes' default range. Other ports of a node that no Service has belong to the host's programs and to host ports.
+const USUAL_NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 /// How the client addresses a Service.
 #[derive(Debug, Clone)]
@@ -439,6 +441,15 @@ impl Tracer<'_> {
                 taken.push(format!("{number} ({shown})"));
             }
         }
+        if let Some(PortArg::Number(port)) = ask.port
+            && !USUAL_NODE_PORTS.contains(&port)
+        {
+            let node = name(&node.metadata);
+            return Ok(TraceResult::Leads(format!(
+                "port {port} of the host {node}, which is not a node port"
+            )));
+        }
+
         let port = asked(ask);
         let reason = reason!("NoSuchNodePort", {port, ports: taken}, "no Service has the node port {port}");
         Err((
