@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use svcnet_netlink::nft::{
     self, Batch, Chain, ChainKind, Concat, DataType, Element, Family, Field, Fields, Hook, PRIORITY_DSTNAT,
-    Rule, Ruleset, Set, Socket, Table,
+    Rule, Ruleset, Set, Socket, Table, TableMonitor,
 };
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::if_any;
 use tokio::sync::watch;
 
 use crate::publish;
@@ -33,9 +34,9 @@ const CHAIN: &str = "prerouting";
 /// Precedes the proxy's chains, because a translation ends the hook.
 const EARLY_CHAIN: &str = "before-services";
 
-/// Interval of checks that no other program has removed the tables.
+/// Interval of checks that no other program has removed the tables, if the kernel does not report that.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The same while the engine waits for clients.
+/// Interval of checks while the engine waits for clients.
 const USE_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,9 +82,16 @@ pub(crate) async fn follow(
     }
     // The content of the kernel. Unknown at first, because an earlier process may have left some.
     let mut applied: Option<DesiredRules> = None;
+    let mut monitor = None;
     let mut backoff = Backoff::default();
     loop {
         let rules = desired.borrow_and_update().clone().unwrap_or_default();
+        if rules.is_empty() {
+            monitor = None;
+        } else if monitor.is_none() {
+            monitor = TableMonitor::open(TABLE).ok();
+        }
+
         let (before, after) = (applied.take(), rules.clone());
         let synced =
             tokio::task::spawn_blocking(move || sync(before.as_ref(), &after).map_err(|e| e.to_string()));
@@ -99,7 +107,8 @@ pub(crate) async fn follow(
                 } else {
                     CHECK_INTERVAL
                 };
-                let pause = (!rules.is_empty()).then_some(interval);
+                let is_polling = !rules.is_empty() && (rules.awaits_use || monitor.is_none());
+                let pause = is_polling.then_some(interval);
                 applied = Some(rules);
                 pause
             }
@@ -110,6 +119,7 @@ pub(crate) async fn follow(
         };
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
+            () = if_any(monitor.as_mut().map(TableMonitor::changed)) => {}
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
     }

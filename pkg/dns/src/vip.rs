@@ -8,8 +8,9 @@ use anyhow::Context as _;
 use ipnet::IpNet;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
+use svcnet_netlink::changes::{ChangeMonitor, Notification, Topic};
 use svcnet_netlink::link::Change;
-use svcnet_netlink::monitor::{Event, Group, Monitor};
+use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_runtime::backoff::Backoff;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -58,7 +59,8 @@ impl Vip {
         loop {
             let placing = async {
                 // Subscribe first, to notice a removal right after the check.
-                let monitor = Monitor::open(&[Group::Address, Group::Link])?;
+                let monitor =
+                    ChangeMonitor::open(&[Group::Address, Group::Link, Group::Route].map(Topic::Of))?;
                 place(link, &self.addresses).await?;
                 anyhow::Ok(monitor)
             };
@@ -89,13 +91,18 @@ impl Vip {
     }
 
     /// Waits for an event that may have removed an address.
-    async fn changed(&self, mut monitor: Monitor) {
+    async fn changed(&self, mut monitor: ChangeMonitor) {
         loop {
             let Ok(events) = monitor.next().await else { return };
-            let ours = |event: &Event| match event {
-                Event::Address(_, address) => self.addresses.contains(&address.net.addr()),
-                Event::Link(_, link) => Some(&link.name) == self.link.as_ref(),
-                Event::Lost => true,
+            let ours = |event: &Notification| match event {
+                Notification::Route(ChangeKind::Deleted, route) => {
+                    self.addresses.contains(&route.destination.addr())
+                }
+                Notification::Event(Event::Address(_, address)) => {
+                    self.addresses.contains(&address.net.addr())
+                }
+                Notification::Event(Event::Link(_, link)) => Some(&link.name) == self.link.as_ref(),
+                Notification::Event(Event::Lost) => true,
                 _ => false,
             };
             if events.iter().any(ours) {
@@ -117,6 +124,13 @@ async fn place(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
     for address in missing(found.index, addresses, &rtnl.addresses(Some(found.index)).await?) {
         rtnl.replace_address(address).await?;
         tracing::info!(link, address = %address.net, "added the cluster DNS address");
+    }
+    if rtnl
+        .restore_implicit(&found, |net| addresses.contains(&net.addr()))
+        .await?
+        > 0
+    {
+        tracing::info!(link, "restored the routes of the cluster DNS address");
     }
     Ok(())
 }

@@ -30,7 +30,10 @@ impl Binder {
             // Blocks while the previous process's keeper answers.
             let tried = tokio::task::spawn_blocking(move || this.try_listen(address)).await;
             let reason = match tried {
-                Ok(Ok(sockets)) => return Some(sockets),
+                Ok(Ok(sockets)) => {
+                    self.keep_redirect(address, &sockets);
+                    return Some(sockets);
+                }
                 Ok(Err(reason)) => reason,
                 Err(error) => error.to_string(),
             };
@@ -40,6 +43,21 @@ impl Binder {
                 () = self.shutdown.cancelled() => return None,
                 () = tokio::time::sleep(delay) => {}
             }
+        }
+    }
+
+    /// Maintains the redirect until shutdown, if the sockets have another port than the address.
+    fn keep_redirect(&self, address: SocketAddr, sockets: &Sockets) {
+        let port = sockets
+            .tcp
+            .local_addr()
+            .map_or(address.port(), |bound| bound.port());
+        if address.port() != 0 && port != address.port() {
+            tokio::spawn(
+                self.shutdown
+                    .clone()
+                    .run_until_cancelled_owned(redirect::keep(address, port)),
+            );
         }
     }
 

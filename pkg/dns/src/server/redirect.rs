@@ -12,9 +12,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use svcnet_netlink::conntrack::{self, Entry};
 use svcnet_netlink::nft::{
-    Batch, Chain, ChainKind, Concat, DataType, Element, Error, Family, Field, Hook, MapOf, PRIORITY_DSTNAT,
-    Rule, Ruleset, Set, Socket, Table,
+    Batch, Chain, ChainKind, Concat, Contents, DataType, Error, Family, Field, Hook, MapOf, PRIORITY_DSTNAT,
+    Rule, Ruleset, Set, Socket, Table, TableMonitor,
 };
+use svcnet_runtime::backoff::Backoff;
 
 /// Name of the tables, one per address family.
 pub const TABLE: &str = "svcnet-dns";
@@ -31,15 +32,64 @@ pub(super) fn install(from: SocketAddr, to: u16) -> Result<(), Error> {
     let mut batch = Batch::new();
     batch.remove_table(&table);
     ruleset(from.ip()).create(&mut batch);
+    for change in contents(from, to).changes_from(&Contents::default()) {
+        batch.change(&table, &change);
+    }
+    Socket::open()?.commit(batch)
+}
+
+fn contents(from: SocketAddr, to: u16) -> Contents {
+    let mut contents = Contents::default();
     for protocol in PROTOCOLS {
         let key = Concat::new()
             .ip(from.ip())
             .proto(protocol as u8)
             .port(from.port());
-        let value = Concat::new().ip(from.ip()).port(to);
-        batch.add_element(&table, MAP, &Element::value(key.as_bytes(), value.as_bytes()));
+        contents.map(MAP, key, Concat::new().ip(from.ip()).port(to));
     }
-    Socket::open()?.commit(batch)
+    contents
+}
+
+/// Installs the redirect again whenever another program changes it. Never returns.
+pub(super) async fn keep(from: SocketAddr, to: u16) {
+    let mut monitor = match TableMonitor::open(TABLE) {
+        Ok(monitor) => monitor,
+        Err(error) => {
+            tracing::warn!(%error, "cannot watch the redirect of port 53: it will not be restored if deleted");
+            return std::future::pending().await;
+        }
+    };
+
+    let mut backoff = Backoff::default();
+    loop {
+        match tokio::task::spawn_blocking(move || restore(from, to)).await {
+            Ok(Err(error)) => {
+                let delay = backoff.failed(
+                    "cannot restore the redirect of port 53, retrying",
+                    &error.to_string(),
+                );
+                tokio::time::sleep(delay).await;
+            }
+            _ => {
+                backoff.reset();
+                monitor.changed().await;
+            }
+        }
+    }
+}
+
+fn restore(from: SocketAddr, to: u16) -> Result<(), Error> {
+    let mut socket = Socket::open()?;
+    let ruleset = ruleset(from.ip());
+    if ruleset.holds(&mut socket, |_| false)?
+        && socket.contents(ruleset.table(), &[MAP])? == contents(from, to)
+    {
+        return Ok(());
+    }
+
+    install(from, to)?;
+    tracing::info!(src.addr = %from, "restored the redirect of port 53");
+    forget(from, to).map(drop)
 }
 
 /// Removes the redirect of an address. Returns whether there was one.

@@ -6,6 +6,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod convergence;
 mod exposure;
 mod install;
 mod neighbours;
@@ -13,3 +14,5 @@ mod readiness;
 mod recovery;
 mod restarts;
 mod security;
+mod traffic;
+mod vpn;

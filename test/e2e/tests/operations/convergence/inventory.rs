@@ -1,0 +1,183 @@
+//! Lists the kernel objects of svcnet in a network namespace, each with the command that removes it.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::traffic::shell;
+
+/// Links that the lab or the test has created on a node.
+const FOREIGN_LINKS: [&str; 4] = ["lo", "eth0", "tun0", "void"];
+/// The routing protocols of svcnet's routes and rules.
+const PROTOCOLS: std::ops::RangeInclusive<u64> = 115..=120;
+
+/// A way to damage one object. It is listed only while the object is intact.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fault {
+    pub(super) kind: &'static str,
+    pub(super) namespace: String,
+    pub(super) command: String,
+}
+
+struct Inventory<'a> {
+    namespace: &'a str,
+    /// svcnet's links.
+    links: Vec<Value>,
+    faults: BTreeSet<Fault>,
+}
+
+/// In a pod, all links but `lo` are svcnet's.
+pub(super) fn faults(namespace: &str, is_pod: bool) -> BTreeSet<Fault> {
+    let script = "ip -j address; for f in -4 -6; do ip -N -j $f route show table all; ip -N -j $f rule; done
+                  ip -j neigh show nud permanent; bridge -j fdb";
+    let output = shell(namespace, script);
+    let lists = serde_json::Deserializer::from_str(&output).into_iter::<Vec<Value>>();
+    let lists: Vec<Vec<Value>> = lists.map(Result::unwrap).collect();
+    let [links, routes4, rules4, routes6, rules6, neighbours, fdb] = &lists[..] else {
+        panic!("{output}");
+    };
+
+    let is_ours = |link: &&Value| {
+        let name = text(link, "ifname");
+        let is_up = link["flags"].as_array().unwrap().contains(&"UP".into());
+        is_up && name != "lo" && (is_pod || !FOREIGN_LINKS.contains(&name))
+    };
+    let mut inventory = Inventory {
+        namespace,
+        links: links.iter().filter(is_ours).cloned().collect(),
+        faults: BTreeSet::new(),
+    };
+    inventory.add_links();
+    inventory.add_addresses(links);
+    for (family, routes, rules) in [("-4", routes4, rules4), ("-6", routes6, rules6)] {
+        inventory.add_routes(family, routes);
+        inventory.add_rules(family, rules);
+    }
+    inventory.add_neighbours(neighbours, fdb);
+    if !is_pod {
+        for table in shell(namespace, "nft list tables").lines() {
+            inventory.add("table", format!("nft delete {table}"));
+        }
+    }
+    inventory.faults
+}
+
+fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    object[field].as_str().unwrap_or_default()
+}
+
+fn has_own_protocol(object: &Value) -> bool {
+    text(object, "protocol")
+        .parse()
+        .is_ok_and(|protocol| PROTOCOLS.contains(&protocol))
+}
+
+impl Inventory<'_> {
+    fn add(&mut self, kind: &'static str, command: String) {
+        self.faults.insert(Fault {
+            kind,
+            namespace: self.namespace.to_string(),
+            command,
+        });
+    }
+
+    fn link(&self, name: &str) -> Option<&Value> {
+        self.links.iter().find(|link| link["ifname"] == name)
+    }
+
+    /// Whether svcnet has put the address on the link. A link without a MAC address gets a random link-local one, which nothing uses.
+    fn owns(&self, link: &str, address: &str) -> bool {
+        match self.link(link) {
+            Some(link) => !address.starts_with("fe80") || link["link_type"] == "ether",
+            None => link == "lo" && !address.starts_with("127.") && address != "::1",
+        }
+    }
+
+    fn add_links(&mut self) {
+        for link in self.links.clone() {
+            let name = text(&link, "ifname");
+            self.add("link", format!("ip link delete {name}"));
+            self.add("link state", format!("ip link set {name} down"));
+            if link["master"].is_string() {
+                self.add("bridge port", format!("ip link set {name} nomaster"));
+            }
+        }
+    }
+
+    fn add_addresses(&mut self, links: &[Value]) {
+        for link in links {
+            let name = text(link, "ifname");
+            for address in link["addr_info"].as_array().into_iter().flatten() {
+                let (local, length) = (text(address, "local"), &address["prefixlen"]);
+                if self.owns(name, local) {
+                    self.add(
+                        "address",
+                        format!("ip address delete {local}/{length} dev {name}"),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Includes the routes that the kernel derives from svcnet's addresses, except those that no packet uses: anycast routes, and
+    /// the routes of bridge ports.
+    fn add_routes(&mut self, family: &str, routes: &[Value]) {
+        for route in routes {
+            let (to, link, protocol) = (text(route, "dst"), text(route, "dev"), text(route, "protocol"));
+            // `RTN_…`
+            let kind = match text(route, "type") {
+                "" | "1" | "unicast" => "unicast",
+                "2" | "local" => "local",
+                "3" | "broadcast" => "broadcast",
+                "5" | "multicast" => "multicast",
+                _ => continue,
+            };
+            let is_of_port = self.link(link).is_some_and(|link| link["master"].is_string());
+            if is_of_port || !has_own_protocol(route) && !self.owns(link, to) {
+                continue;
+            }
+
+            let table = route["table"].as_str().unwrap_or("main");
+            let mut command = format!("ip {family} route delete {kind} {to} dev {link} table {table}");
+            if !protocol.is_empty() {
+                command += &format!(" proto {protocol}");
+            }
+            self.add(
+                if protocol == "2" {
+                    "implicit route"
+                } else {
+                    "route"
+                },
+                command,
+            );
+        }
+    }
+
+    fn add_rules(&mut self, family: &str, rules: &[Value]) {
+        // svcnet's rules select by source, those of the kernel and of the test's VPN do not.
+        for rule in rules.iter().filter(|rule| rule["src"] != "all") {
+            let length = rule["srclen"].as_u64().map(|length| format!("/{length}"));
+            let (from, table) = (text(rule, "src"), text(rule, "table"));
+            let length = length.unwrap_or_default();
+            self.add(
+                "rule",
+                format!("ip {family} rule delete from {from}{length} table {table}"),
+            );
+        }
+    }
+
+    fn add_neighbours(&mut self, neighbours: &[Value], fdb: &[Value]) {
+        for entry in neighbours {
+            let (address, link) = (text(entry, "dst"), text(entry, "dev"));
+            self.add("neighbour", format!("ip neigh delete {address} dev {link}"));
+        }
+
+        for entry in fdb {
+            let (mac, link) = (text(entry, "mac"), text(entry, "ifname"));
+            let is_of_bridge = entry["master"] == link && entry["vlan"].is_null();
+            if entry["dst"].is_string() || is_of_bridge {
+                self.add("FDB entry", format!("bridge fdb delete {mac} dev {link} self"));
+            }
+        }
+    }
+}
