@@ -11,7 +11,7 @@ use crate::{kinds, metadata};
 
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
 
-static KINDS: [Kind; 62] = [
+static KINDS: [Kind; 64] = [
     kinds::namespace::KIND,
     kinds::node::KIND,
     kinds::pod::KIND,
@@ -49,6 +49,8 @@ static KINDS: [Kind; 62] = [
     kinds::gateway::reference_grant::KIND.older("v1beta1"),
     kinds::gateway::grpc_route::KIND.older("v1alpha2"),
     kinds::gateway::tls_route::KIND.older("v1alpha2"),
+    kinds::gateway::port_route::TCP.older("v1alpha2"),
+    kinds::gateway::port_route::UDP.older("v1alpha2"),
     kinds::event::view::KIND,
     kinds::service_account::KIND,
     kinds::workloads::replication_controller::KIND,
