@@ -10,6 +10,11 @@ pub const LABEL_SERVICE_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-
 pub const ANNOTATION_SCHEDULER: &str = "svcnet.io/scheduler";
 /// Annotation of a Service: the endpoints' shares of new connections, as in `web-0=3, node/n1=2, zone/a=0`.
 pub const ANNOTATION_WEIGHTS: &str = "svcnet.io/weights";
+/// Prefix of annotations of a Service, followed by the name of a port: replaces [`ANNOTATION_WEIGHTS`] for that port.
+pub const ANNOTATION_PORT_WEIGHTS_PREFIX: &str = "weights.svcnet.io/";
+/// Cause in a 403 response to a node that reads a Secret: the denial concerns this Secret only, and the node may read those
+/// of Ingresses and Gateways.
+pub const CAUSE_SECRET_NOT_REFERENCED: &str = "SecretNotReferenced";
 /// Annotation of a Pod: DNS aliases in its namespace, as in `db,postgres`. A Service of the same name takes precedence.
 pub const ANNOTATION_ALIASES: &str = "svcnet.io/aliases";
 /// Annotation of a Pod that the CNI daemon created: the container runtime's uid. It appears together with the labels.

@@ -355,6 +355,15 @@ fn annotations_set_weights_and_schedulers() {
         annotated(json!({ "svcnet.io/weights": "zone/b=0, 10.0.0.1=0" })),
         "10.96.1.1:53 udp (default/web:dns) refused: no endpoints; draining 10.0.0.1:5353 10.0.0.2:5353"
     );
+    assert_eq!(
+        annotated(json!({
+            "svcnet.io/weights": "web-0=3",
+            "weights.svcnet.io/dns": "10.0.0.2=4, 10.0.0.2:5353=9, 10.0.0.1:1=7",
+            "weights.svcnet.io/other": "web-0=5",
+        })),
+        "10.96.1.1:53 udp (default/web:dns) to 10.0.0.1:5353 (local), 10.0.0.2:5353 weight 9",
+        "the weights of a port replace those of the Service"
+    );
     let usual = "10.96.1.1:53 udp (default/web:dns) to 10.0.0.1:5353 (local), 10.0.0.2:5353";
     assert_eq!(
         annotated(json!({ "svcnet.io/weights": "zone/b", "svcnet.io/scheduler": "best" })),

@@ -52,11 +52,12 @@ impl Pools {
     ) -> Self {
         let mut all = candidates(family, port, slices);
         let serving = all.iter().map(|(at, c)| c.endpoint(*at)).collect();
-        if let Some(weights) = weights {
-            for candidate in all.values_mut() {
+        if let Some(weights) = weights.map(|weights| weights.of_port(&port.name)) {
+            for (at, candidate) in &mut all {
                 let slice = candidate.slice;
                 let (zone, node) = (slice.zone.as_deref(), slice.node.as_deref());
-                candidate.weight = weights.of(slice.pod.as_deref(), &slice.ip.to_string(), node, zone);
+                let by_name = || weights.of(slice.pod.as_deref(), &slice.ip.to_string(), node, zone);
+                candidate.weight = weights.of_socket(*at).unwrap_or_else(by_name);
             }
             // Treated as missing, so that others replace it by the usual rules.
             all.retain(|_, candidate| candidate.weight > 0);

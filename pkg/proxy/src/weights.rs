@@ -2,19 +2,28 @@
 //!
 //! `web-0=3, node/n1=2, zone/a=0` gives the pod `web-0` (or the endpoint with that address) weight 3, other endpoints on the
 //! node `n1` weight 2, others in the zone `a` weight 0, and all others weight 1.
+//!
+//! `weights.svcnet.io/PORT` has the same syntax, and replaces that annotation for the port with this name.
 
 use std::fmt;
+use std::net::SocketAddr;
 
 /// The limit of IPVS.
 const SHARE_MAX: u16 = u16::MAX;
 
-/// The first match in the order of [`WeightScope`] applies.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Weights(Box<[(WeightScope, u16)]>);
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Weights {
+    /// The first match in the order of [`WeightScope`] applies.
+    shares: Box<[(WeightScope, u16)]>,
+    /// Replacements, by port name.
+    ports: Vec<(Box<str>, Self)>,
+}
 
 /// The endpoints that a weight applies to, most specific first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum WeightScope {
+    /// By address and target port.
+    Socket(SocketAddr),
     /// By pod name or address.
     Endpoint(Box<str>),
     Node(Box<str>),
@@ -41,13 +50,17 @@ impl Weights {
             let number = number.trim();
             let share = number.parse().map_err(|_| BadWeights::Number(number.into()))?;
             let scope = match scope.trim().split_once('/') {
-                None => WeightScope::Endpoint(scope.trim().into()),
+                None => match scope.trim().parse() {
+                    Ok(socket) => WeightScope::Socket(socket),
+                    Err(_) => WeightScope::Endpoint(scope.trim().into()),
+                },
                 Some(("node", name)) => WeightScope::Node(name.into()),
                 Some(("zone", name)) => WeightScope::Zone(name.into()),
                 Some(_) => return Err(form()),
             };
-            let (WeightScope::Endpoint(name) | WeightScope::Node(name) | WeightScope::Zone(name)) = &scope;
-            if name.is_empty() {
+            if let WeightScope::Endpoint(name) | WeightScope::Node(name) | WeightScope::Zone(name) = &scope
+                && name.is_empty()
+            {
                 return Err(form());
             }
             shares.push((scope, share));
@@ -56,16 +69,37 @@ impl Weights {
         if let Some(pair) = shares.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(BadWeights::Twice(pair[0].0.to_string()));
         }
-        Ok(Self(shares.into()))
+        Ok(Self {
+            shares: shares.into(),
+            ports: Vec::new(),
+        })
+    }
+
+    pub(crate) fn set_port(&mut self, name: &str, weights: Self) {
+        self.ports.push((name.into(), weights));
+    }
+
+    /// The weights that apply to the Service port with this name.
+    pub(crate) fn of_port(&self, name: &str) -> &Self {
+        let own = self.ports.iter().find(|(port, _)| **port == *name);
+        own.map_or(self, |(_, weights)| weights)
+    }
+
+    /// The weight of an `ADDRESS:PORT` entry, which takes precedence over [`Self::of`].
+    pub(crate) fn of_socket(&self, socket: SocketAddr) -> Option<u16> {
+        let wanted = WeightScope::Socket(socket);
+        let found = self.shares.binary_search_by(|(scope, _)| scope.cmp(&wanted));
+        found.ok().map(|index| self.shares[index].1)
     }
 
     pub fn of(&self, pod: Option<&str>, address: &str, node: Option<&str>, zone: Option<&str>) -> u16 {
         let fits = |scope: &WeightScope| match scope {
+            WeightScope::Socket(_) => false,
             WeightScope::Endpoint(name) => Some(&**name) == pod || **name == *address,
             WeightScope::Node(name) => Some(&**name) == node,
             WeightScope::Zone(name) => Some(&**name) == zone,
         };
-        let share = self.0.iter().find(|(scope, _)| fits(scope));
+        let share = self.shares.iter().find(|(scope, _)| fits(scope));
         share.map_or(1, |(_, share)| *share)
     }
 }
@@ -73,6 +107,7 @@ impl Weights {
 impl fmt::Display for WeightScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Socket(socket) => socket.fmt(f),
             Self::Endpoint(name) => f.write_str(name),
             Self::Node(name) => write!(f, "node/{name}"),
             Self::Zone(name) => write!(f, "zone/{name}"),

@@ -4,6 +4,8 @@
 //! backends, in EndpointSlices of its own.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
@@ -139,13 +141,17 @@ pub fn slices(
     let mut objects = Objects::new();
     for forward in forwards {
         for (backend, source, number) in forward.sources(view, pods) {
-            let name = format!(
+            let mut name = format!(
                 "{}-{}-{}-{}",
                 service.name,
                 forward.port_name(),
                 backend.service.namespace,
                 source.metadata.name.as_deref().unwrap_or_default()
             );
+            // A route may name several ports of one Service.
+            if objects.contains_key(&(Kind::EndpointSlice, ObjectKey::new(&service.namespace, &name))) {
+                name = format!("{name}-{number}");
+            }
             let object = json!({
                 "apiVersion": "discovery.k8s.io/v1",
                 "kind": "EndpointSlice",
@@ -165,44 +171,67 @@ pub fn slices(
     objects
 }
 
-/// The value of `svcnet.io/weights`, if a port has several backends: a backend's share is divided among its endpoints.
+/// The value of `svcnet.io/weights`, if a port has several backends. It is exact for one port only: see [`port_weights`].
 pub fn weights(view: &View, forwards: &[Forward], pods: &Index<EndpointSlice>) -> Option<String> {
-    let mut shares: BTreeMap<String, u64> = BTreeMap::new();
-    for forward in forwards {
-        if forward
-            .backends
-            .iter()
-            .filter(|backend| backend.weight > 0)
-            .count()
-            < 2
-        {
-            continue;
+    let shares = forwards.iter().flat_map(|forward| forward.shares(view, pods));
+    let shares: BTreeMap<_, _> = shares.map(|(socket, share)| (socket.ip(), share)).collect();
+    (!shares.is_empty()).then(|| format_shares(&shares))
+}
+
+/// The value of `weights.svcnet.io/PORT` for the Service port with this name. Empty means equal weights.
+pub(super) fn port_weights(
+    view: &View,
+    forwards: &[Forward],
+    pods: &Index<EndpointSlice>,
+    port_name: &str,
+) -> String {
+    let forward = forwards.iter().find(|forward| forward.port_name() == port_name);
+    forward.map_or_else(String::new, |forward| format_shares(&forward.shares(view, pods)))
+}
+
+fn format_shares(shares: &BTreeMap<impl Display, u64>) -> String {
+    let entries = shares
+        .iter()
+        .map(|(endpoint, share)| format!("{endpoint}={share}"));
+    entries.collect::<Vec<_>>().join(", ")
+}
+
+impl Forward {
+    /// The weight of each endpoint, if the port has several backends. A backend's share is divided among its ready endpoints
+    /// of each address family.
+    fn shares(&self, view: &View, pods: &Index<EndpointSlice>) -> BTreeMap<SocketAddr, u64> {
+        let mut shares = BTreeMap::new();
+        if self.backends.iter().filter(|backend| backend.weight > 0).count() < 2 {
+            return shares;
         }
-        let total: u64 = forward
+
+        let total: u64 = self
             .backends
             .iter()
             .map(|backend| u64::from(backend.weight))
             .sum();
-        for backend in &forward.backends {
-            let addresses = forward
+        for backend in &self.backends {
+            let sources = self
                 .sources(view, pods)
-                .filter(|(of, ..)| of.service == backend.service)
-                .flat_map(|(_, source, _)| endpoint_slice::endpoints(source).filter_map(|one| one.address()))
-                .map(|address| address.to_string());
-            let addresses: Vec<String> = addresses.collect();
-            let share =
-                SHARE_MAX * u64::from(backend.weight) / total.max(1) / (addresses.len() as u64).max(1);
-            shares.extend(addresses.into_iter().map(|address| (address, share.max(1))));
-        }
-    }
-    let shares: Vec<String> = shares
-        .iter()
-        .map(|(address, share)| format!("{address}={share}"))
-        .collect();
-    (!shares.is_empty()).then(|| shares.join(", "))
-}
+                .filter(|(of, ..)| std::ptr::eq(*of, backend));
+            let sockets = sources.flat_map(|(_, source, port)| {
+                let ready = endpoint_slice::endpoints(source).filter(|endpoint| endpoint.ready);
+                ready.filter_map(move |endpoint| Some(SocketAddr::new(endpoint.address()?, port)))
+            });
+            let (v4, v6): (Vec<_>, Vec<_>) = sockets.partition(SocketAddr::is_ipv4);
 
-impl Forward {
+            for family in [v4, v6] {
+                let share = SHARE_MAX * u64::from(backend.weight) / total / (family.len() as u64).max(1);
+                for socket in family {
+                    // Several backends may have the same endpoint.
+                    let sum: &mut u64 = shares.entry(socket).or_default();
+                    *sum = (*sum + share).clamp(1, SHARE_MAX);
+                }
+            }
+        }
+        shares
+    }
+
     /// `NAMESPACE/SERVICE:PORT`
     fn parse(protocol: Protocol, port: &str, target: &str) -> Result<Self, String> {
         let number = port.parse().ok().filter(|number| *number != 0);

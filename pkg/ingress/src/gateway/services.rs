@@ -9,7 +9,9 @@ use svcnet_api::Fields;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::gateway::GROUP;
 use svcnet_api::types::{Family, ObjectKey};
-use svcnet_api::wellknown::{ANNOTATION_WEIGHTS, LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
+use svcnet_api::wellknown::{
+    ANNOTATION_PORT_WEIGHTS_PREFIX, ANNOTATION_WEIGHTS, LABEL_MANAGED_BY, LABEL_SERVICE_NAME,
+};
 use svcnet_runtime::Index;
 
 use super::attach::{Attachments, GatewayListener, attach};
@@ -113,9 +115,7 @@ pub fn objects(
         if let Some(ports) = service_object["spec"]["ports"].as_array_mut() {
             ports.extend(forwards::service_ports(&forwards));
         }
-        if let Some(weights) = forwards::weights(view, &forwards, pods) {
-            service_object["metadata"]["annotations"][ANNOTATION_WEIGHTS] = weights.into();
-        }
+        add_weights(&mut service_object, view, &forwards, pods);
         objects.insert((Kind::Service, name.clone()), service_object);
         if service(view, key).is_some() {
             objects.extend(forwards::slices(
@@ -135,6 +135,28 @@ pub fn objects(
         }
     }
     objects
+}
+
+/// Adds the weights of each port, if a TCPRoute or UDPRoute has several backends.
+fn add_weights(
+    service: &mut Value,
+    view: &View,
+    forwards: &[forwards::Forward],
+    pods: &Index<EndpointSlice>,
+) {
+    let Some(weights) = forwards::weights(view, forwards, pods) else {
+        return;
+    };
+
+    let ports = service["spec"].list("ports").iter();
+    let names: Vec<String> = ports.map(|port| port.text("name").to_string()).collect();
+    let annotations = &mut service["metadata"]["annotations"];
+    // Proxies of earlier releases know only this annotation.
+    annotations[ANNOTATION_WEIGHTS] = weights.into();
+    for name in names {
+        annotations[format!("{ANNOTATION_PORT_WEIGHTS_PREFIX}{name}")] =
+            forwards::port_weights(view, forwards, pods, &name).into();
+    }
 }
 
 fn owner(key: &ObjectKey, gateway: &Object<Gateway>) -> Value {

@@ -6,7 +6,9 @@ use k8s_openapi::api::core::v1 as core;
 use svcnet_api::forwarded_port;
 use svcnet_api::read::service;
 use svcnet_api::types::legacy;
-use svcnet_api::wellknown::{ANNOTATION_SCHEDULER, ANNOTATION_WEIGHTS, LABEL_SERVICE_PROXY_NAME};
+use svcnet_api::wellknown::{
+    ANNOTATION_PORT_WEIGHTS_PREFIX, ANNOTATION_SCHEDULER, ANNOTATION_WEIGHTS, LABEL_SERVICE_PROXY_NAME,
+};
 
 use crate::model::Protocol;
 use crate::scheduler::Scheduler;
@@ -98,7 +100,7 @@ impl Service {
             internal_local: service::is_internal_local(service),
             external_local: service::is_external_local(service),
             scheduler: annotation(service, ANNOTATION_SCHEDULER, str::parse, &mut warnings),
-            weights: annotation(service, ANNOTATION_WEIGHTS, Weights::parse, &mut warnings).map(Box::new),
+            weights: weights(service, &mut warnings).map(Box::new),
             affinity_seconds: service::affinity_seconds(service),
             health_port: service::health_check_node_port(service),
             source_ranges: source_ranges(service, &mut warnings),
@@ -122,6 +124,22 @@ fn annotation<T, E: std::fmt::Display>(
             None
         }
     }
+}
+
+/// The weights of the Service, with those of single ports.
+fn weights(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Weights> {
+    let mut weights = annotation(service, ANNOTATION_WEIGHTS, Weights::parse, warnings);
+    for name in service.metadata.annotations.as_ref()?.keys() {
+        let Some(port) = name.strip_prefix(ANNOTATION_PORT_WEIGHTS_PREFIX) else {
+            continue;
+        };
+        if !service::ports(service).any(|known| known.name == port) {
+            warnings.push(format!("annotation {name}: the Service has no port named {port}").into());
+        } else if let Some(of_port) = annotation(service, name, Weights::parse, warnings) {
+            weights.get_or_insert_default().set_port(port, of_port);
+        }
+    }
+    weights
 }
 
 /// An invalid range allows no client.

@@ -148,6 +148,40 @@ fn the_weight_of_a_backend_is_divided_among_its_pods() {
 }
 
 #[test]
+fn each_route_of_a_gateway_has_its_own_weights() {
+    both(|s, kind| {
+        let route = |s: &mut Site<'_>, port: u16, backends: &[(&str, u32)]| {
+            let backend =
+                |(name, weight): &(&str, u32)| format!("{{name: {name}, port: 80, weight: {weight}}}");
+            let backends = backends.iter().map(backend).collect::<Vec<_>>().join(", ");
+            s.apply(
+                &format!("{kind} r{port}"),
+                &format!("parentRefs: [{{name: g, port: {port}}}], rules: [{{backendRefs: [{backends}]}}]"),
+            );
+        };
+        let weights = |s: &Site<'_>, port: u16| {
+            let name = format!("weights.svcnet.io/{}-{port}", kind[..3].to_lowercase());
+            planned(s, Kind::Service)[0]["metadata"]["annotations"][name].clone()
+        };
+
+        route(s, 1001, &[("a", 4), ("b", 1)]);
+        route(s, 1002, &[("a", 2), ("b", 3)]);
+        let first = "10.0.0.1:8080=26214, 10.0.0.2:8080=26214, 10.0.0.3:8080=13107";
+        let second = "10.0.0.1:8080=13107, 10.0.0.2:8080=13107, 10.0.0.3:8080=39321";
+        assert_eq!([weights(s, 1001), weights(s, 1002)], [first, second]);
+
+        route(s, 1002, &[("b", 1), ("a", 2), ("b", 2)]);
+        assert_eq!(
+            weights(s, 1002),
+            second,
+            "the weights of a repeated backend add up"
+        );
+        route(s, 1002, &[("a", 1)]);
+        assert_eq!([weights(s, 1001), weights(s, 1002)], [first, ""]);
+    });
+}
+
+#[test]
 fn without_a_pool_the_first_gateway_gets_a_free_port_of_the_nodes() {
     site(|s| {
         s.has_pool = false;
