@@ -29,7 +29,7 @@ pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result
 }
 
 /// The hosts for which Ingresses name the Secret. The listeners of Gateways use a certificate whatever its names are.
-fn hosts(view: &View, secret: &ObjectKey) -> Vec<String> {
+pub(crate) fn hosts(view: &View, secret: &ObjectKey) -> Vec<String> {
     let mut hosts = Vec::new();
     for (_, ingress) in view
         .ingresses

@@ -4,8 +4,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use http::{HeaderMap, Method, StatusCode, Uri};
+use svcnet_api::types::ObjectKey;
 
 use crate::assumed_secrets::assume_valid;
+use crate::built_in::INGRESS_CLASS;
 use crate::desired::{Desired, desired};
 use crate::gateway::{self, Entrance};
 use crate::problem::shown;
@@ -317,6 +319,30 @@ fn admitted(
     Ok(())
 }
 
+/// Why svcnet does not serve the Ingresses of a class.
+fn unserved_class(view: &View, class: &ClassName) -> String {
+    match class {
+        ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
+            if name == INGRESS_CLASS {
+                format!(
+                    "its class {name} does not exist: svcnet's server creates it, and elsewhere `svcnet manifest` has it"
+                )
+            } else {
+                format!(
+                    "its class {name} belongs to another controller, if any: no IngressClass has this name"
+                )
+            }
+        }
+        ClassName::Spec(name) | ClassName::Annotation(name) => {
+            format!("its class {name} belongs to another controller")
+        }
+        ClassName::Default if view.classes.iter().any(|(_, class)| class.is_default) => {
+            "the default class belongs to another controller".to_string()
+        }
+        ClassName::Default => "no IngressClass is the default: set spec.ingressClassName".to_string(),
+    }
+}
+
 /// Why no route matches, with similar hosts and paths.
 fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -> String {
     let host = request.host_name();
@@ -327,11 +353,10 @@ fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -
                 .iter()
                 .find(|(_, ingress)| ingress.rules.iter().any(|rule| rule.host == host));
             if let Some((key, ingress)) = other {
-                let class = match &ingress.class {
-                    ClassName::Spec(class) | ClassName::Annotation(class) => format!("its class {class}"),
-                    ClassName::Default => "the default class".to_string(),
-                };
-                return format!("Ingress {key} has the host, but {class} belongs to another controller");
+                return format!(
+                    "Ingress {key} has the host, but {}",
+                    unserved_class(view, &ingress.class)
+                );
             }
             if let Some(reason) = gateway::status::unattached(view, &host) {
                 return reason;

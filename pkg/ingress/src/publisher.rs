@@ -5,45 +5,38 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::Api;
 use kube::api::{Patch, PatchParams};
 use kube::core::Request;
-use kube::{Api, Resource};
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
 use svcnet_runtime::events::{Notices, Recorder, reference};
-use svcnet_runtime::{Component, Context, create, leader, lenient};
+use svcnet_runtime::{Component, Context, Health, Scope, leader, lenient};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, if_any, reconcile};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::built_in::{BuiltIn, BuiltInObjects};
 use crate::desired::Desired;
 use crate::feed::Feed;
 use crate::gateway;
 use crate::gateway::forwards::{self, Forward};
-use crate::gateway::publisher::AppliedObjects;
-use crate::gateway::status::Addresses;
+use crate::gateway::object_writer::{DesiredObjects, ObjectWriter, WriterHandle};
+use crate::gateway::retry_support::RetrySupport;
+use crate::gateway::services::Kind;
+use crate::gateway::status::{Addresses, Write};
+use crate::gateway_view::{GATEWAYS, LISTENER_SETS, TLS_POLICIES};
 use crate::plan::{Operation, addresses, config_map, config_messages, plan};
-use crate::pod::LABELS;
 use crate::pod_endpoints::PodEndpoints;
+use crate::referenced_objects::Name;
 use crate::serving_nodes::ServingNodes;
 use crate::{CONTROLLER, NAMESPACE};
 
 /// The source of the Events.
 const COMPONENT: &str = "svcnet-ingress";
-
-/// Objects that belong to ingress-nginx.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MissingObject {
-    /// The namespace, the IngressClass and the GatewayClass.
-    Class,
-    /// The Service. Clusters without Ingresses keep the first address of their pool for other Services.
-    Service,
-    /// The GatewayClass alone, under another API server, where manifests cannot create it together with its kind.
-    GatewayClass,
-}
 
 pub struct Publisher {
     feed: Feed,
@@ -52,15 +45,15 @@ pub struct Publisher {
     client: kube::Client,
     /// The Service whose addresses Ingresses get.
     service: ObjectKey,
-    /// The objects of ingress-nginx that are still to be created.
-    missing: Vec<MissingObject>,
-    /// Another API server may get the kinds of the Gateway API later.
-    tries_class: bool,
+    built_in: BuiltInObjects,
+    /// Only under another API server.
+    retry_support: Option<RetrySupport>,
     /// Whether this agent writes, if one does it for all.
     leads: Option<watch::Receiver<bool>>,
     reported: BTreeSet<(ObjectKey, String)>,
-    /// The Services and endpoints of Gateways.
-    behind: AppliedObjects,
+    /// Writes the Services and endpoints of Gateways. Taken by [`Self::run`].
+    writer: Option<ObjectWriter>,
+    writer_handle: WriterHandle,
     pods: PodEndpoints,
     /// Those that the Service of the ingress has got, as last written.
     ports: Option<Vec<Value>>,
@@ -71,28 +64,36 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// With `create`, also creates the missing namespace, class and Service of ingress-nginx; without it, only the
+    /// With `create`, also creates the missing namespace, class, ConfigMap and Service of ingress-nginx; without it, only the
     /// GatewayClass. Ingresses get the addresses of `service`, by default of that Service.
     pub fn new(context: &Context, create: bool, service: Option<ObjectKey>) -> Self {
         let (recorder, notices) = Recorder::new(COMPONENT);
+        let slices = context.informers.subscribe(Scope::default());
+        let (writer, writer_handle) = ObjectWriter::new(context.client.clone(), slices);
+
+        // Under another API server, the manifest has the other objects. It cannot create this one together with its kind.
+        let mut built_in = vec![BuiltIn::GatewayClass];
+        if create {
+            built_in.extend([BuiltIn::Namespace, BuiltIn::IngressClass, BuiltIn::ConfigMap]);
+            built_in.extend(service.is_none().then_some(BuiltIn::Service));
+        }
+        built_in.sort();
+
         Self {
             feed: Feed::subscribe(context, false),
             desired: Desired::default(),
             nodes: ServingNodes::subscribe(context, create),
             client: context.client.clone(),
-            missing: match (create, &service) {
-                (true, None) => vec![MissingObject::Class, MissingObject::Service],
-                (true, Some(_)) => vec![MissingObject::Class],
-                (false, _) => vec![MissingObject::GatewayClass],
-            },
-            tries_class: true,
+            built_in: BuiltInObjects::new(built_in),
+            retry_support: (!create).then(RetrySupport::default),
             service: service.unwrap_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER)),
             leads: (!create).then(|| {
                 let lease = ObjectKey::new(NAMESPACE_SYSTEM, LEASE_INGRESS);
                 leader::elect(context, lease, ("the ingress status controller", COMPONENT))
             }),
             reported: BTreeSet::new(),
-            behind: AppliedObjects::default(),
+            writer: Some(writer),
+            writer_handle,
             pods: PodEndpoints::subscribe(context),
             ports: None,
             recorder,
@@ -108,8 +109,16 @@ impl Publisher {
             .notices
             .take()
             .map(|notices| notices.write(self.client.clone(), None));
+        // Its failures are logged, and concern single Gateways rather than the readiness of this process.
+        let writer_component = Health::default().component("gateway-services");
+        let mut writer = self.writer.take();
+        let writing = writer
+            .as_mut()
+            .map(|writer| reconcile(writer, &writer_component, &shutdown));
+
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
+            () = if_any(writing) => {}
             () = if_any(events) => {}
         }
         Ok(())
@@ -163,10 +172,15 @@ impl Publisher {
 
     /// Adds the ports of `tcp-services` and `udp-services` to the Service of the ingress, and removes former ones.
     async fn add_ports(&mut self, ports: Vec<Value>) -> Result<(), kube::Error> {
-        let exists = self.feed.view.services.get(&self.service).is_some();
-        if !exists || self.ports.as_ref() == Some(&ports) {
+        let Some(observed) = self.feed.view.services.get(&self.service) else {
+            return Ok(());
+        };
+        // A Service that was created again lacks them.
+        let has_port = |port: &Value| observed.ports.iter().any(|one| port["name"] == one.name);
+        if self.ports.as_ref() == Some(&ports) && ports.iter().all(has_port) {
             return Ok(());
         }
+
         let service = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.service.name}, "spec": {"ports": ports},
         });
@@ -192,68 +206,103 @@ impl Publisher {
         forwards::backends(all.iter()).cloned().collect()
     }
 
-    async fn create_missing(&mut self, is_used: bool) -> Result<(), kube::Error> {
-        if self.missing.contains(&MissingObject::Class) {
-            self.create_class().await?;
-            self.missing.retain(|object| *object != MissingObject::Class);
+    /// The Services and EndpointSlices of Gateways, and the slices of `tcp-services` and `udp-services`.
+    fn desired_objects(&self, shared: &[String], ports: &[Forward]) -> DesiredObjects {
+        let (view, pods) = (&self.feed.view, &self.pods.slices);
+        let mut objects = gateway::services::objects(view, shared, &self.nodes.nodes(), pods);
+        if view.services.get(&self.service).is_some() {
+            objects.extend(forwards::slices(view, &self.service, &json!([]), ports, pods));
         }
-        if is_used && self.missing.contains(&MissingObject::Service) {
-            self.create_service().await?;
-            self.missing.clear();
+
+        let missing = objects
+            .keys()
+            .filter(|(kind, key)| *kind == Kind::Service && view.services.get(key).is_none());
+        DesiredObjects {
+            missing: missing.map(|(_, key)| key.clone()).collect(),
+            obsolete: gateway::services::obsolete(view, &objects),
+            objects,
         }
-        if self.tries_class && self.missing.contains(&MissingObject::GatewayClass) {
-            self.tries_class = false;
-            match gateway::publisher::create_class(&self.client).await {
-                // The kind may be installed later.
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                Err(kube::Error::Api(status)) if status.code == 403 => {
-                    tracing::info!("cannot create the GatewayClass svcnet: create it to use the Gateway API");
-                    self.missing.clear();
-                }
-                created => {
-                    created?;
-                    self.missing.clear();
-                }
-            }
+    }
+
+    /// The addresses and Events of Ingresses that are still to be written.
+    fn plan_ingresses(&mut self, addresses: &[String]) -> Vec<Operation> {
+        let view = &self.feed.view;
+        let of_config = config_messages(view);
+        self.reported.retain(|(object, message)| {
+            let is_current = || of_config.iter().any(|(text, _)| text == message);
+            view.ingresses.get(object).is_some() || *object == config_map() && is_current()
+        });
+
+        // An unknown object looks like a missing one.
+        let is_complete = self.feed.named.unknown().next().is_none();
+        let mut ops = plan(view, &self.desired.problems, addresses, &self.reported);
+        ops.retain(|op| is_complete || matches!(op, Operation::SetAddresses { .. }));
+        ops
+    }
+
+    /// The statuses of the Gateway API that differ.
+    fn plan_statuses(&self, shared: &[String]) -> Vec<Write> {
+        let view = &self.feed.view;
+        let addresses = Addresses {
+            shared,
+            nodes: &self.nodes.nodes(),
+            refused: &self.writer_handle.refusals.borrow(),
+        };
+        let has_retry = self.retry_support.as_ref().map_or(Some(true), RetrySupport::get);
+        let mut writes =
+            gateway::status::plan_for_api(view, addresses, has_retry, &gateway::publisher::now());
+
+        // The conditions of these kinds would report an unknown certificate as missing.
+        let is_referenced = |name: &Name| match name {
+            Name::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
+            Name::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
+        };
+        if self.feed.named.unknown().any(is_referenced) {
+            writes.retain(|write| ![GATEWAYS, LISTENER_SETS, TLS_POLICIES].contains(&write.resource));
+        }
+        writes
+    }
+
+    /// Writes the statuses and Events of Ingresses and of the Gateway API.
+    async fn write_statuses(
+        &mut self,
+        addresses: &[String],
+        failure: &mut Failure,
+    ) -> Result<(), kube::Error> {
+        for op in self.plan_ingresses(addresses) {
+            tracing::debug!(%op, "writing");
+            failure.defer(self.apply(op).await)?;
+        }
+
+        if let Some(support) = self
+            .retry_support
+            .as_mut()
+            .filter(|_| !self.feed.view.gateway.classes.is_empty())
+        {
+            support.refresh(&self.client).await;
+        }
+        for status in self.plan_statuses(addresses) {
+            tracing::debug!(%status, "writing");
+            failure.defer(gateway::publisher::write(&self.client, &status).await)?;
         }
         Ok(())
     }
-
-    async fn create_class(&self) -> Result<(), kube::Error> {
-        let namespace = json!({"metadata": {"name": NAMESPACE}});
-        ensure::<Namespace>(&self.client, namespace).await?;
-        let class = json!({
-            "metadata": {"name": "nginx", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
-            "spec": {"controller": "k8s.io/ingress-nginx"},
-        });
-        ensure::<IngressClass>(&self.client, class).await?;
-        gateway::publisher::create_class(&self.client).await
-    }
-
-    async fn create_service(&self) -> Result<(), kube::Error> {
-        let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": name, "appProtocol": name});
-        let service = json!({
-            "metadata": {"name": CONTROLLER, "namespace": NAMESPACE, "labels": Value::from_iter(LABELS)},
-            "spec": {
-                "type": "LoadBalancer",
-                // The client's address stays visible.
-                "externalTrafficPolicy": "Local",
-                "selector": Value::from_iter(LABELS),
-                "ports": [port("http", 80), port("https", 443)],
-            },
-        });
-        ensure::<Service>(&self.client, service).await
-    }
 }
 
-/// Creates an object if it does not exist.
-async fn ensure<K: Resource<DynamicType = ()>>(
-    client: &kube::Client,
-    object: Value,
-) -> Result<(), kube::Error> {
-    match create::<K>(client, object).await {
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        created => created.map(|_| ()),
+/// The first error response of a sync. It concerns one object, and must not hold up the others.
+#[derive(Default)]
+struct Failure(Option<kube::Error>);
+
+impl Failure {
+    /// Records an error response. Other errors, such as an unreachable server, are returned.
+    fn defer(&mut self, result: Result<(), kube::Error>) -> Result<(), kube::Error> {
+        match result {
+            Err(error @ kube::Error::Api(_)) => {
+                self.0.get_or_insert(error);
+                Ok(())
+            }
+            result => result,
+        }
     }
 }
 
@@ -266,8 +315,15 @@ impl Reconciler for Publisher {
             changed = self.nodes.next() => changed,
             Ok(()) = if_any(self.leads.as_mut().map(watch::Receiver::changed)) => true,
             changed = self.pods.next() => changed,
+            Ok(()) = self.writer_handle.refusals.changed() => true,
+            () = self.built_in.until_due() => true,
         };
-        Some(if changed { Trigger::Sync } else { Trigger::Nothing })
+        // The back-off after a failure of one object must not delay the statuses of others.
+        Some(if changed {
+            Trigger::SyncWithin(Duration::ZERO)
+        } else {
+            Trigger::Nothing
+        })
     }
 
     fn is_listed(&self) -> bool {
@@ -278,70 +334,32 @@ impl Reconciler for Publisher {
         self.feed.watch_named();
         let forwarded = self.forwarded();
         self.pods.keep(&self.client, forwarded).await?;
-        let view = &self.feed.view;
-        let addresses = addresses(view, &self.service, &self.nodes.addresses());
-        self.desired.update(view, &std::mem::take(&mut self.feed.changes));
+        self.desired
+            .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
         if self.leads.as_ref().is_some_and(|leads| !*leads.borrow()) {
+            self.writer_handle.set(None);
             return Ok(());
         }
-        let problems = &self.desired.problems;
-        let mut ops = plan(view, problems, &addresses, &self.reported);
-        // An object that has not arrived yet looks like a missing one.
-        let is_complete = self.feed.named.awaited().is_none();
-        ops.retain(|op| is_complete || !matches!(op, Operation::Report { .. }));
-        let of_config = config_messages(view);
-        let nodes = self.nodes.nodes();
-        let (ports, _) = forwards::of_config_maps(view);
-        let mut behind = gateway::services::objects(view, &addresses, &nodes, &self.pods.slices);
-        behind.extend(forwards::slices(
-            view,
-            &self.service,
-            &json!([]),
-            &ports,
-            &self.pods.slices,
-        ));
-        let obsolete = gateway::services::obsolete(view, &behind);
-        let is_used =
-            !problems.is_empty() || !ports.is_empty() || view.gateway.own_gateways().next().is_some();
-        let ingresses = &view.ingresses;
-        self.reported.retain(|(object, message)| {
-            let is_current = || of_config.iter().any(|(text, _)| text == message);
-            ingresses.get(object).is_some() || *object == config_map() && is_current()
-        });
-        self.create_missing(is_used).await?;
-        self.add_ports(forwards::service_ports(&ports)).await?;
-        let services = &self.feed.view.services;
-        let exists = |key: &ObjectKey| services.get(key).is_some();
-        self.behind.apply(&self.client, behind, &obsolete, exists).await?;
-        let reached = Addresses {
-            shared: &addresses,
-            nodes: &nodes,
-            refused: &self.behind.refused,
-        };
-        let statuses = if is_complete {
-            gateway::status::plan(&self.feed.view, reached, &gateway::publisher::now())
-        } else {
-            Vec::new()
-        };
-        for op in ops {
-            tracing::debug!(%op, "writing");
-            self.apply(op).await?;
-        }
-        for status in statuses {
-            tracing::debug!(%status, "writing");
-            gateway::publisher::write(&self.client, &status).await?;
-        }
-        Ok(())
+
+        let addresses = addresses(&self.feed.view, &self.service, &self.nodes.addresses());
+        let (ports, _) = forwards::of_config_maps(&self.feed.view);
+        self.writer_handle
+            .set(Some(self.desired_objects(&addresses, &ports)));
+
+        // Gateways have Services of their own, which need the addresses of the pool.
+        let needs_service = !self.desired.problems.is_empty() || !ports.is_empty();
+        let mut failure = Failure::default();
+        let created = self
+            .built_in
+            .create_missing(&self.client, &self.feed.view, needs_service);
+        failure.defer(created.await)?;
+
+        self.write_statuses(&addresses, &mut failure).await?;
+        failure.defer(self.add_ports(forwards::service_ports(&ports)).await)?;
+        failure.0.map_or(Ok(()), |error| Err(error.into()))
     }
 
     fn check(&mut self) -> Trigger {
-        if self.missing.contains(&MissingObject::GatewayClass) {
-            self.tries_class = true;
-            Trigger::Sync
-        } else if !self.behind.refused.is_empty() {
-            Trigger::Sync
-        } else {
-            Trigger::Nothing
-        }
+        Trigger::Nothing
     }
 }

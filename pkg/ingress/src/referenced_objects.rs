@@ -1,6 +1,9 @@
 //! Watches the Secrets and ConfigMaps that Ingresses refer to. A node may not read other Secrets, and needs no other
 //! ConfigMaps, so each object has its own watch. They are stored in the run directory, readable only by root, so that an
 //! agent can start while the server is down; never in the data directory.
+//!
+//! An object is *missing* if the server has said so, *forbidden* if this node may not read it, and *unknown* until the server
+//! has given either answer. The view lacks all three, but only a missing object is missing on the other nodes too.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -13,6 +16,7 @@ use kube::api::{ApiResource, DynamicObject};
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event};
 use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED;
 use svcnet_files::PRIVATE;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,18 +26,27 @@ use crate::view::{self, View};
 
 const QUEUE_LENGTH: usize = 64;
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Name {
     Secret(ObjectKey),
     ConfigMap(ObjectKey),
 }
 
 /// A state of an object; `None` while it does not exist.
-type Found = (Name, Result<Option<DynamicObject>, NotReadable>);
+type Found = (Name, Result<Option<DynamicObject>, Unavailable>);
 
-/// This node may not read the object.
-#[derive(Debug)]
-struct NotReadable;
+/// Why this node does not have the state of an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Unavailable {
+    /// The first request has not completed yet.
+    Awaited,
+    /// The server is unreachable or fails, and there is no stored copy.
+    Unknown,
+    /// This node may not read this object.
+    Forbidden,
+    /// This node may not read this Secret, nor probably any other one (`--ingress-nodes`).
+    NodeExcluded,
+}
 
 pub(crate) struct ReferencedObjects {
     client: kube::Client,
@@ -42,10 +55,9 @@ pub(crate) struct ReferencedObjects {
     sender: mpsc::Sender<Found>,
     receiver: mpsc::Receiver<Found>,
     watches: HashMap<Name, AbortOnDropHandle<()>>,
-    /// Those that have not arrived yet.
-    awaited: HashSet<Name>,
-    /// Secrets that this node may not read.
-    forbidden: HashSet<Name>,
+    unavailable: HashMap<Name, Unavailable>,
+    /// The objects that were needed at startup and have been unknown since. `None` before the first [`Self::watch`].
+    unknown_since_start: Option<HashSet<Name>>,
 }
 
 impl ReferencedObjects {
@@ -57,8 +69,8 @@ impl ReferencedObjects {
             sender,
             receiver,
             watches: HashMap::new(),
-            awaited: HashSet::new(),
-            forbidden: HashSet::new(),
+            unavailable: HashMap::new(),
+            unknown_since_start: None,
         }
     }
 
@@ -74,13 +86,15 @@ impl ReferencedObjects {
                 let watch = follow(self.client.clone(), name.clone(), file, self.sender.clone());
                 self.watches
                     .insert(name.clone(), AbortOnDropHandle::new(tokio::spawn(watch)));
-                self.awaited.insert(name.clone());
+                self.unavailable.insert(name.clone(), Unavailable::Awaited);
             }
         }
-        self.awaited.retain(|name| needed.contains(name));
-        self.forbidden.retain(|name| needed.contains(name));
+
+        self.unavailable.retain(|name, _| needed.contains(name));
+        let unknown = self.unknown_since_start.get_or_insert_with(|| needed.clone());
+        unknown.retain(|name| needed.contains(name));
         for (name, _) in self.watches.extract_if(|name, _| !needed.contains(name)) {
-            if let Some(directory) = &self.directory {
+            if let Some(directory) = self.directory.as_ref().filter(|_| name.is_valid()) {
                 _ = std::fs::remove_file(name.file(directory));
             }
             match name {
@@ -90,31 +104,79 @@ impl ReferencedObjects {
         }
     }
 
-    /// An object that has not arrived yet.
+    /// An object whose first request has not completed yet.
     pub(crate) fn awaited(&self) -> Option<&Name> {
-        self.awaited.iter().next()
+        let mut all = self.unavailable.iter();
+        all.find_map(|(name, why)| (*why == Unavailable::Awaited).then_some(name))
     }
 
-    /// Whether this node may not read a Secret (`--ingress-nodes`).
-    pub(crate) fn is_refused(&self) -> bool {
-        !self.forbidden.is_empty()
+    /// The objects about which the server has given no answer yet.
+    pub(crate) fn unknown(&self) -> impl Iterator<Item = &Name> {
+        let all = self.unavailable.iter();
+        all.filter_map(|(name, why)| {
+            matches!(why, Unavailable::Awaited | Unavailable::Unknown).then_some(name)
+        })
+    }
+
+    /// An object that running nodes have, and this one has lacked since it started. Objects that are referred to later do not
+    /// count: if the server fails at that moment, all nodes lack them, and must keep serving the other hosts.
+    pub(crate) fn unknown_since_start(&self) -> Option<&Name> {
+        self.unknown_since_start.iter().flatten().min()
+    }
+
+    /// Whether the server keeps the Secrets of Ingresses from this node (`--ingress-nodes`).
+    pub(crate) fn is_node_excluded(&self) -> bool {
+        self.unavailable
+            .values()
+            .any(|why| *why == Unavailable::NodeExcluded)
+    }
+
+    /// The Secrets that may exist, although the view lacks them.
+    pub(crate) fn unavailable_secrets(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.unavailable.keys().filter_map(|name| match name {
+            Name::Secret(key) => Some(key),
+            Name::ConfigMap(_) => None,
+        })
+    }
+
+    /// The Secrets that this node may not read, although it is not excluded.
+    pub(crate) fn forbidden_secrets(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.unavailable.iter().filter_map(|entry| match entry {
+            (Name::Secret(key), Unavailable::Forbidden) => Some(key),
+            _ => None,
+        })
     }
 
     /// Waits for the next state of an object. Cancel-safe.
     pub(crate) async fn next(&mut self) -> (Name, Option<DynamicObject>) {
-        match self.receiver.recv().await {
-            Some((name, found)) => {
-                self.awaited.remove(&name);
-                if found.is_ok() {
-                    self.forbidden.remove(&name);
-                } else if matches!(name, Name::Secret(_)) && self.forbidden.insert(name.clone()) {
-                    tracing::warn!(object.name = %name, "this node may not read a Secret of an Ingress: \
-                        other nodes must serve its clients");
-                }
-                (name, found.unwrap_or_default())
+        loop {
+            let Some((name, found)) = self.receiver.recv().await else {
+                // `self` holds a sender.
+                return std::future::pending().await;
+            };
+            // The queue may hold a state from a watch that has been stopped since.
+            if self.watches.contains_key(&name) {
+                self.record(&name, found.as_ref().err().copied());
+                return (name, found.unwrap_or_default());
             }
-            // `self` holds a sender.
-            None => std::future::pending().await,
+        }
+    }
+
+    fn record(&mut self, name: &Name, unavailable: Option<Unavailable>) {
+        if let Some(unknown) = &mut self.unknown_since_start
+            && unavailable != Some(Unavailable::Unknown)
+        {
+            unknown.remove(name);
+        }
+
+        let Some(why) = unavailable else {
+            self.unavailable.remove(name);
+            return;
+        };
+        self.unavailable.insert(name.clone(), why);
+        if matches!(name, Name::Secret(_)) && why != Unavailable::Unknown {
+            tracing::warn!(object.name = %name, "this node may not read a Secret of an Ingress or Gateway, \
+                and does not serve the hosts that need it");
         }
     }
 }
@@ -131,6 +193,15 @@ impl Name {
             Self::Secret(_) => ApiResource::erase::<core::Secret>(&()),
             Self::ConfigMap(_) => ApiResource::erase::<core::ConfigMap>(&()),
         }
+    }
+
+    /// Whether an object can have this name. References in annotations and Gateways may be any text.
+    fn is_valid(&self) -> bool {
+        let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
+        let ObjectKey { namespace, name } = self.key();
+        [namespace, name]
+            .iter()
+            .all(|part| part.starts_with(char::is_alphanumeric) && part.bytes().all(is_allowed))
     }
 
     /// Neither part of the name can contain an underscore.
@@ -170,19 +241,28 @@ impl fmt::Display for Name {
 
 /// Sends each state of an object.
 async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender: mpsc::Sender<Found>) {
-    let saved = file
-        .as_ref()
-        .and_then(|file| serde_json::from_slice(&std::fs::read(file).ok()?).ok());
-    let mut is_known = saved.is_some();
-    if saved.is_some() && sender.send((name.clone(), Ok(saved))).await.is_err() {
+    if !name.is_valid() {
+        _ = sender.send((name, Ok(None))).await;
         return;
     }
+
+    let saved: Option<Option<DynamicObject>> = file
+        .as_ref()
+        .and_then(|file| serde_json::from_slice(&std::fs::read(file).ok()?).ok());
+    let mut unavailable = saved.is_none().then_some(Unavailable::Awaited);
+    if let Some(saved) = saved
+        && sender.send((name.clone(), Ok(saved))).await.is_err()
+    {
+        return;
+    }
+
     let objects = Api::<DynamicObject>::namespaced_with(client, &name.key().namespace, &name.resource());
     let config = watcher::Config::default().fields(&format!("metadata.name={}", name.key().name));
-    let mut events = std::pin::pin!(watcher::watcher(objects, config).default_backoff());
+    let start = || watcher::watcher(objects.clone(), config.clone()).default_backoff();
+    let mut events = std::pin::pin!(start());
     let mut listed = None;
     while let Some(event) = events.next().await {
-        let object = match event {
+        let found = match event {
             Ok(Event::Init) => {
                 listed = None;
                 continue;
@@ -191,49 +271,60 @@ async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender:
                 listed = Some(object);
                 continue;
             }
-            Ok(Event::InitDone) => listed.take(),
-            Ok(Event::Apply(object)) => Some(object),
-            Ok(Event::Delete(_)) => None,
+            Ok(Event::InitDone) => Ok(listed.take()),
+            Ok(Event::Apply(object)) => Ok(Some(object)),
+            Ok(Event::Delete(_)) => Ok(None),
             Err(error) => {
                 tracing::debug!(object.name = %name, %error, "cannot watch an object that an Ingress refers to");
-                let is_forbidden = is_forbidden(&error);
-                // The last known state stays while the server is down.
-                if is_known && !is_forbidden {
-                    continue;
+                match denial(&name, &error) {
+                    Some(why) if unavailable != Some(why) => Err(why),
+                    None if unavailable == Some(Unavailable::Awaited) => Err(Unavailable::Unknown),
+                    // The last known state stays while the server is down.
+                    _ => continue,
                 }
-                if is_forbidden {
-                    if let Some(file) = &file {
-                        save(file, None);
-                    }
-                    if sender.send((name.clone(), Err(NotReadable))).await.is_err() {
-                        return;
-                    }
-                    continue;
-                }
-                None
             }
         };
-        is_known = true;
+
+        // After a denial, the watcher would resume without a list, and never deliver the unchanged object again.
+        let is_revoked = unavailable.is_none() && found.is_err();
+        unavailable = found.as_ref().err().copied();
         if let Some(file) = &file {
-            save(file, object.as_ref());
+            save(file, found.as_ref().ok());
         }
-        if sender.send((name.clone(), Ok(object))).await.is_err() {
+        if sender.send((name.clone(), found)).await.is_err() {
             return;
         }
+        if is_revoked {
+            events.set(start());
+        }
     }
 }
 
-fn is_forbidden(error: &watcher::Error) -> bool {
-    match error {
-        watcher::Error::InitialListFailed(kube::Error::Api(status))
-        | watcher::Error::WatchStartFailed(kube::Error::Api(status))
-        | watcher::Error::WatchError(status) => status.is_forbidden(),
-        _ => false,
+/// `None` unless the server has denied access.
+fn denial(name: &Name, error: &watcher::Error) -> Option<Unavailable> {
+    let (watcher::Error::InitialListFailed(kube::Error::Api(status))
+    | watcher::Error::WatchStartFailed(kube::Error::Api(status))
+    | watcher::Error::WatchFailed(kube::Error::Api(status))
+    | watcher::Error::WatchError(status)) = error
+    else {
+        return None;
+    };
+    if status.code != 403 {
+        return None;
+    }
+
+    // Servers of earlier releases never send the cause, so their denials all count as an exclusion.
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    if matches!(name, Name::ConfigMap(_)) || causes.any(|cause| cause.reason == CAUSE_SECRET_NOT_REFERENCED) {
+        Some(Unavailable::Forbidden)
+    } else {
+        Some(Unavailable::NodeExcluded)
     }
 }
 
-fn save(file: &Path, object: Option<&DynamicObject>) {
-    let saved = match object.map(serde_json::to_vec) {
+/// Stores a known state, in which a missing object is `null`, or removes the file.
+fn save(file: &Path, known: Option<&Option<DynamicObject>>) {
+    let saved = match known.map(serde_json::to_vec) {
         Some(Ok(object)) => svcnet_files::replace(file, &object, PRIVATE),
         Some(Err(error)) => Err(error.into()),
         None => svcnet_files::remove(file),
@@ -245,69 +336,4 @@ fn save(file: &Path, object: Option<&DynamicObject>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-
-    use kube::client::Body;
-    use serde_json::json;
-    use tokio::sync::mpsc::unbounded_channel;
-
-    use super::*;
-    use crate::view::Ingress;
-
-    /// A ConfigMap that changes after it was listed.
-    fn respond(uri: &http::Uri) -> serde_json::Value {
-        // Objects in lists have neither apiVersion nor kind.
-        let object = |version: &str| {
-            let metadata = json!({"name": "h", "namespace": "d", "resourceVersion": version});
-            json!({"metadata": metadata, "data": {"X-Version": version}})
-        };
-        if uri.to_string().contains("watch=true") {
-            let mut object = object("2");
-            (object["apiVersion"], object["kind"]) = (json!("v1"), json!("ConfigMap"));
-            json!({"type": "MODIFIED", "object": object})
-        } else {
-            let metadata = json!({"resourceVersion": "1"});
-            json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": metadata, "items": [object("1")]})
-        }
-    }
-
-    #[tokio::test]
-    async fn only_named_objects_are_followed() {
-        let (asked, mut asked_for) = unbounded_channel();
-        let service = tower::service_fn(move |request: http::Request<Body>| {
-            _ = asked.send(request.uri().to_string());
-            let body = respond(request.uri()).to_string() + "\n";
-            async { Ok::<_, Infallible>(http::Response::new(Body::from(body.into_bytes()))) }
-        });
-        let directory = tempfile::tempdir().unwrap();
-        let kept = Some(directory.path().to_path_buf());
-        let mut named = ReferencedObjects::new(kube::Client::new(service, "d"), kept);
-        let mut view = View::default();
-        let ingress = json!({"metadata": {"name": "w", "namespace": "d", "annotations": {
-            "kubernetes.io/ingress.class": "nginx", "nginx.ingress.kubernetes.io/custom-headers": "d/h",
-        }}});
-        let key = ObjectKey::new("d", "w");
-        let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
-        view.ingresses.set(key.clone(), Some(ingress));
-        named.watch(&mut view);
-        assert!(named.awaited().is_some());
-        for version in ["1", "2"] {
-            let (name, object) = named.next().await;
-            name.set(&mut view, object);
-            let data = view.config_maps.get(&ObjectKey::new("d", "h")).unwrap();
-            assert_eq!(data.as_ref().unwrap()["X-Version"], version);
-        }
-        assert!(named.awaited().is_none());
-        let uri = asked_for.recv().await.unwrap();
-        assert!(
-            uri.starts_with("/api/v1/namespaces/d/configmaps?") && uri.contains("metadata.name%3Dh"),
-            "{uri}"
-        );
-        let files = || std::fs::read_dir(directory.path()).unwrap().count();
-        assert_eq!(files(), 1);
-        view.ingresses.set(key, None);
-        named.watch(&mut view);
-        assert_eq!((files(), view.config_maps.len()), (0, 0));
-    }
-}
+mod tests;

@@ -15,7 +15,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::built_in::lacks_namespace;
 use crate::certificate::Certificate;
+use crate::certificate_status::{certificate_problems, unavailable_hosts};
 use crate::desired::Desired;
 use crate::feed::Feed;
 use crate::forwarded_ports::ForwardedPorts;
@@ -24,7 +26,7 @@ use crate::gateway::entrances::entrances;
 use crate::node_condition::NodeCondition;
 use crate::pod::{LABELS, name};
 use crate::ports::Ports;
-use crate::problem::Problem;
+use crate::referenced_objects::Name;
 use crate::registration::Registration;
 use crate::restart::{LEAVE_AFTER, LEAVE_WITHIN, Restart};
 use crate::source_addresses::SourceAddresses;
@@ -207,7 +209,7 @@ impl IngressRole {
         let found = match view.secrets.get(key).map(|secret| &secret.certificate) {
             Some(Ok(certificate)) => Ok(certificate),
             Some(Err(error)) => Err(error.to_string()),
-            None => Err("it does not exist, or this node may not read it".to_string()),
+            None => Err("it does not exist, or this node cannot read it".to_string()),
         };
         self.server
             .set_default_certificate(found.as_ref().map_or(&self.self_signed, |found| found));
@@ -246,6 +248,8 @@ impl Reconciler for IngressRole {
             return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
         }
         self.use_default_certificate();
+        self.server
+            .set_unavailable_certificates(unavailable_hosts(&self.feed));
         let certificates = self.desired.table.certificates.clone();
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
@@ -282,24 +286,27 @@ impl Reconciler for IngressRole {
         let ports = self.ports.named();
         self.component.tell(serde_json::json!({
             "ingresses": served,
-            "certificateProblems": certificate_problems(&self.desired),
+            "certificateProblems": certificate_problems(&self.desired, &self.feed),
             "log": self.log_socket,
             "ports": ports.iter().map(|(_, port)| port).collect::<Vec<_>>(),
         }));
+        let unknown = self.feed.named.unknown_since_start();
+        let opened = opened.and(unknown.map_or(Ok(()), |name| Err(waiting_for(name))));
         let Some(registration) = &mut self.registration else {
             return opened;
         };
         let ports = ports.into_iter().map(|(name, port)| (name.to_string(), port));
-        // If this node lacks certificates, other nodes must serve.
-        let ready = !self.feed.named.is_refused();
+        // A node that lacks certificates which others have leaves clients to them. Under another API server, all
+        // agents have the same permissions.
+        let ready = unknown.is_none() && (is_foreign || !self.feed.named.is_node_excluded());
         let of_gateways = self.ports.of_gateways().into_iter().map(|port| port.to_string());
         let of_gateways = of_gateways.chain(self.forwarded.open().map(ToString::to_string));
         match registration
             .keep(ports.collect(), of_gateways.collect(), ready)
             .await
         {
-            // In a new cluster, it is created shortly.
-            Err(kube::Error::Api(status)) if status.code == 404 => Err(SyncError::NotYet(format!(
+            // The server creates it shortly.
+            Err(kube::Error::Api(status)) if lacks_namespace(&status) => Err(SyncError::NotYet(format!(
                 "waiting for the namespace {NAMESPACE}"
             ))),
             Err(error @ kube::Error::Api(_)) => Err(error.into()),
@@ -321,19 +328,8 @@ impl Reconciler for IngressRole {
     }
 }
 
-/// Ingresses whose certificate is missing, invalid or expired, for `svcnet status`.
-fn certificate_problems(desired: &Desired) -> Vec<String> {
-    let problems = desired.problems.iter();
-    let problems = problems.flat_map(|(key, problems)| problems.iter().map(move |problem| (key, problem)));
-    let texts = problems.filter_map(|(key, problem)| {
-        let (Problem::Certificate { secret, .. } | Problem::ClosingSecret { secret, .. }) = problem else {
-            return None;
-        };
-        Some(format!(
-            "Ingress {key}: {problem}. To create it: kubectl -n {} create secret tls {secret} --cert FILE --key FILE",
-            key.namespace
-        ))
-    });
-    let expired = crate::expiry::all_expired(&desired.table, jiff::Timestamp::now());
-    texts.chain(expired).collect()
+fn waiting_for(name: &Name) -> SyncError {
+    SyncError::Waiting(format!(
+        "waiting for {name}: this node has no copy, and the API server is not available"
+    ))
 }

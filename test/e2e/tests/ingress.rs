@@ -1,6 +1,8 @@
 //! Ingress, from kubectl to the HTTP response.
 #![allow(clippy::unwrap_used, reason = "a test says what it expects")]
 
+#[path = "ingress/built_in.rs"]
+mod built_in;
 #[path = "ingress/gateway.rs"]
 mod gateway;
 #[path = "ingress/gateway_addresses.rs"]
@@ -9,6 +11,8 @@ mod gateway_addresses;
 mod headers;
 #[path = "ingress/options.rs"]
 mod options;
+#[path = "ingress/secrets.rs"]
+mod secrets;
 
 use svcnet_e2e::{Lab, binary, until};
 

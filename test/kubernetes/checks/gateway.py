@@ -44,5 +44,8 @@ def check(cluster: Cluster) -> None:
     for entry in cluster.get("gateway", "web")["status"]["addresses"]:
         address = entry["value"]
         reached(f"http://{HOST} at {address}", partial(fetch, address, host=HOST))
+    features = {feature["name"] for feature in cluster.get("gatewayclass", "svcnet")["status"]["supportedFeatures"]}
+    if "HTTPRoute" not in features or "HTTPRouteRetry" in features:
+        raise AssertionError(f"the standard definitions have HTTPRoutes without `retry`, but the class has {features}")
     cluster.kubectl("delete", "httproute,gateway", "web")
     ingress.check_images(cluster)

@@ -62,7 +62,16 @@ impl Authorizer {
             wanted.verb = "create";
         }
         let decided = self.decide(user, &wanted);
-        decided.map_err(|reason| wanted.denied(user, &reason))
+        decided.map_err(|reason| {
+            let mut error = wanted.denied(user, &reason);
+            let cause = user
+                .node()
+                .and_then(|node| self.nodes.denial_cause(node, &wanted));
+            if let (Some(cause), Some(details)) = (cause, &mut error.details) {
+                details["causes"] = json!([cause]);
+            }
+            error
+        })
     }
 
     /// Checks a write with its objects: `old` is the stored one, `new` the one to store.

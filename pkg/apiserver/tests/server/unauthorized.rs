@@ -424,6 +424,7 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
         "secrets \"needed\" is forbidden: User \"system:node:n2\" cannot get resource \"secrets\" in API group \"\" in the \
          namespace \"default\": no relationship found between node 'n2' and this object"
     );
+    assert_eq!(refused["details"]["causes"][0]["reason"], "SecretNotReferenced");
     for path in [
         "/api/v1/secrets",
         "/api/v1/namespaces/default/secrets",

@@ -14,7 +14,6 @@ use svcnet_api::types::ObjectKey;
 use svcnet_runtime::ResourceName;
 
 use self::condition::{Condition, conditions, set};
-use self::features::FEATURES;
 use super::CONTROLLER;
 use super::attach::{Attachments, Attempt, attach};
 use super::claims::Claims;
@@ -55,6 +54,16 @@ impl fmt::Display for Write {
 
 /// `now` is the time for conditions that change. Empty if nothing differs.
 pub fn plan(view: &View, addresses: Addresses<'_>, now: &str) -> Vec<Write> {
+    plan_for_api(view, addresses, Some(true), now)
+}
+
+/// Like [`plan`]. `has_retry` is whether the API stores `retry` of HTTPRoutes; `None` if that is unknown.
+pub(crate) fn plan_for_api(
+    view: &View,
+    addresses: Addresses<'_>,
+    has_retry: Option<bool>,
+    now: &str,
+) -> Vec<Write> {
     let attached = attach(view);
     let entrances = entrances(view, &attached);
     let mut writes = Vec::new();
@@ -69,7 +78,7 @@ pub fn plan(view: &View, addresses: Addresses<'_>, now: &str) -> Vec<Write> {
             Ok("Accepted"),
             "svcnet serves the Gateways of this class",
         );
-        let features: Vec<Value> = FEATURES.iter().map(|name| json!({"name": name})).collect();
+        let features = features::supported(has_retry, class.status.list("supportedFeatures"));
         let mut status = class.status.clone();
         set(
             &mut status,

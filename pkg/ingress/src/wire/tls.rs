@@ -1,8 +1,10 @@
 //! TLS for clients and backends.
 
+use std::collections::HashSet;
 use std::io;
 use std::sync::{Arc, LazyLock};
 
+use arc_swap::ArcSwap;
 use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, ClientHello, ProducesTickets, ResolvesServerCert};
@@ -14,8 +16,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::Worker;
-use crate::certificate::Certificate;
+use super::{Server, Worker};
+use crate::certificate::{Certificate, wildcard};
 use crate::entrance::Entrance;
 use crate::handshake::Handshake;
 
@@ -38,6 +40,8 @@ pub(super) struct Configs {
     usual: [Arc<ServerConfig>; 2],
     /// Without TLS 1.2.
     latest: [Arc<ServerConfig>; 2],
+    /// See [`Server::set_unavailable_certificates`].
+    unavailable: ArcSwap<HashSet<String>>,
 }
 
 impl Configs {
@@ -50,7 +54,22 @@ impl Configs {
         Ok(Self {
             usual: [config(ALL_VERSIONS, false)?, config(ALL_VERSIONS, true)?],
             latest: [config(ONLY_LATEST, false)?, config(ONLY_LATEST, true)?],
+            unavailable: ArcSwap::default(),
         })
+    }
+
+    fn is_unavailable(&self, name: &str) -> bool {
+        let hosts = self.unavailable.load();
+        let has_wildcard = || wildcard(name).is_some_and(|wildcard| hosts.contains(&wildcard));
+        !hosts.is_empty() && (hosts.contains(name) || hosts.contains("") || has_wildcard())
+    }
+}
+
+impl Server {
+    /// Sets the hosts whose certificate may exist, but is not available on this node. Their connections are closed, because the
+    /// default certificate would look like an attack to clients. The empty name stands for all hosts without a certificate.
+    pub(crate) fn set_unavailable_certificates(&self, hosts: HashSet<String>) {
+        self.shared.tls.unavailable.store(Arc::new(hosts));
     }
 }
 
@@ -75,14 +94,16 @@ impl Worker {
         let name = requested_name(&start.client_hello());
         let config = self
             .tls_config(entrance, name.as_deref())
-            .map_err(io::Error::other)?;
+            .map_err(io::Error::other)?
+            .ok_or_else(|| io::Error::other("no certificate for the server name"))?;
         let stream = start.into_stream(Arc::new(config)).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let handshake = Handshake::new(name, chain);
         Ok((stream, handshake))
     }
 
-    fn tls_config(&self, entrance: Entrance, name: Option<&str>) -> Result<ServerConfig, Error> {
+    /// `None` closes the connection without a response.
+    fn tls_config(&self, entrance: Entrance, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
         let table = self.shared.table.load();
         let (options, choice) = (table.defaults.tls, table.tls(entrance, name));
         let configs = if options.only_latest {
@@ -93,7 +114,10 @@ impl Worker {
         let asks = choice.as_ref().is_some_and(|choice| choice.asks_for_certificate);
         let mut config = ServerConfig::clone(&configs[usize::from(asks)]);
         let Some(choice) = choice else {
-            return Ok(config);
+            // `ssl-reject-handshake` sends an alert, as in nginx. The Gateway API requires a closed connection
+            // (conformance test TLSRouteHostnameIntersection).
+            let sends_alert = entrance == Entrance::Ingress && options.refuses_unknown;
+            return Ok(sends_alert.then_some(config));
         };
         if let Some(auth) = choice.client_auth {
             let versions = if options.only_latest {
@@ -105,6 +129,7 @@ impl Worker {
         }
         let key = match choice.certificate {
             Some(certificate) => certificate.key.clone(),
+            None if self.shared.tls.is_unavailable(name.unwrap_or_default()) => return Ok(None),
             None => self.shared.default_certificate.load_full(),
         };
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
@@ -113,7 +138,7 @@ impl Worker {
         } else if !options.http2 {
             config.alpn_protocols.retain(|protocol| protocol != b"h2");
         }
-        Ok(config)
+        Ok(Some(config))
     }
 }
 

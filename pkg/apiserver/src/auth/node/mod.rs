@@ -173,6 +173,17 @@ impl NodeAuthorizer {
             || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
     }
 
+    /// The cause for a denied read of a Secret. Without it, the node's ingress assumes that `--ingress-nodes` excludes it.
+    pub(super) fn denial_cause(&self, node: &str, wanted: &Attributes<'_>) -> Option<Value> {
+        let reads_secret = (wanted.group, wanted.resource) == ("", "secrets") && wanted.is_read();
+        (reads_secret && !wanted.name.is_empty() && self.ingress.may_read(node)).then(|| {
+            serde_json::json!({
+                "reason": svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED,
+                "message": "no pod of the node, Ingress, Gateway or --default-ssl-certificate of the server refers to the Secret",
+            })
+        })
+    }
+
     fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
         let default = self.ingress.default_certificate.as_ref();
         let gateways =

@@ -1,7 +1,12 @@
 //! `status.supportedFeatures` of the GatewayClass.
 
+use serde_json::{Value, json};
+
+/// The prefix of the features that need the experimental field `retry` of HTTPRoutes.
+const RETRY: &str = "HTTPRouteRetry";
+
 /// All features of the Gateway API 1.6 but those of meshes, as its conformance tests name them. The API wants them sorted.
-pub(super) const FEATURES: [&str; 48] = [
+const FEATURES: [&str; 48] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
     "GRPCRoute",
@@ -51,3 +56,26 @@ pub(super) const FEATURES: [&str; 48] = [
     "TLSRouteModeTerminate",
     "UDPRoute",
 ];
+
+/// The features that work with an API. While it is unknown whether the API has `retry`, the `current` claim stays.
+pub(super) fn supported(has_retry: Option<bool>, current: &[Value]) -> Vec<Value> {
+    let has_retry = has_retry.unwrap_or_else(|| current.iter().any(|feature| feature["name"] == RETRY));
+    let names = FEATURES
+        .iter()
+        .filter(|name| has_retry || !name.starts_with(RETRY));
+    names.map(|name| json!({"name": name})).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_are_claimed_only_if_the_api_has_their_field() {
+        let all = supported(Some(true), &[]);
+        let standard = supported(Some(false), &all);
+        assert_eq!((all.len(), standard.len()), (FEATURES.len(), FEATURES.len() - 3));
+        assert_eq!(supported(None, &all), all);
+        assert_eq!(supported(None, &[]), standard);
+    }
+}

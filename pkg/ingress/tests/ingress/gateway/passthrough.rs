@@ -124,7 +124,13 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
         assert_eq!(answer, b"not TLS");
         assert_eq!(backend.join().unwrap(), hello);
         let other = |w: &World| w.curl(&["-o", "/dev/null", "-w", "%{http_code}", "https://v.test/"]);
-        assert!(other(w).contains("alert"), "no route has the name");
+        let mut client = TcpStream::connect(w.https).unwrap();
+        client.write_all(&client_hello("v.test")).unwrap();
+        let received = client.read_to_end(&mut Vec::new()).unwrap();
+        assert_eq!(
+            received, 0,
+            "a name without a route gets a closed connection, not an alert"
+        );
         w.serve(&[]);
         assert_eq!(other(w), "404", "Ingresses use the port too");
     });

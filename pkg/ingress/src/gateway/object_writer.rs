@@ -1,0 +1,288 @@
+//! Keeps the Services and EndpointSlices behind Gateways in their desired state.
+//!
+//! This loop runs beside the one that writes statuses, so that many, slow or failing writes here do not delay those.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Api;
+use kube::api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams};
+use serde::Deserialize as _;
+use serde_json::Value;
+use svcnet_api::read::endpoint_slice::service;
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::LABEL_MANAGED_BY;
+use svcnet_runtime::{Change, Index, Reconciler, SyncError, Trigger};
+use tokio::sync::mpsc::Receiver;
+use tokio::sync::watch;
+
+use super::services::{Kind, MANAGER, Objects};
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct DesiredObjects {
+    pub(crate) objects: Objects,
+    /// The Services among them that do not exist.
+    pub(crate) missing: BTreeSet<ObjectKey>,
+    /// Services of Gateways that no longer need one.
+    pub(crate) obsolete: Vec<ObjectKey>,
+}
+
+/// By Service: why the API refuses it.
+pub(crate) type Refusals = BTreeMap<ObjectKey, String>;
+
+/// Controls an [`ObjectWriter`].
+pub(crate) struct WriterHandle {
+    desired: watch::Sender<Option<Arc<DesiredObjects>>>,
+    pub(crate) refusals: watch::Receiver<Refusals>,
+}
+
+pub(crate) struct ObjectWriter {
+    client: kube::Client,
+    desired: watch::Receiver<Option<Arc<DesiredObjects>>>,
+    refusals: watch::Sender<Refusals>,
+    changes: Receiver<Change<EndpointSlice>>,
+    /// The slices that svcnet manages for Gateways.
+    slices: Index<EndpointSlice>,
+    /// The objects as last written; `null` for one that has changed since. `None` until this process becomes the writer.
+    written: Option<Objects>,
+}
+
+impl WriterHandle {
+    /// `None` while another process is the writer.
+    pub(crate) fn set(&self, desired: Option<DesiredObjects>) {
+        self.desired.send_if_modified(|current| {
+            let differs = current.as_deref() != desired.as_ref();
+            *current = desired.map(Arc::new);
+            differs
+        });
+    }
+}
+
+impl ObjectWriter {
+    pub(crate) fn new(
+        client: kube::Client,
+        changes: Receiver<Change<EndpointSlice>>,
+    ) -> (Self, WriterHandle) {
+        let (desired_sender, desired) = watch::channel(None);
+        let (refusals, refusals_receiver) = watch::channel(Refusals::new());
+        let writer = Self {
+            client,
+            desired,
+            refusals,
+            changes,
+            slices: Index::default(),
+            written: None,
+        };
+        let handle = WriterHandle {
+            desired: desired_sender,
+            refusals: refusals_receiver,
+        };
+        (writer, handle)
+    }
+
+    /// Applies a change of slices, and returns whether one must be written again.
+    fn observe(&mut self, change: Change<EndpointSlice>) -> bool {
+        let was_synced = self.slices.is_synced();
+        let updates = self.slices.take(change, |slice| {
+            let manager = slice.metadata.labels.as_ref()?.get(LABEL_MANAGED_BY)?;
+            (manager == MANAGER).then(|| slice.clone())
+        });
+
+        let mut needs_sync = !was_synced;
+        for update in updates {
+            let observed = self.slices.get(&update.key);
+            let key = (Kind::EndpointSlice, update.key);
+            if let Some(written) = self.written.as_mut().and_then(|all| all.get_mut(&key))
+                && !observed.is_some_and(|observed| has_content(observed, written))
+            {
+                *written = Value::Null;
+                needs_sync = true;
+            }
+        }
+        needs_sync
+    }
+}
+
+impl Reconciler for ObjectWriter {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+    async fn next(&mut self) -> Option<Trigger> {
+        let changed = tokio::select! {
+            changed = self.desired.changed() => changed.is_ok().then_some(true)?,
+            change = self.changes.recv() => self.observe(change?),
+        };
+        Some(if changed { Trigger::Sync } else { Trigger::Nothing })
+    }
+
+    fn is_listed(&self) -> bool {
+        self.slices.is_synced()
+    }
+
+    async fn sync(&mut self) -> Result<(), SyncError> {
+        let Some(desired) = self.desired.borrow_and_update().clone() else {
+            self.written = None;
+            return Ok(());
+        };
+        // The previous writer may have left slices that are outdated or no longer needed.
+        let written = self.written.get_or_insert_with(|| {
+            let keys = self
+                .slices
+                .iter()
+                .map(|(key, _)| (Kind::EndpointSlice, key.clone()));
+            keys.map(|key| (key, Value::Null)).collect()
+        });
+
+        // An error of the API concerns one object, and must not hold up the others.
+        let mut result = Ok(());
+        let mut refusals = Refusals::new();
+        for (id, object) in plan(&desired, written) {
+            let (kind, key) = &id;
+            tracing::debug!(object.name = %key, deletes = object.is_none(), "writing an object of a Gateway");
+            match (write(&self.client, *kind, key, object).await, object) {
+                (Ok(()), Some(object)) => _ = written.insert(id, object.clone()),
+                (Ok(()), None) => _ = written.remove(&id),
+                // For example an invalid label, or a terminating namespace. The next sync tries again.
+                (Err(kube::Error::Api(status)), Some(_)) if matches!(status.code, 400 | 403 | 404 | 422) => {
+                    tracing::debug!(object.name = %key, reason = status.message, "an object of a Gateway is refused");
+                    if *kind == Kind::Service {
+                        refusals.insert(key.clone(), status.message);
+                    }
+                }
+                (Err(error @ kube::Error::Api(_)), _) => result = result.and(Err(error)),
+                (Err(error), _) => return Err(error.into()),
+            }
+        }
+
+        self.refusals
+            .send_if_modified(|known| std::mem::replace(known, refusals) != *known);
+        Ok(result?)
+    }
+
+    fn check(&mut self) -> Trigger {
+        Trigger::Nothing
+    }
+}
+
+/// The objects to write in this order; `None` deletes one. Deleted Services free their addresses first, and obsolete slices
+/// serve until their replacements exist.
+fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<((Kind, ObjectKey), Option<&'d Value>)> {
+    let unneeded = written.keys().filter(|id| !desired.objects.contains_key(id));
+    let obsolete = desired.obsolete.iter().map(|key| (Kind::Service, key.clone()));
+    let (services, slices): (BTreeSet<_>, BTreeSet<_>) = unneeded
+        .cloned()
+        .chain(obsolete)
+        .partition(|(kind, _)| *kind == Kind::Service);
+
+    let mut operations: Vec<_> = services.into_iter().map(|id| (id, None)).collect();
+    for (id, object) in &desired.objects {
+        let is_missing = id.0 == Kind::Service && desired.missing.contains(&id.1);
+        if is_missing || written.get(id) != Some(object) {
+            operations.push((id.clone(), Some(object)));
+        }
+    }
+    operations.extend(slices.into_iter().map(|id| (id, None)));
+    operations
+}
+
+/// Applies or deletes an object.
+async fn write(
+    client: &kube::Client,
+    kind: Kind,
+    key: &ObjectKey,
+    object: Option<&Value>,
+) -> Result<(), kube::Error> {
+    let resource = match kind {
+        Kind::Service => ApiResource::erase::<Service>(&()),
+        Kind::EndpointSlice => ApiResource::erase::<EndpointSlice>(&()),
+    };
+    let api = Api::<DynamicObject>::namespaced_with(client.clone(), &key.namespace, &resource);
+
+    if let Some(object) = object {
+        let parameters = PatchParams::apply(MANAGER).force();
+        return api
+            .patch(&key.name, &parameters, &Patch::Apply(object))
+            .await
+            .map(|_| ());
+    }
+    match api.delete(&key.name, &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        deleted => deleted.map(|_| ()),
+    }
+}
+
+/// Whether a slice still has the Service, ports and endpoints with which it was written.
+fn has_content(observed: &EndpointSlice, written: &Value) -> bool {
+    EndpointSlice::deserialize(written).is_ok_and(|written| {
+        (service(&written), &written.ports, &written.endpoints)
+            == (service(observed), &observed.ports, &observed.endpoints)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::Mutex;
+
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+
+    fn slice(name: &str, address: &str) -> Value {
+        json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "metadata": {"name": name, "namespace": "d", "labels": {LABEL_MANAGED_BY: MANAGER}},
+            "endpoints": [{"addresses": [address]}],
+        })
+    }
+
+    #[tokio::test]
+    async fn slices_are_restored_although_a_service_cannot_be_written() {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let recorded = requests.clone();
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            let name = request.uri().path().rsplit('/').next().unwrap().to_string();
+            recorded
+                .lock()
+                .unwrap()
+                .push(format!("{} {name}", request.method()));
+            let response = http::Response::builder().status(if name == "failing" { 500 } else { 200 });
+            let body = Body::from(slice(&name, "10.0.0.1").to_string().into_bytes());
+            async { Ok::<_, Infallible>(response.body(body).unwrap()) }
+        });
+        let (_sender, changes) = tokio::sync::mpsc::channel(1);
+        let (mut writer, handle) = ObjectWriter::new(kube::Client::new(server, "d"), changes);
+        let sent = || std::mem::take(&mut *requests.lock().unwrap());
+        let observed = |name, address| Arc::new(serde_json::from_value(slice(name, address)).unwrap());
+
+        writer.observe(Change::Reset(vec![observed("orphan", "10.0.0.9")]));
+        handle.set(Some(DesiredObjects {
+            objects: Objects::from([
+                ((Kind::Service, ObjectKey::new("d", "failing")), json!({})),
+                (
+                    (Kind::EndpointSlice, ObjectKey::new("d", "s")),
+                    slice("s", "10.0.0.1"),
+                ),
+            ]),
+            ..DesiredObjects::default()
+        }));
+        assert!(writer.sync().await.is_err());
+        assert_eq!(sent(), ["PATCH failing", "PATCH s", "DELETE orphan"]);
+
+        for drift in [Change::Delete, Change::Apply] {
+            assert!(
+                !writer.observe(Change::Apply(observed("s", "10.0.0.1"))),
+                "its own write"
+            );
+            _ = writer.sync().await;
+            assert_eq!(sent(), ["PATCH failing"]);
+
+            assert!(writer.observe(drift(observed("s", "10.0.0.2"))));
+            _ = writer.sync().await;
+            assert_eq!(sent(), ["PATCH failing", "PATCH s"]);
+        }
+    }
+}

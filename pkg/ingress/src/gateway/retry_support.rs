@@ -1,0 +1,126 @@
+//! Detects whether the API server stores `retry` of HTTPRoutes. The CustomResourceDefinitions of the standard channel drop it.
+//!
+//! The source is the OpenAPI document, which every authenticated client may read. Its URL contains a hash, so the document
+//! itself is only fetched after a change.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+const GROUP_VERSION: &str = "apis/gateway.networking.k8s.io/v1";
+const ROUTE_SCHEMA: &str = "io.k8s.networking.gateway.v1.HTTPRoute";
+/// Shorter than the interval of syncs without events, so that each of those checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(crate) struct RetrySupport {
+    /// The URL of the last document, and whether it has the field.
+    known: Option<(String, bool)>,
+    checked: Option<Instant>,
+}
+
+#[derive(Deserialize)]
+struct Document {
+    components: Components,
+}
+
+#[derive(Deserialize)]
+struct Components {
+    schemas: HashMap<String, Schema>,
+}
+
+#[derive(Deserialize)]
+struct Schema {
+    #[serde(default)]
+    properties: HashMap<String, Schema>,
+    items: Option<Box<Schema>>,
+}
+
+impl RetrySupport {
+    /// `None` while unknown.
+    pub(crate) fn get(&self) -> Option<bool> {
+        self.known.as_ref().map(|(_, has_retry)| *has_retry)
+    }
+
+    /// Reads the schema again, unless that was done recently. A failure keeps the last result.
+    pub(crate) async fn refresh(&mut self, client: &kube::Client) {
+        if self
+            .checked
+            .is_some_and(|checked| checked.elapsed() < CHECK_INTERVAL)
+        {
+            return;
+        }
+
+        self.checked = Some(Instant::now());
+        let read = timeout(TIMEOUT, self.read(client)).await;
+        if let Err(error) = read.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::debug!(%error, "cannot read the schema of HTTPRoute");
+        }
+    }
+
+    async fn read(&mut self, client: &kube::Client) -> anyhow::Result<()> {
+        let index: Value = get(client, "/openapi/v3").await?;
+        let url = index["paths"][GROUP_VERSION]["serverRelativeURL"].as_str();
+        let url = url.context("the Gateway API is not published")?;
+        if self.known.as_ref().is_some_and(|(known, _)| known == url) {
+            return Ok(());
+        }
+
+        let document: Document = get(client, url).await?;
+        let route = document.components.schemas.get(ROUTE_SCHEMA);
+        let rules = route.and_then(|route| route.properties.get("spec")?.properties.get("rules"));
+        let rule = rules.and_then(|rules| rules.items.as_ref());
+        let has_retry = rule
+            .context("it is not published")?
+            .properties
+            .contains_key("retry");
+        self.known = Some((url.to_string(), has_retry));
+        Ok(())
+    }
+}
+
+async fn get<T: DeserializeOwned>(client: &kube::Client, url: &str) -> anyhow::Result<T> {
+    let request = http::Request::get(url).header(http::header::ACCEPT, "application/json");
+    let text = client.request_text(request.body(Vec::new())?).await?;
+    Ok(serde_json::from_str(&text)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+
+    /// A server whose HTTPRoutes have rules with this field.
+    fn server(field: &'static str) -> kube::Client {
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let body = if request.uri().path() == "/openapi/v3" {
+                json!({"paths": {GROUP_VERSION: {"serverRelativeURL": format!("/openapi/v3/{GROUP_VERSION}?hash={field}")}}})
+            } else {
+                let rules = json!({"items": {"properties": {field: {"type": "object"}}}});
+                json!({"components": {"schemas": {ROUTE_SCHEMA: {"properties": {"spec": {"properties": {"rules": rules}}}}}}})
+            };
+            async move { Ok::<_, Infallible>(http::Response::new(Body::from(body.to_string().into_bytes()))) }
+        });
+        kube::Client::new(service, "d")
+    }
+
+    #[tokio::test]
+    async fn support_follows_the_schema_of_the_server() {
+        let mut support = RetrySupport::default();
+        assert_eq!(support.get(), None);
+        for (field, wanted) in [("timeouts", false), ("retry", true)] {
+            support.read(&server(field)).await.unwrap();
+            assert_eq!(support.get(), Some(wanted));
+        }
+    }
+}

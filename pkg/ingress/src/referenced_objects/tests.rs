@@ -1,0 +1,145 @@
+use std::convert::Infallible;
+
+use kube::client::Body;
+use serde_json::json;
+use tokio::sync::mpsc::unbounded_channel;
+
+use super::*;
+use crate::view::Ingress;
+
+/// A ConfigMap that changes after it was listed.
+fn respond(uri: &http::Uri) -> serde_json::Value {
+    // Objects in lists have neither apiVersion nor kind.
+    let object = |version: &str| {
+        let metadata = json!({"name": "h", "namespace": "d", "resourceVersion": version});
+        json!({"metadata": metadata, "data": {"X-Version": version}})
+    };
+    if uri.to_string().contains("watch=true") {
+        let mut object = object("2");
+        (object["apiVersion"], object["kind"]) = (json!("v1"), json!("ConfigMap"));
+        json!({"type": "MODIFIED", "object": object})
+    } else {
+        let metadata = json!({"resourceVersion": "1"});
+        json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": metadata, "items": [object("1")]})
+    }
+}
+
+#[tokio::test]
+async fn only_named_objects_are_followed() {
+    let (asked, mut asked_for) = unbounded_channel();
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        _ = asked.send(request.uri().to_string());
+        let body = respond(request.uri()).to_string() + "\n";
+        async { Ok::<_, Infallible>(http::Response::new(Body::from(body.into_bytes()))) }
+    });
+    let directory = tempfile::tempdir().unwrap();
+    let kept = Some(directory.path().to_path_buf());
+    let mut named = ReferencedObjects::new(kube::Client::new(service, "d"), kept);
+    let mut view = View::default();
+    let ingress = json!({"metadata": {"name": "w", "namespace": "d", "annotations": {
+        "kubernetes.io/ingress.class": "nginx", "nginx.ingress.kubernetes.io/custom-headers": "d/h",
+    }}});
+    let key = ObjectKey::new("d", "w");
+    let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
+    view.ingresses.set(key.clone(), Some(ingress));
+    named.watch(&mut view);
+    assert!(named.awaited().is_some());
+    for version in ["1", "2"] {
+        let (name, object) = named.next().await;
+        name.set(&mut view, object);
+        let data = view.config_maps.get(&ObjectKey::new("d", "h")).unwrap();
+        assert_eq!(data.as_ref().unwrap()["X-Version"], version);
+    }
+    assert!(named.awaited().is_none());
+    let uri = asked_for.recv().await.unwrap();
+    assert!(
+        uri.starts_with("/api/v1/namespaces/d/configmaps?") && uri.contains("metadata.name%3Dh"),
+        "{uri}"
+    );
+    let files = || std::fs::read_dir(directory.path()).unwrap().count();
+    assert_eq!(files(), 1);
+    view.ingresses.set(key, None);
+    named.watch(&mut view);
+    assert_eq!((files(), view.config_maps.len()), (0, 0));
+}
+
+/// A view with an Ingress for each of these Secrets.
+fn view_with(secrets: &[&str]) -> View {
+    let mut view = View::default();
+    for secret in secrets {
+        let ingress = json!({
+            "metadata": {"name": secret, "namespace": "d", "annotations": {"kubernetes.io/ingress.class": "nginx"}},
+            "spec": {"tls": [{"secretName": secret}]},
+        });
+        let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
+        view.ingresses.set(ObjectKey::new("d", *secret), Some(ingress));
+    }
+    view
+}
+
+/// A server without objects, or one that fails all requests with this status code and cause.
+fn server(code: u16, cause: &'static str) -> kube::Client {
+    let service = tower::service_fn(move |request: http::Request<Body>| async move {
+        let body = if code != 200 {
+            json!({"kind": "Status", "status": "Failure", "code": code, "details": {"causes": [{"reason": cause}]}})
+        } else if request.uri().to_string().contains("watch=true") {
+            std::future::pending().await
+        } else {
+            json!({"apiVersion": "v1", "kind": "SecretList", "metadata": {"resourceVersion": "1"}, "items": []})
+        };
+        let body = Body::from(body.to_string().into_bytes());
+        Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
+    });
+    kube::Client::new(service, "d")
+}
+
+/// Watches the Secrets until each has its first state.
+async fn settle(named: &mut ReferencedObjects, secrets: &[&str]) {
+    named.watch(&mut view_with(secrets));
+    while named.awaited().is_some() {
+        named.next().await;
+    }
+}
+
+#[tokio::test]
+async fn a_secret_is_unknown_without_a_server_unless_its_absence_was_stored() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = |code| ReferencedObjects::new(server(code, ""), Some(directory.path().to_path_buf()));
+    let secret = |name| Name::Secret(ObjectKey::new("d", name));
+
+    let mut rebooted = start(503);
+    settle(&mut rebooted, &["a"]).await;
+    assert_eq!(rebooted.unknown_since_start(), Some(&secret("a")));
+
+    let mut connected = start(200);
+    settle(&mut connected, &["a"]).await;
+    assert_eq!(
+        (connected.unknown_since_start(), connected.unknown().count()),
+        (None, 0)
+    );
+
+    let mut restarted = start(503);
+    settle(&mut restarted, &["a", "not,a=name"]).await;
+    assert_eq!(
+        (restarted.unknown_since_start(), restarted.unknown().count()),
+        (None, 0)
+    );
+
+    // No other node has this one either.
+    settle(&mut restarted, &["a", "new"]).await;
+    assert_eq!(restarted.unknown().collect::<Vec<_>>(), [&secret("new")]);
+    assert_eq!(restarted.unknown_since_start(), None);
+}
+
+#[tokio::test]
+async fn one_forbidden_secret_does_not_exclude_the_node() {
+    for (cause, is_excluded) in [(CAUSE_SECRET_NOT_REFERENCED, false), ("", true)] {
+        let mut named = ReferencedObjects::new(server(403, cause), None);
+        settle(&mut named, &["a"]).await;
+        assert_eq!(named.is_node_excluded(), is_excluded);
+        assert_eq!(
+            (named.unavailable_secrets().count(), named.unknown_since_start()),
+            (1, None)
+        );
+    }
+}

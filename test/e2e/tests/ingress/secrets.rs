@@ -1,0 +1,68 @@
+//! A node that lacks the Secret of an Ingress.
+
+use serde_json::json;
+use svcnet_e2e::{Lab, until};
+
+use super::get;
+
+const NODE: &str = "172.30.0.12";
+
+#[test]
+fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
+    let secret = json!({
+        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cert"}, "type": "kubernetes.io/tls",
+        "stringData": {"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()},
+    });
+    lab.apply(&secret.to_string());
+    lab.pod("a", "n2", "app=a");
+    assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);
+    let ingress = [
+        "create",
+        "ingress",
+        "w",
+        "--class=nginx",
+        "--rule=w.test/*=a:80,tls=cert",
+    ];
+    assert!(lab.kubectl(&ingress).ok);
+
+    let status = |url: &str| get(&lab, NODE, &["-o", "/dev/null", "-w", "%{http_code}", url]);
+    let reports = |text: &str| {
+        let readiness = lab.exec(
+            "n2",
+            &["curl", "-s", "--noproxy", "*", "http://127.0.0.1:10249/readyz"],
+        );
+        readiness.out.contains(text).then_some(())
+    };
+    let directory = std::path::PathBuf::from(format!("/run/svcnet/labs/{}/nodes/n2", lab.name()));
+    let copy = directory.join("run/ingress-secret_default_cert.json");
+    until("the node serves the host, and has saved the Ingress", || {
+        let mut grep = std::process::Command::new("grep");
+        let is_saved = grep
+            .args(["-rqa", "secretName"])
+            .arg(directory.join("data"))
+            .status()
+            .unwrap()
+            .success();
+        (is_saved && copy.exists() && status("https://w.test/") == "200").then_some(())
+    });
+
+    // A reboot empties the run directory.
+    for node in ["n2", "n1"] {
+        assert!(lab.lab(&["node", "stop"], &[node, "--signal", "KILL"]).ok);
+    }
+    std::fs::remove_file(copy).unwrap();
+    assert!(lab.lab(&["node", "start"], &["n2", "--no-wait"]).ok);
+    until("the node serves other hosts", || {
+        (status(&format!("https://{NODE}/")) == "404").then_some(())
+    });
+    until("the ingress is not ready", || {
+        reports("[-]ingress failed: waiting for the Secret default/cert")
+    });
+    assert_eq!(status("https://w.test/"), "000");
+
+    assert!(lab.lab(&["node", "start"], &["n1", "--no-wait"]).ok);
+    until("the ingress is ready", || reports("[+]ingress ok"));
+    assert_ne!(status("https://w.test/"), "000");
+}
