@@ -30,6 +30,7 @@ use crate::referenced_objects::Name;
 use crate::registration::Registration;
 use crate::restart::{LEAVE_AFTER, LEAVE_WITHIN, Restart};
 use crate::source_addresses::SourceAddresses;
+use crate::table::Table;
 use crate::wire::{self, Names, Server, self_signed};
 use crate::{FILE_PREFIX, NAMESPACE, log};
 
@@ -253,8 +254,7 @@ impl Reconciler for IngressRole {
         let certificates = self.desired.table.certificates.clone();
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
-        let table = self.desired.table.clone();
-        let served = self.desired.problems.len();
+        let (table, served) = (self.desired.table.clone(), self.desired.problems.len());
         let uses_shared_ports = served > 0 || table.has_gateways;
         self.is_used = uses_shared_ports || !table.ports.is_empty();
         if let Some((_, condition)) = &mut self.sources {
@@ -267,10 +267,7 @@ impl Reconciler for IngressRole {
             self.has_published = true;
         }
         if !Arc::ptr_eq(&table.certificates, &certificates) {
-            for (host, certificate) in &*table.certificates {
-                let expiry = metrics::gauge!("nginx_ingress_controller_ssl_expire_time_seconds", "host" => host.clone());
-                expiry.set(certificate.expires as f64);
-            }
+            record_expiry(&table);
         }
         self.server.measure();
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
@@ -325,6 +322,14 @@ impl Reconciler for IngressRole {
             sources.restore();
         }
         Trigger::Sync
+    }
+}
+
+fn record_expiry(table: &Table) {
+    for (host, certificate) in &*table.certificates {
+        let expiry =
+            metrics::gauge!("nginx_ingress_controller_ssl_expire_time_seconds", "host" => host.clone());
+        expiry.set(certificate.expires as f64);
     }
 }
 
