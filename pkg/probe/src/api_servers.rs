@@ -62,8 +62,13 @@ mod tests {
             .collect();
         let slice =
             json!({"metadata": {}, "addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": port}]});
+        let object = if status == 200 {
+            slice
+        } else {
+            json!({"kind": "Status", "code": status})
+        };
         let api = tower::service_fn(move |_| {
-            let body = kube::client::Body::from(slice.to_string().into_bytes());
+            let body = kube::client::Body::from(object.to_string().into_bytes());
             std::future::ready(http::Response::builder().status(status).body(body))
         });
         kube::Client::new(api, "default")
