@@ -94,13 +94,11 @@ fn add_attaches_check_verifies_and_del_detaches() {
     let error = node.plugin("CHECK", &container, &other).unwrap_err();
     assert_eq!(error["details"], "prevResult lacks the address 10.244.1.2");
     // With a link of its own, the container is not repaired.
-    assert!(container.run("ip link add tun0 up type veth").0);
-    assert!(container.run("ip route del default").0);
+    let damage = ["ip link add tun0 up type veth", "ip route del default"];
+    assert!(damage.iter().all(|words| container.run(words).0));
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["details"]),
-        (&json!(103), &json!("there is no route to 0.0.0.0/0"))
-    );
+    assert_eq!(error["code"], 103);
+    assert_eq!(error["details"], "there is no route to 0.0.0.0/0");
 
     assert_eq!(
         node.plugin("DEL", &container, &node.config("1.0.0")),

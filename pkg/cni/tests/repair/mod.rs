@@ -10,6 +10,8 @@ use crate::node::{Api, Container, Node, eventually};
 
 const DUAL_STACK: &[&str] = &["10.244.1.0/24", "fd00:10:244:1::/64"];
 
+type Damage = fn(&Path);
+
 /// ADD with a host port and rate limits. Returns the configuration for CHECK.
 fn add_with_settings(node: &Node, container: &Container, host_port: u16) -> Value {
     let mut config = node.config("1.0.0");
@@ -108,7 +110,7 @@ fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
 fn lost_leases_are_rebuilt_from_the_kernel() {
     let api = Api::default();
     let mut node = Node::start_with(api.clone(), DUAL_STACK);
-    let damages: [(&str, fn(&Path)); 4] = [
+    let damages: [(&str, Damage); 4] = [
         ("empty", |file| fs::write(file, "").unwrap()),
         ("truncated", |file| {
             fs::write(file, &fs::read(file).unwrap()[..40]).unwrap()
