@@ -18,64 +18,75 @@
 //! sled deletes the file of a replaced item when two later segments of the log are on the disk, so after the batch that
 //! replaced it was acknowledged. Deletions need no sync: nothing refers to a file that comes back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-const NAME: &str = "blobs";
+use crate::log::{BLOB_DIR, if_found};
 
-/// The files of large items. Their numbers only increase.
+/// The files of large items.
 #[derive(Debug)]
 pub(crate) struct Blobs {
     path: PathBuf,
     directory: File,
-    /// All files up to this number are on the disk.
-    synced: Option<i64>,
+    /// The size of each file that is on the disk, by its number.
+    synced: BTreeMap<i64, u64>,
 }
 
 impl Blobs {
-    /// The files in `settled` are on the disk already.
-    pub(crate) fn open(store: &Path, settled: &BTreeSet<i64>) -> io::Result<Self> {
-        let path = store.join(NAME);
-        let mut blobs = Self {
-            synced: numbers(&path)?.intersection(settled).last().copied(),
+    /// The existing files must be on the disk already.
+    pub(crate) fn open(store: &Path) -> io::Result<Self> {
+        let path = store.join(BLOB_DIR);
+        fs::create_dir_all(&path)?;
+        let mut synced = BTreeMap::new();
+        for (number, file) in files(store)? {
+            synced.extend(if_found(fs::metadata(file))?.map(|metadata| (number, metadata.len())));
+        }
+        Ok(Self {
             directory: File::open(&path)?,
             path,
-        };
-        blobs.sync()?;
-        Ok(blobs)
+            synced,
+        })
     }
 
-    /// The highest number up to which all files are on the disk.
+    /// The total size of the files, as of the last sync.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.synced.values().sum()
+    }
+
+    /// The highest number among the files that are on the disk.
     #[cfg(test)]
     pub(crate) fn synced(&self) -> Option<i64> {
-        self.synced
+        self.synced.keys().next_back().copied()
     }
 
     /// Syncs the files that were created since the last call. Without any, this only lists a directory.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         let there = numbers(&self.path)?;
-        let Some(newest) = there.last().copied().filter(|newest| Some(*newest) > self.synced) else {
-            return Ok(());
-        };
-        for number in there.into_iter().filter(|number| Some(*number) > self.synced) {
-            match File::open(self.path.join(number.to_string())) {
-                Ok(file) => file.sync_data()?,
-                // Replaced and deleted meanwhile.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+        // sled reuses the numbers of the files that its recovery has deleted.
+        self.synced.retain(|number, _| there.contains(number));
+
+        let known = self.synced.len();
+        for number in there {
+            // A file may have been replaced and deleted meanwhile.
+            if !self.synced.contains_key(&number)
+                && let Some(file) = if_found(File::open(self.path.join(number.to_string())))?
+            {
+                file.sync_data()?;
+                self.synced.insert(number, file.metadata()?.len());
             }
         }
-        self.directory.sync_all()?;
-        self.synced = Some(newest);
+        if self.synced.len() > known {
+            self.directory.sync_all()?;
+        }
         Ok(())
     }
 }
 
 /// The numbers and paths of the files in a closed store.
 pub(crate) fn files(store: &Path) -> io::Result<Vec<(i64, PathBuf)>> {
-    let path = store.join(NAME);
+    let path = store.join(BLOB_DIR);
     match numbers(&path) {
         Ok(numbers) => Ok(numbers
             .into_iter()

@@ -4,12 +4,12 @@
 //! an older number, but never a later one. So it costs no sync, and is never ahead of an undamaged log.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::directory::io;
 use crate::error::OpenError;
+use crate::log::if_found;
 
 const NAME: &str = "TIP";
 
@@ -19,26 +19,35 @@ pub(crate) struct CommitMarker {
     last: u64,
 }
 
+/// The number of the last acknowledged batch. `None` if the file is missing or invalid, which says nothing about the log.
+pub(crate) fn acknowledged(dir: &Path) -> Result<Option<u64>, OpenError> {
+    let path = dir.join(NAME);
+    let bytes = if_found(fs::read(&path)).map_err(|source| io(&path, source))?;
+    Ok(String::from_utf8_lossy(&bytes.unwrap_or_default())
+        .trim()
+        .parse()
+        .ok())
+}
+
+/// Compares a log that ends with batch `last` with the file, and returns the number to continue from. Logs of releases without
+/// numbers are not checked. Returns [`OpenError::Cut`] if the log ends too early.
+pub(crate) fn verify(dir: &Path, last: Option<u64>) -> Result<u64, OpenError> {
+    let acknowledged = acknowledged(dir)?.unwrap_or(0);
+    let last = last.unwrap_or(acknowledged);
+    if last < acknowledged {
+        return Err(OpenError::Cut {
+            path: dir.to_path_buf(),
+            missing: acknowledged - last,
+            tip: dir.join(NAME),
+        });
+    }
+    Ok(last)
+}
+
 impl CommitMarker {
-    /// Compares a log that ends with batch `last` with the file, which is created if it does not exist. Logs of releases
-    /// without numbers are not checked. Returns [`OpenError::Cut`] if the log ends too early.
-    pub(crate) fn open(dir: &Path, last: Option<u64>) -> Result<Self, OpenError> {
+    /// Writes the file for a log that ends with batch `last`.
+    pub(crate) fn create(dir: &Path, last: u64) -> Result<Self, OpenError> {
         let path = dir.join(NAME);
-        let acknowledged = match fs::read_to_string(&path) {
-            // An unreadable number says nothing about the log.
-            Ok(text) => text.trim().parse().unwrap_or(0),
-            Err(error) if error.kind() == ErrorKind::NotFound => 0,
-            Err(error) if error.kind() == ErrorKind::InvalidData => 0,
-            Err(source) => return Err(io(&path, source)),
-        };
-        let last = last.unwrap_or(acknowledged);
-        if last < acknowledged {
-            return Err(OpenError::Cut {
-                path: dir.to_path_buf(),
-                missing: acknowledged - last,
-                tip: path,
-            });
-        }
         let mut options = OpenOptions::new();
         let opened = options.write(true).create(true).truncate(false).open(&path);
         let file = opened.map_err(|source| io(&path, source))?;
@@ -73,7 +82,7 @@ mod tests {
     #[test]
     fn a_log_that_ends_too_early_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |last| CommitMarker::open(dir.path(), last);
+        let open = |last| CommitMarker::create(dir.path(), verify(dir.path(), last)?);
         let mut marker = open(Some(3)).unwrap();
         marker.advance().unwrap();
         assert_eq!(open(Some(4)).unwrap().next(), 5);

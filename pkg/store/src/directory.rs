@@ -1,20 +1,37 @@
-//! The directory of a store: its lock, its format, and recovery of its files.
+//! The directory of a store: its lock, its format, and the preparation of its files.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use svcnet_files::PRIVATE;
 
-use crate::blobs;
 use crate::error::OpenError;
+use crate::log::{LOG_FILE, if_found};
+use crate::{blobs, compaction};
 
+const FORMAT_PREFIX: &str = "svcnet-store ";
 const FORMAT: &str = "svcnet-store 1";
-/// The content of the format file until the first batch is on the disk.
 const FORMAT_NEW: &str = "svcnet-store 1 new";
+
+/// The state of the file `FORMAT`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// The directory is empty.
+    Absent,
+    /// The first batch may not be on the disk yet.
+    New,
+    Complete,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Works on a read-only disk.
+    Read,
+    Write,
+}
 
 /// Creates the directory if it is missing, accessible only to its owner, as it contains Secrets.
 pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
@@ -36,103 +53,149 @@ pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Prepares sled's files for recovery. Returns the numbers of the large items on the disk.
-///
-/// - Deletes an incomplete snapshot of the page table (`snap.….generating`), which sled 0.34 would use as the newest one,
-///   and then refuse the store. The previous snapshot still exists, as it is deleted only when the new one is complete.
-/// - Drops the kernel's cache. After a failed write, the cache still has the data that the disk does not have, and a
-///   restarted server would continue a log with a hole.
-pub(crate) fn settle(dir: &Path) -> Result<BTreeSet<i64>, OpenError> {
-    let listing = fs::read_dir(dir).map_err(|source| io(dir, source))?;
-    for entry in listing {
-        let path = entry.map_err(|source| io(dir, source))?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with("snap.") && name.ends_with(".generating") {
-            fs::remove_file(&path).map_err(|source| io(&path, source))?;
-        } else if name == "db" || name == "conf" || name.starts_with("snap.") {
-            reread(&path)?;
+/// Syncs sled's files, and makes the next reader read them from the disk. After a failed write, the kernel's cache still has
+/// the data that the disk does not have, and a restarted server would continue a log with a hole.
+pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
+    let blobs = blobs::files(dir).map_err(|source| io(dir, source))?;
+    let names = names(dir)?.into_iter();
+    let names = names.filter(|name| name == LOG_FILE || name == "conf" || name.starts_with("snap."));
+    let paths = names.map(|name| dir.join(name));
+    for path in paths.chain(blobs.into_iter().map(|(_, path)| path)) {
+        let synced = File::open(&path).and_then(|file| file.sync_all().map(|()| file));
+        match synced {
+            // A file system may ignore this.
+            Ok(file) => _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED),
+            Err(_) if access == Access::Read => {}
+            Err(source) => return Err(io(&path, source)),
         }
     }
-    let mut settled = BTreeSet::new();
-    for (number, path) in blobs::files(dir).map_err(|source| io(dir, source))? {
-        reread(&path)?;
-        settled.insert(number);
-    }
-    Ok(settled)
-}
-
-/// Syncs a file, and makes the next reader read it from the disk.
-fn reread(path: &Path) -> Result<(), OpenError> {
-    let file = File::open(path).map_err(|source| io(path, source))?;
-    file.sync_all().map_err(|source| io(path, source))?;
-    // A file system may ignore this.
-    _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     Ok(())
 }
 
-/// Locks the directory, or returns the owner of the lock.
-pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
+/// Deletes an unfinished compaction, and an incomplete page table (`snap.….generating`), which sled 0.34 would use as the newest
+/// one. The previous table still exists, as it is deleted only when the new one is complete.
+pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
+    for name in names(dir)? {
+        if name.starts_with("snap.") && name.ends_with(".generating") {
+            let path = dir.join(name);
+            fs::remove_file(&path).map_err(|source| io(&path, source))?;
+        }
+    }
+    compaction::remove_remains(dir).map_err(|source| io(dir, source))
+}
+
+/// Locks the directory without changing it, or returns the owner of the lock. `None` if the lock file does not exist, so that no
+/// server uses the directory.
+pub(crate) fn lock(dir: &Path, access: Access) -> Result<Option<File>, OpenError> {
     let path = dir.join("LOCK");
     let opened = OpenOptions::new()
         .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
+        .write(access == Access::Write)
         .open(&path);
-    let mut file = opened.map_err(|source| io(&path, source))?;
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut pid = String::new();
-            _ = file.read_to_string(&mut pid);
-            return Err(OpenError::Locked {
-                path: dir.to_path_buf(),
-                pid: pid.trim().parse().ok(),
-            });
-        }
-        Err(TryLockError::Error(source)) => return Err(io(&path, source)),
+    let file = if_found(opened).map_err(|source| io(&path, source))?;
+    file.map(|file| lock_file(dir, file, access)).transpose()
+}
+
+/// Like [`lock`], for a store that must exist.
+pub(crate) fn lock_for_reading(dir: &Path) -> Result<Option<File>, OpenError> {
+    let exists = |name| dir.join(name).try_exists().map_err(|source| io(dir, source));
+    if !exists("FORMAT")? && !exists(LOG_FILE)? {
+        return Err(OpenError::Missing {
+            path: dir.to_path_buf(),
+        });
     }
+    lock(dir, Access::Read)
+}
+
+/// Writes the id of this process to the file that [`lock`] has returned, or creates and locks it.
+pub(crate) fn claim(dir: &Path, lock: Option<File>) -> Result<File, OpenError> {
+    let mut file = match lock {
+        Some(file) => file,
+        None => {
+            let path = dir.join("LOCK");
+            let opened = OpenOptions::new()
+                .read(true)
+                .append(true)
+                .create(true)
+                .open(&path);
+            lock_file(dir, opened.map_err(|source| io(&path, source))?, Access::Write)?
+        }
+    };
     // The process id is only for the error message, so a failure does not matter.
     _ = file.set_len(0);
     _ = writeln!(file, "{}", std::process::id());
     Ok(file)
 }
 
-/// Whether the store is new. Refuses a directory with other files.
-pub(crate) fn check_format(dir: &Path) -> Result<bool, OpenError> {
-    let path = dir.join("FORMAT");
-    match fs::read_to_string(&path) {
-        Ok(text) if text.trim() == FORMAT => Ok(false),
-        Ok(text) if text.trim() == FORMAT_NEW => Ok(true),
-        Ok(text) => Err(OpenError::Format {
-            path,
-            found: text.trim().chars().take(40).collect(),
-            known: FORMAT,
-        }),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let listing = fs::read_dir(dir).map_err(|source| io(dir, source))?;
-            let names = listing.filter_map(|e| Some(e.ok()?.file_name().to_string_lossy().into_owned()));
-            // The last two are drafts of this and of older versions.
-            let is_own = |name: &String| ["LOCK", ".FORMAT.tmp", "FORMAT.new"].contains(&name.as_str());
-            if let Some(found) = names.into_iter().find(|name| !is_own(name)) {
-                let path = dir.to_path_buf();
-                return Err(OpenError::Foreign { path, found });
-            }
-            write_format(dir, FORMAT_NEW)?;
-            Ok(true)
+fn lock_file(dir: &Path, mut file: File, access: Access) -> Result<File, OpenError> {
+    let locked = match access {
+        Access::Read => file.try_lock_shared(),
+        Access::Write => file.try_lock(),
+    };
+    match locked {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            let mut pid = String::new();
+            _ = file.read_to_string(&mut pid);
+            Err(OpenError::Locked {
+                path: dir.to_path_buf(),
+                pid: pid.trim().parse().ok(),
+            })
         }
-        Err(source) => Err(io(&path, source)),
+        Err(TryLockError::Error(source)) => Err(io(&dir.join("LOCK"), source)),
     }
 }
 
-/// Marks a new store as complete, after its first batch.
-pub(crate) fn seal(dir: &Path) -> Result<(), OpenError> {
-    write_format(dir, FORMAT)
+/// Refuses a directory with another format, or with other files.
+pub(crate) fn format(dir: &Path) -> Result<Format, OpenError> {
+    let path = dir.join("FORMAT");
+    let Some(bytes) = if_found(fs::read(&path)).map_err(|source| io(&path, source))? else {
+        let names = names(dir)?;
+        if names.iter().any(|name| name == LOG_FILE) {
+            return Err(damaged(dir, "FORMAT is missing"));
+        }
+        // The last two are drafts of this and of older versions.
+        let is_own = |name: &String| ["LOCK", ".FORMAT.tmp", "FORMAT.new"].contains(&name.as_str());
+        let path = dir.to_path_buf();
+        let foreign = names.into_iter().find(|name| !is_own(name));
+        return foreign.map_or(Ok(Format::Absent), |found| {
+            Err(OpenError::Foreign { path, found })
+        });
+    };
+
+    match String::from_utf8_lossy(&bytes).trim() {
+        FORMAT => Ok(Format::Complete),
+        FORMAT_NEW => Ok(Format::New),
+        text if text.starts_with(FORMAT_PREFIX) => Err(OpenError::Format {
+            path,
+            found: text.chars().take(40).collect(),
+            known: FORMAT,
+        }),
+        _ => Err(damaged(dir, "FORMAT is unreadable")),
+    }
 }
 
-fn write_format(dir: &Path, text: &str) -> Result<(), OpenError> {
+pub(crate) fn write_format(dir: &Path, format: Format) -> Result<(), OpenError> {
     let path = dir.join("FORMAT");
+    let text = if format == Format::Complete {
+        FORMAT
+    } else {
+        FORMAT_NEW
+    };
     svcnet_files::replace(&path, format!("{text}\n").as_bytes(), PRIVATE).map_err(|source| io(&path, source))
+}
+
+fn names(dir: &Path) -> Result<Vec<String>, OpenError> {
+    let listing = fs::read_dir(dir).map_err(|source| io(dir, source))?;
+    let names = listing.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<Result<_, _>>().map_err(|source| io(dir, source))
+}
+
+pub(crate) fn damaged(dir: &Path, why: impl Into<String>) -> OpenError {
+    OpenError::Damaged {
+        path: dir.to_path_buf(),
+        why: why.into(),
+    }
 }
 
 pub(crate) fn io(path: &Path, source: std::io::Error) -> OpenError {

@@ -180,6 +180,11 @@ pub(crate) fn is_sealed(value: &[u8]) -> bool {
     value.starts_with(MAGIC)
 }
 
+/// The error for an encrypted value when there are no keys.
+pub(crate) fn unknown_key(value: &[u8]) -> DecryptError {
+    fingerprint(value).map_or(DecryptError::Broken, |id| DecryptError::Unknown(hex(id)))
+}
+
 fn fingerprint(value: &[u8]) -> Option<&[u8]> {
     value.strip_prefix(MAGIC)?.get(..ID_LEN)
 }

@@ -41,6 +41,12 @@
 //! time, durable writes are refused from then on, while reads and volatile writes still work. The next start reads the files
 //! from the disk, not from the kernel's cache, which still has the data that could not be written.
 //!
+//! sled's recovery deletes whatever follows damage. So the store reads sled's files itself (`log`), and lets sled open them only
+//! after they have passed these checks (`verified`). A damaged store stays unchanged, and [`salvage()`] reads what remains of it.
+//!
+//! # Disk use
+//! When the files are three times as large as the objects, a thread writes a new log from memory (`compaction`).
+//!
 //! # What will not scale
 //! All objects are in memory, and one thread writes. 100,000 objects of 1 KiB take about 150 MB.
 //!
@@ -51,6 +57,7 @@
 
 mod blobs;
 mod commit_marker;
+mod compaction;
 mod directory;
 mod disk;
 mod error;
@@ -58,12 +65,17 @@ mod etcd;
 mod history;
 mod key;
 mod keyring;
+mod layout;
+mod log;
 mod memory;
 pub mod passphrase;
+mod restore;
+mod salvage;
 mod snapshot;
 mod state;
 mod store;
 mod value;
+mod verified;
 mod watch;
 mod write;
 mod writer;
@@ -74,7 +86,9 @@ pub use etcd::{Endpoint, EndpointError, EtcdConfig, Resolve, SharedValues, resto
 pub use history::{Compacted, Event};
 pub use key::{Collection, CollectionSpec, Key};
 pub use keyring::{Keyring, KeyringError};
-pub use snapshot::{Contents, Restored, check, is_snapshot, restore};
+pub use restore::{restore, unused_backup_path};
+pub use salvage::{Finding, Problem, Salvaged, salvage};
+pub use snapshot::{Contents, Restored, check, is_snapshot, snapshot_stopped};
 pub use state::{ListError, Range, Snapshot};
 pub use store::Store;
 pub use value::{Change, Entry, Template};

@@ -1,35 +1,32 @@
-//! Snapshots of a whole store in one file, and how to restore them.
+//! Snapshots of a whole store in one file.
 //!
 //! # The file
 //! `svcnet-snapshot 1 REVISION OBJECTS` and a newline. For each object, the lengths of its collection's name (2 bytes), its
 //! path (2 bytes) and its value (4 bytes), its revision (8 bytes), and the name, path and value. At the end, the SHA-256 of
 //! everything before. Numbers are big endian. Values of encrypted collections are encrypted as on the disk, so a snapshot is
 //! only useful with its key file.
-//!
-//! # Restoring
-//! The new store is created separately and then replaces the previous one, which is renamed. Its revisions continue far above
-//! those of the snapshot and of the previous store, so that no client sees a revision again. Its history is empty, so that
-//! every client lists again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, ensure};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 
-use crate::disk::{self, Batch, Disk, REVISION_BLOCK};
+use crate::directory::{self, Access};
+use crate::disk::{self, REVISION_BLOCK};
 use crate::error::OpenError;
 use crate::key::CollectionSpec;
 use crate::keyring::Keyring;
+use crate::layout::RecordKey;
+use crate::log::Record;
 use crate::state::State;
 use crate::value::Entry;
+use crate::verified::Verified;
 
 const MAGIC: &str = "svcnet-snapshot 1";
 /// The distance to new revisions: more than any server gives out between a snapshot and its restore.
 pub(crate) const JUMP: u64 = 100 * REVISION_BLOCK;
-const BATCH: usize = 1000;
 
 /// The content of a snapshot or store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,35 +70,80 @@ pub(crate) fn write(
     keyring: Option<&Keyring>,
 ) -> Result<Vec<Bytes>, String> {
     let durable = || specs.iter().zip(&state.tables).filter(|(spec, _)| !spec.volatile);
-    let objects: usize = durable().map(|(_, table)| table.entries.len()).sum();
-    let mut pieces = Vec::with_capacity(2 * objects + 2);
-    pieces.push(Bytes::from(format!("{MAGIC} {} {objects}\n", state.revision)));
+    let count = durable().map(|(_, table)| table.entries.len()).sum();
+    let mut pieces = begin(state.revision, count);
     for (spec, table) in durable() {
         for (path, entry) in &table.entries {
             let value = disk::sealed(keyring, spec, path, entry)?;
-            let mut head = BytesMut::with_capacity(16 + spec.name.len() + path.len());
-            let lens = (
-                u16::try_from(spec.name.len()),
-                u16::try_from(path.len()),
-                u32::try_from(value.len()),
-            );
-            let (Ok(name), Ok(place), Ok(len)) = lens else {
-                return Err(format!("{} {path} is too long for a snapshot", spec.name));
-            };
-            head.put_u16(name);
-            head.put_u16(place);
-            head.put_u32(len);
-            head.put_u64(entry.revision);
-            head.put_slice(spec.name.as_bytes());
-            head.put_slice(path.as_bytes());
-            pieces.push(head.freeze());
-            pieces.push(value);
+            append(&mut pieces, &spec.name, path, entry.revision, value)?;
         }
     }
+    Ok(end(pieces))
+}
+
+/// A snapshot of objects that were read from the store in `dir`.
+pub(crate) fn from_objects(
+    dir: &Path,
+    revision: u64,
+    objects: Vec<Object>,
+) -> Result<(Vec<Bytes>, Contents), OpenError> {
+    let mut pieces = begin(revision, objects.len());
+    let mut contents = Contents {
+        revision,
+        ..Contents::default()
+    };
+    for object in objects {
+        contents.add(&object.collection, object.value.len());
+        let appended = append(
+            &mut pieces,
+            &object.collection,
+            &object.path,
+            object.revision,
+            object.value,
+        );
+        appended.map_err(|why| directory::damaged(dir, why))?;
+    }
+    Ok((end(pieces), contents))
+}
+
+fn begin(revision: u64, count: usize) -> Vec<Bytes> {
+    let mut pieces = Vec::with_capacity(2 * count + 2);
+    pieces.push(Bytes::from(format!("{MAGIC} {revision} {count}\n")));
+    pieces
+}
+
+fn append(
+    pieces: &mut Vec<Bytes>,
+    collection: &str,
+    path: &str,
+    revision: u64,
+    value: Bytes,
+) -> Result<(), String> {
+    let lens = (
+        u16::try_from(collection.len()),
+        u16::try_from(path.len()),
+        u32::try_from(value.len()),
+    );
+    let (Ok(collection_len), Ok(path_len), Ok(value_len)) = lens else {
+        return Err(format!("{collection} {path} is too long for a snapshot"));
+    };
+
+    let mut head = BytesMut::with_capacity(16 + collection.len() + path.len());
+    head.put_u16(collection_len);
+    head.put_u16(path_len);
+    head.put_u32(value_len);
+    head.put_u64(revision);
+    head.put_slice(collection.as_bytes());
+    head.put_slice(path.as_bytes());
+    pieces.extend([head.freeze(), value]);
+    Ok(())
+}
+
+fn end(mut pieces: Vec<Bytes>) -> Vec<Bytes> {
     let mut digest = digest::Context::new(&SHA256);
     pieces.iter().for_each(|piece| digest.update(piece));
     pieces.push(Bytes::copy_from_slice(digest.finish().as_ref()));
-    Ok(pieces)
+    pieces
 }
 
 /// Whether the bytes are a complete snapshot.
@@ -121,6 +163,17 @@ pub(crate) struct Object {
     pub(crate) revision: u64,
     /// As on the disk.
     pub(crate) value: Bytes,
+}
+
+impl Object {
+    pub(crate) fn new(collection: &str, path: &str, record: &Record) -> Self {
+        Self {
+            collection: collection.to_string(),
+            path: path.to_string(),
+            revision: record.number,
+            value: record.payload.clone(),
+        }
+    }
 }
 
 /// The revision and the objects of a snapshot.
@@ -167,109 +220,37 @@ fn parse(bytes: &Bytes) -> Option<(u64, Vec<Object>)> {
     (objects.len() == count).then_some((revision, objects))
 }
 
-/// Creates a store in `dir` from a snapshot. An existing store is refused, or renamed with `force`.
-///
-/// On an error, the existing store stays unchanged.
-pub fn restore(
-    snapshot: &Path,
-    dir: &Path,
-    specs: &[CollectionSpec],
-    force: bool,
-) -> anyhow::Result<Restored> {
-    let (revision, objects) = read(snapshot)?;
-    let there = fs::read_dir(dir).is_ok_and(|mut listing| listing.next().is_some());
-    if there && !force {
-        bail!(
-            "{} already contains a store: --force renames it and restores the snapshot",
-            dir.display()
-        );
+fn read_stopped(dir: &Path) -> Result<Verified, OpenError> {
+    let _lock = directory::lock_for_reading(dir)?;
+    let format = directory::format(dir)?;
+    directory::drop_cache(dir, Access::Read)?;
+    Verified::read(dir, format)
+}
+
+/// All durable objects of a store that no server uses, as parts of a file for [`restore`](crate::restore()). The store stays unchanged.
+pub fn snapshot_stopped(dir: &Path, specs: &[CollectionSpec]) -> Result<Vec<Bytes>, OpenError> {
+    let verified = read_stopped(dir)?;
+    let mut objects = Vec::new();
+    for (key, record) in &verified.records {
+        if let Some(RecordKey::Object { collection, path }) = RecordKey::parse(key)
+            && !specs.iter().any(|spec| spec.volatile && spec.name == collection)
+        {
+            objects.push(Object::new(collection, path, record));
+        }
     }
-    let mut first = revision + JUMP;
-    // If the previous store is unreadable, which may be the reason for this, its revisions are unknown.
-    let previous = if there {
-        match Disk::limit_of(dir) {
-            Ok((disk, limit)) => {
-                first = first.max(limit);
-                Some(disk)
-            }
-            Err(locked @ OpenError::Locked { .. }) => return Err(locked.into()),
-            Err(_) => None,
-        }
-    } else {
-        None
-    };
-    let aside = dir.with_extension("restoring");
-    _ = fs::remove_dir_all(&aside);
-    let contents = fill(&aside, specs, first, &objects).inspect_err(|_| _ = fs::remove_dir_all(&aside))?;
-    drop(previous);
-    let seconds = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |d| d.as_secs());
-    let before = there.then(|| dir.with_extension(format!("before-{seconds}")));
-    let swap = || {
-        if let Some(before) = &before {
-            fs::rename(dir, before)?;
-        } else {
-            // An empty directory is allowed.
-            _ = fs::remove_dir(dir);
-        }
-        svcnet_files::rename(&aside, dir)
-    };
-    swap().map_err(|error| write_error(dir, &error.to_string()))?;
-    Ok(Restored {
-        contents,
-        revision: first,
-        aside: before,
-    })
+    Ok(from_objects(dir, verified.limit(), objects)?.0)
 }
 
-fn fill(dir: &Path, specs: &[CollectionSpec], first: u64, objects: &[Object]) -> anyhow::Result<Contents> {
-    let (mut disk, _) = Disk::open(dir, specs, None)?;
-    let mut contents = Contents {
-        revision: first,
-        ..Contents::default()
-    };
-    for objects in objects.chunks(BATCH) {
-        let mut batch = Batch::new();
-        for object in objects {
-            contents.add(&object.collection, object.value.len());
-            batch.put(
-                &object.collection,
-                &object.path,
-                object.revision,
-                &object.value,
-                None,
-            );
-        }
-        disk.write(batch).map_err(|why| write_error(dir, &why))?;
-    }
-    let mut batch = Batch::new();
-    batch.limit(first);
-    // No watch can continue from before, as the objects are different ones.
-    let names = specs.iter().map(|spec| &spec.name);
-    names.for_each(|name| batch.changed(name, first));
-    disk.write(batch).map_err(|why| write_error(dir, &why))?;
-    disk.seal(dir)?;
-    Ok(contents)
-}
-
-fn write_error(dir: &Path, why: &str) -> anyhow::Error {
-    anyhow!("cannot write the store {}: {why}", dir.display())
-}
-
-/// Reads all data in the directory of a store, as a server would at start. `look` returns what is wrong with an object.
+/// Reads all data in the directory of a store, as a server would at start, without changing it. `look` returns what is wrong with
+/// an object.
+#[expect(clippy::needless_pass_by_value, reason = "a published signature")]
 pub fn check(
     dir: &Path,
     specs: &[CollectionSpec],
     keyring: Option<Keyring>,
     mut look: impl FnMut(&str, &str, &Entry) -> Result<(), String>,
 ) -> Result<Contents, OpenError> {
-    if !dir.join("FORMAT").exists() {
-        return Err(OpenError::Missing {
-            path: dir.to_path_buf(),
-        });
-    }
-    let (_disk, loaded) = Disk::open(dir, specs, keyring.map(std::sync::Arc::new))?;
+    let loaded = read_stopped(dir)?.load(dir, specs, keyring.as_ref())?;
     let mut contents = Contents {
         revision: loaded.limit,
         ..Contents::default()

@@ -20,7 +20,7 @@ use crate::state::{ListError, Range, Snapshot, Table};
 use crate::value::{Entry, Template};
 use crate::watch::Watcher;
 use crate::write::{Committed, Write};
-use crate::writer::{Request, Writer};
+use crate::writer::{Request, Writer, stored_size};
 
 /// Queued writes. Further ones wait.
 const QUEUE_MAX: usize = 4096;
@@ -64,7 +64,7 @@ impl Store {
         let (mut disk, loaded) = Disk::open(dir, specs, keyring.clone())?;
         let revision = loaded.limit.max(1);
         let limit = revision + REVISION_BLOCK;
-        let mut batch = Batch::new();
+        let mut batch = Batch::default();
         batch.limit(limit);
         let failed = |why| OpenError::Io {
             path: dir.to_path_buf(),
@@ -77,7 +77,7 @@ impl Store {
                 &specs[*index].name,
                 path,
                 entry.revision,
-                &bytes,
+                bytes,
                 Some(entry.revision),
             );
         }
@@ -90,6 +90,8 @@ impl Store {
         disk.write(batch).map_err(failed)?;
         disk.seal(dir)?;
         let kept = kept(specs, &loaded.entries);
+        let objects = loaded.entries.iter().flatten();
+        let live_bytes = objects.map(|(path, entry)| stored_size(path, entry)).sum();
         let tables = loaded.entries.into_iter().zip(loaded.last).zip(specs);
         let tables = tables.map(|((entries, last), spec)| Table {
             entries,
@@ -104,6 +106,7 @@ impl Store {
             revision,
             limit,
             kept,
+            live_bytes,
             failed: None,
         };
         std::thread::Builder::new()
@@ -235,7 +238,7 @@ impl Store {
         }
     }
 
-    /// All durable objects at one revision, as parts of a file for [`restore`](crate::restore).
+    /// All durable objects at one revision, as parts of a file for [`restore`](crate::restore()).
     pub fn snapshot(&self) -> Result<Vec<Bytes>, String> {
         snapshot::write(
             &self.shared.read(),

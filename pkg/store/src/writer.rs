@@ -37,6 +37,8 @@ pub(crate) struct Writer {
     pub(crate) limit: u64,
     /// The objects of volatile collections on disk.
     pub(crate) kept: HashSet<Key>,
+    /// The [`stored_size`] of all objects on disk.
+    pub(crate) live_bytes: u64,
     /// Why the disk has failed.
     pub(crate) failed: Option<Arc<str>>,
 }
@@ -64,15 +66,23 @@ struct WriteBatch {
     accepted: Vec<Accepted>,
 }
 
+/// The approximate size of an object in a compacted log.
+pub(crate) fn stored_size(path: &str, entry: &Entry) -> u64 {
+    /// The revision, lengths, a share of the page's header, and the nonce and tag of an encrypted value.
+    const OVERHEAD: usize = 64;
+    (path.len() + entry.value.len() + OVERHEAD) as u64
+}
+
 impl Writer {
     pub(crate) fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut closing = None;
         while closing.is_none() {
+            self.compact();
             let Some(first) = requests.blocking_recv() else {
                 break;
             };
             let mut round = WriteBatch {
-                batch: Batch::new(),
+                batch: Batch::default(),
                 bytes: 0,
                 now: HashMap::new(),
                 accepted: Vec::new(),
@@ -216,12 +226,14 @@ impl Writer {
             let spec = &self.specs[usize::from(key.collection.0)];
             let on_disk = previous
                 .as_ref()
-                .filter(|_| !spec.volatile || self.kept.contains(&key))
-                .map(|previous| previous.revision);
+                .filter(|_| !spec.volatile || self.kept.contains(&key));
+            self.live_bytes += payload.as_ref().map_or(0, |_| stored_size(key.path(), &entry));
+            self.live_bytes -= on_disk.map_or(0, |previous| stored_size(key.path(), previous));
+            let on_disk = on_disk.map(|previous| previous.revision);
             let (batch, path, revision) = (&mut round.batch, key.path(), entry.revision);
             match (payload, on_disk) {
                 (Some(payload), before) => {
-                    batch.put(&spec.name, path, revision, &payload, before);
+                    batch.put(&spec.name, path, revision, payload, before);
                     if spec.volatile {
                         self.kept.insert(key.clone());
                     }
@@ -252,11 +264,7 @@ impl Writer {
         if !round.batch.is_empty()
             && let Err(why) = self.write(round.batch, round.accepted.len())
         {
-            tracing::error!(reason = %why, "a write to the disk failed: the store refuses all further \
-                writes; reads still work");
-            let why: Arc<str> = why.into();
-            self.failed = Some(why.clone());
-            self.shared.set_failed(&why);
+            let why = self.fail(why);
             for (_, answer) in round.accepted {
                 _ = answer.send(Err(CommitError::Disk(why.clone())));
             }
@@ -276,6 +284,37 @@ impl Writer {
         for (answer, committed) in answers {
             _ = answer.send(Ok(committed));
         }
+    }
+
+    /// Advances the compaction of the log. Heartbeats arrive all the time, so this needs no timer.
+    fn compact(&mut self) {
+        if self.failed.is_some() {
+            return;
+        }
+        let objects = || {
+            let state = self.shared.read();
+            let collections = (0..).map(Collection).zip(&self.specs);
+            let collections = collections.map(|(collection, spec)| {
+                let entries = state.table(collection).entries.iter();
+                let entries = entries.map(|(path, entry)| (path.clone(), entry.clone()));
+                let is_kept = |path: &Arc<str>| self.kept.contains(&Key::at(collection, path.clone()));
+                let on_disk = entries.filter(|(path, _)| !spec.volatile || is_kept(path));
+                (spec.clone(), on_disk.collect())
+            });
+            collections.collect()
+        };
+        if let Err(why) = self.disk.compact(self.live_bytes, objects) {
+            self.fail(why);
+        }
+    }
+
+    fn fail(&mut self, why: String) -> Arc<str> {
+        tracing::error!(reason = %why, "a write to the disk failed: the store refuses all further \
+            writes; reads still work");
+        let why: Arc<str> = why.into();
+        self.failed = Some(why.clone());
+        self.shared.set_failed(&why);
+        why
     }
 
     fn write(&mut self, batch: Batch, writes: usize) -> Result<(), String> {

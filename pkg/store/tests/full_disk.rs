@@ -11,13 +11,17 @@ const DIR: &str = "SVCNET_STORE_FULL_DIR";
 /// Much more than the disk has.
 const WRITES_MAX: usize = 8000;
 
-fn open(dir: &Path) -> Result<Store, svcnet_store::OpenError> {
+fn specs() -> [CollectionSpec; 2] {
     let spec = |name: &str, volatile| CollectionSpec {
         name: name.to_string(),
         volatile,
         encrypted: false,
     };
-    Store::open(dir, &[spec("services", false), spec("leases", true)])
+    [spec("services", false), spec("leases", true)]
+}
+
+fn open(dir: &Path) -> Result<Store, svcnet_store::OpenError> {
+    Store::open(dir, &specs())
 }
 
 fn put(store: &Store, collection: &str, name: &str) -> Write {
@@ -88,6 +92,18 @@ async fn child_fills_the_disk() {
         text.contains("no space left on the disk: 0 MB free, 4 MB required"),
         "{text}"
     );
+    // Checking and salvaging need neither free space nor a writable disk.
+    for mode in ["ro", "rw"] {
+        let mut mount = Command::new("mount");
+        mount.args(["-o", &format!("remount,bind,{mode}")]).arg(disk);
+        assert!(mount.status().unwrap().success());
+        let checked = svcnet_store::check(&dir, &specs(), None, |_, _, _| Ok(())).unwrap();
+        let salvaged = svcnet_store::salvage(&dir, &specs(), None, |_, _, _| Ok(())).unwrap();
+        assert_eq!(
+            [checked.objects(), salvaged.contents.objects()],
+            [acknowledged.len() as u64; 2]
+        );
+    }
     std::fs::remove_file(rest).unwrap();
     let store = open(&dir).unwrap();
     assert!(store.commit(put(&store, "services", "late")).await.is_err());

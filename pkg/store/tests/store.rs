@@ -284,3 +284,56 @@ async fn files_copied_in_the_middle_of_writing_hold_all_that_was_acknowledged() 
         writer.await.unwrap();
     }
 }
+
+fn disk_use(path: &Path) -> u64 {
+    // A compaction may delete files meanwhile.
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| disk_use(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |metadata| metadata.len()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_use_stays_within_a_multiple_of_the_live_data() {
+    for (objects, size, rounds) in [(1, 900_000, 120), (40, 20_000, 60), (400, 2_000, 20)] {
+        let dir = tempfile::tempdir().unwrap();
+        // An object of a collection that the next start does not know.
+        let pods = [CollectionSpec {
+            name: "pods".to_string(),
+            ..CollectionSpec::default()
+        }];
+        let store = Store::open(dir.path(), &pods).unwrap();
+        commit(&store, put(key(&store, "pods", "p"), "pod", None)).await;
+        store.close().await;
+
+        let store = open(dir.path());
+        commit(&store, put(key(&store, "leases", "volatile"), "beat", None)).await;
+        let mut durable = put(key(&store, "leases", "durable"), "", None);
+        durable.change = Change::Put(Template::new(Vec::new(), Vec::new()).durable());
+        commit(&store, durable).await;
+
+        let (text, mut revision, mut most) = ("x".repeat(size), None, 0);
+        for _ in 0..rounds {
+            let writes =
+                (0..objects).map(|i| put(key(&store, "services", &format!("s{i}")), &text, revision));
+            revision = Some(store.commit_all(writes.collect()).await.unwrap()[0].revision);
+            most = most.max(disk_use(dir.path()));
+        }
+        // Five times the live data and 32 MiB, and what sled writes for one round.
+        let live = (objects * size) as u64;
+        assert!(most < 8 * live + (32 << 20), "{objects} of {size} bytes: {most}");
+        store.close().await;
+
+        let store = open(dir.path());
+        for i in 0..objects {
+            let entry = store.get(&key(&store, "services", &format!("s{i}")));
+            assert_eq!(entry.map(|entry| entry.revision), revision);
+        }
+        assert!(store.get(&key(&store, "leases", "durable")).is_some());
+        assert!(store.get(&key(&store, "leases", "volatile")).is_none());
+        store.close().await;
+        let store = Store::open(dir.path(), &pods).unwrap();
+        assert!(store.get(&key(&store, "pods", "p")).is_some());
+        store.close().await;
+    }
+}

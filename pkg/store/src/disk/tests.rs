@@ -28,15 +28,15 @@ fn open(dir: &Path) -> Result<(Disk, Objects), OpenError> {
 
 /// Writes an object. It is acknowledged when this returns.
 fn put(disk: &mut Disk, there: &mut Objects, name: &str, revision: u64, size: usize) {
-    let mut batch = Batch::new();
+    let mut batch = Batch::default();
     let before = there
         .insert(name.to_string(), (revision, size))
         .map(|(revision, _)| revision);
-    batch.put("configmaps", name, revision, &vec![b'x'; size], before);
+    batch.put("configmaps", name, revision, vec![b'x'; size].into(), before);
     disk.write(batch).unwrap();
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();
@@ -71,7 +71,10 @@ fn large_items_are_on_the_disk_when_a_write_is_acknowledged() {
             .unwrap()
             .last()
             .map(|(number, _)| *number);
-        assert!(newest <= disk.blobs.synced(), "revision {revision}: {newest:?}");
+        assert!(
+            newest <= disk.log.blobs.synced(),
+            "revision {revision}: {newest:?}"
+        );
     }
     assert!(!files(dir.path()).is_empty());
     drop(disk);

@@ -1,0 +1,109 @@
+//! The keys of the store's records, and the summary that each batch writes. The crate's documentation has the table.
+
+use crate::log::Record;
+
+pub(crate) const KEY_LIMIT: &[u8] = b"mlimit";
+/// The key of the [`Head`].
+pub(crate) const KEY_HEAD: &[u8] = b"mcount";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecordKey<'a> {
+    Object { collection: &'a str, path: &'a str },
+    LastChange { collection: &'a str },
+    Limit,
+    Head,
+}
+
+/// What the last batch records about the whole store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// The number of objects.
+    pub(crate) count: u64,
+    /// The number of the batch. Early releases did not write it.
+    pub(crate) batch: Option<u64>,
+    /// The sum of the [`mark`]s of all objects. Releases up to 0.1.0 did not write it.
+    pub(crate) marks: Option<u64>,
+}
+
+/// The objects among a set of records, to compare with a [`Head`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) count: u64,
+    pub(crate) marks: u64,
+}
+
+impl<'a> RecordKey<'a> {
+    pub(crate) fn parse(key: &'a [u8]) -> Option<Self> {
+        let text = std::str::from_utf8(key).ok()?;
+        if let Some(object) = text.strip_prefix('o') {
+            let (collection, path) = object.split_once('\0')?;
+            return Some(Self::Object { collection, path });
+        }
+        match key {
+            KEY_LIMIT => Some(Self::Limit),
+            KEY_HEAD => Some(Self::Head),
+            _ => text
+                .strip_prefix('r')
+                .map(|collection| Self::LastChange { collection }),
+        }
+    }
+}
+
+impl Head {
+    pub(crate) fn decode(record: &Record) -> Self {
+        let field = |at: usize| Some(u64::from_be_bytes(*record.payload.get(at..)?.first_chunk()?));
+        Self {
+            count: record.number,
+            batch: field(0),
+            marks: field(8),
+        }
+    }
+}
+
+impl Totals {
+    pub(crate) fn of<'a>(records: impl IntoIterator<Item = (&'a Vec<u8>, &'a Record)>) -> Self {
+        let mut totals = Self::default();
+        for (key, record) in records.into_iter().filter(|(key, _)| is_object(key)) {
+            totals.count += 1;
+            totals.marks = totals.marks.wrapping_add(mark(key, record.number));
+        }
+        totals
+    }
+
+    /// The [`Head`] of a batch after which the store has these totals.
+    pub(crate) fn head(self, batch: u64) -> Record {
+        Record {
+            number: self.count,
+            payload: [batch, self.marks].map(u64::to_be_bytes).concat().into(),
+        }
+    }
+}
+
+/// A hash of an object and its revision (FNV-1a, mixed so that sums differ).
+pub(crate) fn mark(key: &[u8], revision: u64) -> u64 {
+    let revision = revision.to_be_bytes();
+    let hash = key
+        .iter()
+        .chain(&revision)
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        });
+    (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+pub(crate) fn is_object(key: &[u8]) -> bool {
+    key.first() == Some(&b'o')
+}
+
+pub(crate) fn object_key(collection: &str, path: &str) -> Vec<u8> {
+    [b"o", collection.as_bytes(), b"\0", path.as_bytes()].concat()
+}
+
+pub(crate) fn last_change_key(collection: &str) -> Vec<u8> {
+    [b"r", collection.as_bytes()].concat()
+}
+
+/// The associated data of an object's encrypted value: its key, and the revision at which it was written.
+pub(crate) fn place(collection: &str, path: &str, revision: u64) -> Vec<u8> {
+    [&object_key(collection, path)[..], &revision.to_be_bytes()].concat()
+}

@@ -1,0 +1,251 @@
+//! Salvages a damaged store into a snapshot, without changing it.
+//!
+//! The result has the last readable version of each object ([`replay`]). If it matches the checksum of the last acknowledged
+//! batch, nothing is lost. Otherwise every object that may differ from its acknowledged state is reported, and so is every range
+//! of names from which objects may be missing. The report errs on the side of listing too much: a segment that sled has reused
+//! cannot be told from one that the disk has lost.
+
+mod replay;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use self::replay::{Replayed, Version};
+use crate::commit_marker;
+use crate::directory::{self, Access, Format, io};
+use crate::error::OpenError;
+use crate::key::{self, CollectionSpec};
+use crate::keyring::{DecryptError, Keyring};
+use crate::layout::{Head, KEY_HEAD, RecordKey, Totals, last_change_key, object_key};
+use crate::log::{LogFiles, Lsn, Record};
+use crate::snapshot::{self, Contents, Object};
+use crate::value::Entry;
+use crate::verified::{Verified, decrypt};
+
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The parts of a file for [`restore`](crate::restore()).
+    pub snapshot: Vec<Bytes>,
+    pub contents: Contents,
+    /// Empty if the snapshot has exactly the acknowledged state.
+    pub findings: Vec<Finding>,
+    /// How many objects the store had after its last acknowledged write, and how many were found. `None` if that write is
+    /// unreadable or unknown.
+    pub expected_and_found: Option<(u64, u64)>,
+}
+
+/// A possible difference between the snapshot and the acknowledged state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub collection: String,
+    pub problem: Problem,
+}
+
+/// Paths are `NAMESPACE/NAME`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Problem {
+    /// The object is not in the snapshot.
+    Unusable { path: String, why: String },
+    /// Objects from the path `from` to before `to` may be missing. `None` is no limit.
+    Incomplete {
+        from: Option<String>,
+        to: Option<String>,
+    },
+    /// The object is in the snapshot, but may have been changed or deleted after this revision.
+    Unconfirmed { path: String, revision: u64 },
+    /// A flipped bit in or next to the object was corrected.
+    Corrected { path: String },
+}
+
+/// Reads what remains of the store in a directory. `look` returns what is wrong with an object, such as a name that differs
+/// from its path.
+pub fn salvage(
+    dir: &Path,
+    specs: &[CollectionSpec],
+    keyring: Option<&Keyring>,
+    look: impl Fn(&str, &str, &Entry) -> Result<(), String>,
+) -> Result<Salvaged, OpenError> {
+    let _lock = directory::lock_for_reading(dir)?;
+    let spec = |name: &str| specs.iter().find(|spec| spec.name == name);
+    let check =
+        |collection: &str, path: &str, record: &Record| match decrypt(keyring, collection, path, record) {
+            Ok(entry) => look(collection, path, &entry),
+            Err(DecryptError::Unknown(id)) => {
+                Err(format!("its encryption key (fingerprint {id}) is missing"))
+            }
+            Err(DecryptError::Broken) => Err("it cannot be decrypted".to_string()),
+        };
+    let replayed = read(dir, &|key, record| match RecordKey::parse(key) {
+        Some(RecordKey::Object { collection, path }) => {
+            spec(collection).is_some()
+                && key::object_path(path).is_some()
+                && check(collection, path, record).is_ok()
+        }
+        Some(RecordKey::LastChange { collection }) => spec(collection).is_some(),
+        other => other.is_some(),
+    })?;
+
+    let mut findings = Vec::new();
+    for spec in specs.iter().filter(|spec| !spec.volatile) {
+        findings.extend(
+            replayed
+                .incomplete(&spec.name)
+                .into_iter()
+                .map(|problem| Finding {
+                    collection: spec.name.clone(),
+                    problem,
+                }),
+        );
+    }
+
+    let mut objects = Vec::new();
+    for (key, version) in &replayed.versions {
+        let Some(RecordKey::Object { collection, path }) = RecordKey::parse(key) else {
+            continue;
+        };
+        let checked = match spec(collection) {
+            Some(spec) if spec.volatile => continue,
+            Some(_) => check(collection, path, &version.record),
+            None => Ok(()),
+        };
+        if checked.is_ok() {
+            objects.push(Object::new(collection, path, &version.record));
+        }
+        findings.extend(
+            replayed
+                .problem(collection, path, version, checked)
+                .map(|problem| Finding {
+                    collection: collection.to_string(),
+                    problem,
+                }),
+        );
+    }
+
+    let (snapshot, contents) = snapshot::from_objects(dir, replayed.revision(), objects)?;
+    Ok(Salvaged {
+        snapshot,
+        contents,
+        findings,
+        expected_and_found: replayed
+            .last_head()
+            .map(|head| (head.count, replayed.totals().count)),
+    })
+}
+
+/// The highest revision that is readable in a store, which the caller has locked.
+pub(crate) fn last_revision(dir: &Path) -> Option<u64> {
+    let is_meta =
+        |key: &[u8], _: &Record| matches!(RecordKey::parse(key), Some(RecordKey::Limit | RecordKey::Head));
+    read(dir, &is_meta).ok().map(|replayed| replayed.revision())
+}
+
+fn read(dir: &Path, fits: replay::Fits<'_>) -> Result<Replayed, OpenError> {
+    directory::drop_cache(dir, Access::Read)?;
+    let acknowledged = commit_marker::acknowledged(dir).ok().flatten();
+    if let (Some(_), Ok(verified)) = (acknowledged, Verified::read(dir, Format::Complete)) {
+        let version = |record| Version {
+            record,
+            written_before: 0,
+            is_corrected: false,
+            is_guessed: false,
+        };
+        let versions = verified
+            .records
+            .into_iter()
+            .map(|(key, record)| (key, version(record)));
+        return Ok(Replayed {
+            versions: versions.collect(),
+            doubts: BTreeMap::new(),
+            has_last_batch: true,
+        });
+    }
+
+    let files = LogFiles::open(dir).map_err(|source| io(dir, source))?;
+    let mut replayed = replay::replay(&files, acknowledged, fits);
+    let totals = replayed.totals();
+    let is_confirmed = |head: Head| head.count == totals.count && head.marks == Some(totals.marks);
+    if replayed.last_head().is_some_and(is_confirmed) {
+        replayed.doubts.clear();
+        replayed
+            .versions
+            .values_mut()
+            .for_each(|version| version.is_guessed = false);
+    } else if !replayed.explains_a_difference() {
+        replayed.doubts = [(Vec::new(), Some(0))].into();
+    }
+    Ok(replayed)
+}
+
+impl Replayed {
+    fn totals(&self) -> Totals {
+        Totals::of(self.versions.iter().map(|(key, version)| (key, &version.record)))
+    }
+
+    fn last_head(&self) -> Option<Head> {
+        let head = self.versions.get(KEY_HEAD).filter(|_| self.has_last_batch)?;
+        Some(Head::decode(&head.record))
+    }
+
+    fn revision(&self) -> u64 {
+        let revisions = self.versions.iter().filter(|(key, _)| *key != KEY_HEAD);
+        revisions
+            .map(|(_, version)| version.record.number)
+            .max()
+            .unwrap_or(0)
+    }
+
+    fn explains_a_difference(&self) -> bool {
+        self.doubts.values().any(Option::is_some)
+    }
+
+    fn doubt(&self, key: &[u8]) -> Option<Lsn> {
+        *self.doubts.range(..=key.to_vec()).next_back()?.1
+    }
+
+    /// Whether a collection may have changed from this LSN on.
+    fn may_have_changed(&self, collection: &str, since: Lsn) -> bool {
+        let key = last_change_key(collection);
+        let last_change = self.versions.get(&key);
+        self.doubt(&key).is_some() || last_change.is_some_and(|change| change.written_before > since)
+    }
+
+    fn problem(
+        &self,
+        collection: &str,
+        path: &str,
+        version: &Version,
+        checked: Result<(), String>,
+    ) -> Option<Problem> {
+        let doubt = self.doubt(&object_key(collection, path));
+        let is_in_doubt = doubt.is_some_and(|since| self.may_have_changed(collection, since));
+        let (path, revision) = (path.to_string(), version.record.number);
+        match checked {
+            Err(why) => Some(Problem::Unusable { path, why }),
+            Ok(()) if is_in_doubt || version.is_guessed => Some(Problem::Unconfirmed { path, revision }),
+            Ok(()) => version.is_corrected.then_some(Problem::Corrected { path }),
+        }
+    }
+
+    /// The ranges of a collection from which objects may be missing.
+    fn incomplete(&self, collection: &str) -> Vec<Problem> {
+        let prefix = object_key(collection, "");
+        let bounds = self.doubts.range(prefix.clone()..).map_while(|(key, doubt)| {
+            let path = key.strip_prefix(&prefix[..])?;
+            Some((Some(String::from_utf8_lossy(path).into_owned()), *doubt))
+        });
+
+        let (mut problems, mut open) = (Vec::new(), None);
+        for (path, doubt) in [(None, self.doubt(&prefix))].into_iter().chain(bounds) {
+            if doubt.is_some_and(|since| self.may_have_changed(collection, since)) {
+                open.get_or_insert(path);
+            } else if let Some(from) = open.take() {
+                problems.push(Problem::Incomplete { from, to: path });
+            }
+        }
+        problems.extend(open.map(|from| Problem::Incomplete { from, to: None }));
+        problems
+    }
+}
