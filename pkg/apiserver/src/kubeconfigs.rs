@@ -96,6 +96,7 @@ impl Kubeconfigs {
             tokio::select! {
                 () = tokio::time::sleep(if failing { every.min(RETRY) } else { every }) => {}
                 () = revoked => {}
+                () = server.authority.clock.changed() => {}
                 Ok(()) = advertised.changed() => {}
                 () = server.shutdown.cancelled() => return,
             }

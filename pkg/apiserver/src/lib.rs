@@ -19,6 +19,7 @@ mod account_secrets;
 mod auth;
 mod bootstrap;
 mod config;
+mod data_dir;
 mod datastore;
 mod default_roles;
 #[cfg(any(test, fuzzing))]
@@ -44,14 +45,19 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow};
 use futures::FutureExt as _;
 use rustls::ServerConfig;
-pub use svcnet_store::{Contents, Endpoint, EtcdConfig, OpenError, Restored, is_snapshot};
-use svcnet_store::{Entry, Keyring, KeyringError, Store};
+pub use svcnet_store::{
+    Contents, Endpoint, EtcdConfig, Finding, OpenError, Problem, Restored, Salvaged, is_snapshot,
+};
+use svcnet_store::{Keyring, KeyringError, Store};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::{SigningKey, TOKEN_COLLECTION, Tokens};
 pub use crate::config::{
     AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Limits, Page, RenderMetrics,
+};
+pub use crate::data_dir::{
+    check_store, replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
 };
 pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;
@@ -88,58 +94,6 @@ pub struct ApiServer {
     plain_address: Option<SocketAddr>,
 }
 
-/// Reads the whole store of a data directory, as a server does at its start, and checks each object. Fails if the store is missing,
-/// in use, damaged, or encrypted with a key that the directory lacks.
-pub fn check_store(data_dir: &Path) -> Result<Contents, Error> {
-    let keyring = existing_keyring(data_dir)?;
-    let check = |_: &str, path: &str, entry: &Entry| {
-        let object = object::parse(entry).map_err(|e| e.message)?;
-        let name = path.split_once('/').map_or(path, |(_, name)| name);
-        // Only objects contain their name, records do not.
-        match object["metadata"]["name"].as_str() {
-            Some(found) if found != name => Err(format!("its name is {found:?}")),
-            _ => Ok(()),
-        }
-    };
-    Ok(svcnet_store::check(
-        &data_dir.join("store"),
-        &registry::collection_specs(),
-        keyring,
-        check,
-    )?)
-}
-
-fn existing_keyring(data_dir: &Path) -> Result<Option<Keyring>, KeyringError> {
-    let keys = data_dir.join("encryption.key");
-    keys.exists().then(|| Keyring::open_or_make(&keys)).transpose()
-}
-
-/// Creates the store of a data directory from a snapshot; see [`svcnet_store::restore`]. An existing store is replaced only with
-/// `force`.
-pub fn restore_store(snapshot: &Path, data_dir: &Path, force: bool) -> anyhow::Result<Restored> {
-    svcnet_store::restore(
-        snapshot,
-        &data_dir.join("store"),
-        &registry::collection_specs(),
-        force,
-    )
-}
-
-/// Loads a snapshot into an etcd that no server uses; see [`svcnet_store::restore_etcd`]. Existing objects are replaced only with
-/// `force`. The data directory has the keys of the snapshot's Secrets.
-pub async fn restore_datastore(
-    snapshot: &Path,
-    datastore: &EtcdConfig,
-    data_dir: &Path,
-    force: bool,
-) -> anyhow::Result<Restored> {
-    let keyring = existing_keyring(data_dir)?;
-    let specs = registry::collection_specs();
-    let restored =
-        svcnet_store::restore_etcd(snapshot, datastore, &specs, keyring, force, records::template_of);
-    restored.await
-}
-
 impl ApiServer {
     /// Binds the ports, opens the store and the certificates, restores the state of the admission hooks, and creates the objects
     /// that every cluster has.
@@ -158,6 +112,7 @@ impl ApiServer {
         let data_dir = config.data_dir.clone();
         let (store, cluster) = open_store(&config).await?;
         let authority = Arc::new(Authority::open(&data_dir.join("pki"), config.certificates_last)?);
+        data_dir::bind_to_ca(&data_dir)?;
         let serving = Serving::open(authority.clone(), pki::sans(&config, config.advertise_address))?;
         let token_path = data_dir.join("token");
         let token = match &config.token {
@@ -307,14 +262,7 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
     let keys = data_dir.join("encryption.key");
     let Some(datastore) = &config.datastore else {
         let store = data_dir.join("store");
-        // Its own certificate is made after the store.
-        if !store.join("FORMAT").exists() && data_dir.join("pki/serving.crt").exists() {
-            return Err(Error::Other(anyhow!(
-                "this server has run before, and {} is missing. Is its disk mounted, or is --datastore-endpoint not set? Restore a \
-                 snapshot with `svcnet store restore`, or delete the server's data to begin a new cluster",
-                store.display()
-            )));
-        }
+        data_dir::check_complete(data_dir)?;
         let keyring = Keyring::open_or_make(&keys)?;
         return Ok((Store::open_encrypted(&store, &specs, keyring)?, None));
     };

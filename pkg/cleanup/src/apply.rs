@@ -81,11 +81,11 @@ pub(crate) fn remove_state(path: &Path) -> anyhow::Result<()> {
         "cni",
         "wireguard",
     ];
-    // Stores that `svcnet store restore` replaced.
+    // What `svcnet store restore` and `new-ca` replaced.
     let entries = std::fs::read_dir(path)?.filter_map(Result::ok);
     let replaced = entries.map(|e| e.path()).filter(|part| {
         let name = part.file_name().map(|n| n.to_string_lossy().into_owned());
-        name.is_some_and(|name| name.starts_with("store.before-"))
+        name.is_some_and(|name| name.starts_with("store.before-") || name.starts_with("pki.before-"))
     });
     let ours = OURS.into_iter().map(|name| path.join(name));
     for part in ours.chain(replaced.collect::<Vec<_>>()) {

@@ -66,11 +66,7 @@ pub async fn establish(
         let Some(joined) = before else { return Ok(None) };
         return Ok(Some(membership.without_token(server, joined)?.member(None)));
     };
-    let is_ours = |joined: &Joined| {
-        joined.ca_hash == token.ca_hash()
-            && joined.node == membership.node
-            && !renew::has_expired(&membership.kubeconfig)
-    };
+    let is_ours = |joined: &Joined| joined.ca_hash == token.ca_hash() && joined.node == membership.node;
     let is_new = before
         .as_ref()
         .is_none_or(|joined| joined.ca_hash != token.ca_hash());
@@ -79,18 +75,25 @@ pub async fn establish(
         let member = membership.keep(server, token, got)?.member(Some(token));
         return Ok(Some(Member { is_new, ..member }));
     };
-    if joined.token.as_ref().map_or("server", |(id, _)| id) == token.id() {
+    let has_expired = renew::has_expired(&membership.kubeconfig);
+    if !has_expired && joined.token.as_ref().map_or("server", |(id, _)| id) == token.id() {
         let joined = membership.follow_servers(server, joined)?;
         return Ok(Some(joined.member(Some(token))));
     }
-    // A new token asks for a new certificate, for example after a revocation. The old one may still work.
-    match join_as(server, token, &membership.node, &host).await {
+    // A new token asks for a new certificate, for example after a revocation. The old one may still work, also if this host's
+    // clock says that it has expired.
+    let got = if has_expired {
+        until_joined(membership, server, token, &host, start).await
+    } else {
+        join_as(server, token, &membership.node, &host).await
+    };
+    match got {
         Ok(got) => Ok(Some(membership.keep(server, token, got)?.member(Some(token)))),
         Err(error) => {
             let reason = reason(&error);
             tracing::warn!(
                 reason,
-                "cannot join with the new token; keeping the existing certificate"
+                "cannot join with the token; keeping the existing certificate"
             );
             let joined = membership.follow_servers(server, joined)?;
             // The next start tries again, unless the server refused the token permanently.
@@ -106,7 +109,7 @@ async fn until_joined(
     token: &JoinToken,
     host: &HostId,
     start: &Component,
-) -> anyhow::Result<join::Joined> {
+) -> Result<join::Joined, join::JoinError> {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         match join_as(server, token, &membership.node, host).await {
@@ -119,7 +122,7 @@ async fn until_joined(
                 }
                 tokio::time::sleep(backoff.next_delay()).await;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         }
     }
 }
@@ -174,7 +177,7 @@ impl Membership {
             );
         }
         if renew::has_expired(&self.kubeconfig) {
-            tracing::warn!("the certificate of this node has expired. {remedy}");
+            tracing::warn!("the certificate of this node has expired, unless a clock is wrong. {remedy}");
         }
         self.follow_servers(server, joined)
     }

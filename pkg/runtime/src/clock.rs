@@ -1,4 +1,4 @@
-//! Verifies certificates on a host whose clock is behind: a small board without a battery starts in 1970, or at the
+//! Verifies certificates on a host whose clock may be wrong: a small board without a battery starts in 1970, or at the
 //! time of its last shutdown, and cannot set its clock while it is offline.
 //!
 //! The cluster's CA backdates certificates and never postdates them. So if one of its certificates is "not valid yet",
@@ -8,6 +8,10 @@
 //! This accepts only certificates that a host with a correct clock would accept too, except for expired ones, as on any
 //! host whose clock is behind. It applies only to svcnet's own CAs. With another CA in the kubeconfig, a certificate
 //! that is not valid yet is rejected with a message about the clock.
+//!
+//! If an API server's certificate seems expired, this host's clock is ahead or the server's is behind, since a server renews
+//! it by its own clock. It is accepted too: its key is stored next to the CA's key, so its expiry protects nothing. Whether an
+//! expired client certificate is accepted is up to the server ([`Extensions`]).
 
 use std::fmt::Debug;
 use std::sync::{Arc, Once};
@@ -24,15 +28,20 @@ use sha2::{Digest as _, Sha256};
 /// The prefix of the common names of svcnet's CAs.
 pub const AUTHORITY_NAME: &str = "svcnet-ca@";
 
+/// The common name in the certificates of API servers.
+pub const SERVER_NAME: &str = "svcnet-apiserver";
+
 /// An error text that stays the same all day.
 pub(crate) fn behind() -> String {
     let today = Timestamp::now().strftime("%Y-%m-%d");
     format!("this host's clock says {today}, before the certificate becomes valid: set the clock")
 }
 
-/// Verifies at the current time, or if the clock is behind, at the beginning of the certificate's validity.
+/// Verifies at the current time, or if the clock is behind, at the beginning of the certificate's validity. A certificate that
+/// `is_extended` is verified at the end of its validity once that has passed.
 fn leniently<T>(
     now: UnixTime,
+    is_extended: impl Fn() -> bool,
     verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
 ) -> Result<T, rustls::Error> {
     static REPORTED: Once = Once::new();
@@ -50,8 +59,19 @@ fn leniently<T>(
             });
             Ok(verified)
         }
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }))
+            if is_extended() =>
+        {
+            verify(not_after)
+        }
         result => result,
     }
+}
+
+fn common_name(der: &[u8]) -> Option<String> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let name = certificate.subject().iter_common_name().next()?;
+    name.as_str().ok().map(str::to_string)
 }
 
 /// Verifies the servers of a cluster.
@@ -65,12 +85,8 @@ pub(crate) enum ServerVerifier {
 impl ServerVerifier {
     /// `None` unless svcnet created all of these CAs.
     pub(crate) fn of_roots(authorities: &[Vec<u8>]) -> Option<Self> {
-        let is_ours = |der: &Vec<u8>| {
-            let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-            let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
-            Some(name.starts_with(AUTHORITY_NAME))
-        };
-        if !authorities.iter().all(|der| is_ours(der) == Some(true)) {
+        let is_ours = |der: &Vec<u8>| common_name(der).is_some_and(|name| name.starts_with(AUTHORITY_NAME));
+        if !authorities.iter().all(is_ours) {
             return None;
         }
         web_pki(authorities.iter().map(|der| der.clone().into()))
@@ -114,7 +130,8 @@ impl ServerCertVerifier for ServerVerifier {
                 web_pki([authority.clone().into_owned()].into_iter())?
             }
         };
-        leniently(now, |now| {
+        let is_api_server = || common_name(end_entity).is_some_and(|name| name == SERVER_NAME);
+        leniently(now, is_api_server, |now| {
             verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         })
     }
@@ -142,13 +159,24 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
+/// Decides which client certificates are valid beyond their date.
+pub trait Extensions: Debug + Send + Sync {
+    /// The certificate has not been verified yet.
+    fn is_extended(&self, certificate: &CertificateDer<'_>) -> bool;
+}
+
 /// Verifies client certificates of the cluster's own CA.
 #[derive(Debug)]
-pub struct Lenient(Arc<dyn ClientCertVerifier>);
+pub struct Lenient(Arc<dyn ClientCertVerifier>, Option<Arc<dyn Extensions>>);
 
 impl Lenient {
     pub fn new(verifier: Arc<dyn ClientCertVerifier>) -> Self {
-        Self(verifier)
+        Self(verifier, None)
+    }
+
+    #[must_use]
+    pub fn with_extensions(self, extensions: Arc<dyn Extensions>) -> Self {
+        Self(self.0, Some(extensions))
     }
 }
 
@@ -171,7 +199,12 @@ impl ClientCertVerifier for Lenient {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        leniently(now, |now| {
+        let is_extended = || {
+            self.1
+                .as_ref()
+                .is_some_and(|extensions| extensions.is_extended(end_entity))
+        };
+        leniently(now, is_extended, |now| {
             self.0.verify_client_cert(end_entity, intermediates, now)
         })
     }
@@ -209,11 +242,16 @@ mod tests {
 
     /// A CA, and a server certificate signed by it that is valid in 2026.
     fn certificates(authority: &str) -> (Vec<u8>, CertificateDer<'static>) {
+        certificates_of(authority, "other")
+    }
+
+    fn certificates_of(authority: &str, subject: &str) -> (Vec<u8>, CertificateDer<'static>) {
         let mut ca = CertificateParams::default();
         ca.distinguished_name.push(DnType::CommonName, authority);
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
         let mut server = CertificateParams::new(vec!["box".to_string()]).unwrap();
+        server.distinguished_name.push(DnType::CommonName, subject);
         server.not_before = rcgen::date_time_ymd(2026, 1, 1);
         server.not_after = rcgen::date_time_ymd(2027, 1, 1);
         let server = server.signed_by(&KeyPair::generate().unwrap(), &ca).unwrap();
@@ -237,6 +275,24 @@ mod tests {
         // Everything else is still checked.
         assert!(verify("other", year(1970)).is_err());
         assert!(verify("box", year(2028)).is_err());
+    }
+
+    #[test]
+    fn an_api_server_is_accepted_while_the_clock_is_ahead() {
+        let (ca, server) = certificates_of("svcnet-ca@1", SERVER_NAME);
+        let (_, foreign) = certificates_of("svcnet-ca@1", SERVER_NAME);
+        let pinned = ServerVerifier::Pinned(Sha256::digest(&ca).into());
+        let chain = [CertificateDer::from(ca.clone())];
+        for verifier in [ServerVerifier::of_roots(&[ca]).unwrap(), pinned] {
+            let accepts = |certificate, name: &'static str| {
+                let name = ServerName::try_from(name).unwrap();
+                verifier
+                    .verify_server_cert(certificate, &chain, &name, &[], year(2060))
+                    .is_ok()
+            };
+            assert!(accepts(&server, "box"));
+            assert!(!accepts(&server, "other") && !accepts(&foreign, "box"));
+        }
     }
 
     #[test]

@@ -1,4 +1,7 @@
 //! Renews a node's certificate through the API before it expires. The old certificate authenticates the request.
+//!
+//! The server's clock decides when a certificate expires, so it also decides when the renewal is due. This host's clock may be
+//! wrong.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,6 +25,7 @@ const LEFT_FRACTION: u64 = 3;
 /// Upper bound between checks for certificate expiry, because clocks jump and files change.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(200);
+const SERVER_TIME_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MOST: Duration = Duration::from_secs(60);
 
@@ -52,6 +56,10 @@ impl Validity {
 
     /// The time until the renewal is due; zero if it is.
     fn due_in(self, now: u64) -> Duration {
+        // The server's clock was ahead when it issued the certificate.
+        if self.made > now.saturating_add(BACKDATED.as_secs()) {
+            return Duration::ZERO;
+        }
         let lifetime = self.end.saturating_sub(self.made);
         let due = self.end.saturating_sub(lifetime / LEFT_FRACTION);
         Duration::from_secs(due.saturating_sub(now))
@@ -62,6 +70,20 @@ fn now() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs())
+}
+
+/// The server's clock in seconds since 1970, from the header `Date`.
+async fn server_time(client: &kube::Client) -> Option<u64> {
+    let request = http::Request::get("/version")
+        .body(kube::client::Body::empty())
+        .ok()?;
+    let response = tokio::time::timeout(SERVER_TIME_TIMEOUT, client.send(request))
+        .await
+        .ok()?
+        .ok()?;
+    let date = response.headers().get(http::header::DATE)?;
+    let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date.as_bytes());
+    u64::try_from(time.ok()?.as_second()).ok()
 }
 
 /// Whether the certificate has expired, so that the node has to join again.
@@ -99,14 +121,9 @@ pub async fn keep(
         .await
         .is_some()
     {
-        let due = Validity::of(&kubeconfig).map_or(Duration::ZERO, |validity| validity.due_in(now()));
-        pause = due.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
-        if !due.is_zero() {
-            continue;
-        }
-        match renew(&client, &kubeconfig, &node).await {
-            Ok(()) => {
-                tracing::info!(node, "renewed the node's certificate");
+        match renew_if_due(&client, &kubeconfig, &node, &shutdown).await {
+            Ok(next_check) => {
+                pause = next_check;
                 backoff.reset();
             }
             Err(error) => {
@@ -115,6 +132,31 @@ pub async fn keep(
         }
     }
     Ok(())
+}
+
+/// Returns the time until the next check.
+async fn renew_if_due(
+    client: &kube::Client,
+    kubeconfig: &Path,
+    node: &str,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<Duration> {
+    let Some(server_time) = shutdown.run_until_cancelled(server_time(client)).await else {
+        return Ok(Duration::ZERO);
+    };
+    let now = server_time.unwrap_or_else(now);
+    let due_in = || Validity::of(kubeconfig).map_or(Duration::ZERO, |validity| validity.due_in(now));
+    if due_in().is_zero() {
+        renew(client, kubeconfig, node).await?;
+        tracing::info!(node, "renewed the node's certificate");
+    }
+
+    let interval_max = server_time.map_or(RETRY_MOST, |_| CHECK_INTERVAL_MAX);
+    Ok(match due_in() {
+        // The new certificate is due too, so a clock is wrong, and another renewal would not help.
+        Duration::ZERO => interval_max,
+        due => due.clamp(CHECK_INTERVAL_MIN, interval_max),
+    })
 }
 
 /// Replaces the servers in a node's kubeconfig with others of the same cluster, separated by commas.
@@ -183,6 +225,54 @@ mod tests {
         set_servers(&path, both).unwrap();
         let read = |path: &Path| std::fs::read_to_string(path).unwrap();
         assert_eq!(read(&path), read(&wanted));
+    }
+
+    /// Checks a certificate that is valid between two years, against a server whose clock shows `date` and that issues the
+    /// same certificate again. Returns the number of renewals.
+    async fn renewals(valid: std::ops::Range<i32>, date: &'static str) -> usize {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(valid.start, 1, 1);
+        params.not_after = rcgen::date_time_ymd(valid.end, 1, 1);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig.yaml");
+        let kubeconfig = NodeKubeconfig {
+            server: "https://192.0.2.1:6443".to_string(),
+            ca: STANDARD.encode("ca"),
+            certificate: params.self_signed(&key).unwrap().pem(),
+            key: key.serialize_pem(),
+        };
+        kubeconfig.write(&path).unwrap();
+
+        let (renewed, count) = std::sync::mpsc::channel();
+        let answer = serde_json::json!({"certificate": kubeconfig.certificate}).to_string();
+        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            if request.method() == http::Method::POST {
+                renewed.send(()).unwrap();
+            }
+            let body = kube::client::Body::from(answer.clone().into_bytes());
+            std::future::ready(
+                http::Response::builder()
+                    .header(http::header::DATE, date)
+                    .body(body),
+            )
+        });
+        let client = kube::Client::new(service, "default");
+        let next_check = renew_if_due(&client, &path, "n1", &CancellationToken::new()).await;
+        assert_eq!(next_check.unwrap(), CHECK_INTERVAL_MAX);
+        count.try_iter().count()
+    }
+
+    #[tokio::test]
+    async fn the_clock_of_the_server_decides_when_to_renew() {
+        // This host's clock is ahead, then behind.
+        assert_eq!(renewals(2001..2002, "Thu, 01 Feb 2001 00:00:00 GMT").await, 0);
+        assert_eq!(renewals(2100..2101, "Wed, 01 Dec 2100 00:00:00 GMT").await, 1);
+        // The server has no clock, then gets one.
+        assert_eq!(renewals(1970..2027, "Thu, 01 Jan 1970 00:10:00 GMT").await, 0);
+        assert_eq!(renewals(1970..2027, "Sat, 02 Jan 2027 00:00:00 GMT").await, 1);
+        // The server's clock was ahead.
+        assert_eq!(renewals(2100..2101, "Sat, 02 Jan 2027 00:00:00 GMT").await, 1);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `svcnet store`: back up, restore and check a server's data.
+//! `svcnet store`: back up, restore, check and salvage a server's data.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,7 +11,10 @@ use http_body_util::BodyExt as _;
 use kube::client::Body;
 use serde::Deserialize;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
-use svcnet_apiserver::{Contents, Error, OpenError, check_store, restore_datastore, restore_store};
+use svcnet_apiserver::{
+    Contents, Error, Finding, OpenError, Problem, check_store, replace_lost_ca, restore_datastore,
+    restore_store, salvage_store, snapshot_store,
+};
 use svcnet_runtime::connect;
 use svcnet_text::table;
 
@@ -26,9 +29,11 @@ pub(crate) enum Command {
     Snapshot(SnapshotArgs),
     Restore(RestoreArgs),
     Check(CheckArgs),
+    Salvage(SalvageArgs),
+    NewCa(NewCaArgs),
 }
 
-/// Write a consistent snapshot of a running server's objects to a file
+/// Write a consistent snapshot of a server's objects to a file
 ///
 /// Secrets in it are encrypted: also back up DATA-DIR/encryption.key and DATA-DIR/pki. Leases that the server keeps only in
 /// memory are not included.
@@ -37,6 +42,9 @@ pub(crate) struct SnapshotArgs {
     /// The file, which must not exist yet
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Data directory of a stopped server [default: query a running server]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
     /// Kubeconfig of an administrator
     #[arg(long, value_name = "FILE", env = "KUBECONFIG", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig: PathBuf,
@@ -54,7 +62,7 @@ pub(crate) struct RestoreArgs {
     /// Data directory of the server
     #[arg(long, value_name = "DIR", env = "SVCNET_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
     data_dir: PathBuf,
-    /// Replace an existing store: in DATA-DIR it is renamed, in etcd deleted
+    /// Replace an existing store: in DATA-DIR it is renamed, in etcd saved to DATA-DIR and deleted
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -70,6 +78,30 @@ pub(crate) struct CheckArgs {
     /// Kubeconfig of an administrator, for a running server
     #[arg(long, value_name = "FILE", env = "KUBECONFIG", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig: PathBuf,
+}
+
+/// Save what is readable in a stopped server's damaged store to a snapshot, and list what is lost
+///
+/// The store is not changed. Review the list, then run `svcnet store restore FILE --force`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SalvageArgs {
+    /// The snapshot, which must not exist yet
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Data directory of the server
+    #[arg(long, value_name = "DIR", env = "SVCNET_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
+    data_dir: PathBuf,
+}
+
+/// Create a new CA for a stopped server whose DATA-DIR/pki is lost
+///
+/// All nodes must then join again with new tokens, and all kubeconfigs and ServiceAccount tokens become invalid. An intact CA is
+/// never replaced.
+#[derive(Debug, clap::Args)]
+pub(crate) struct NewCaArgs {
+    /// Data directory of the server
+    #[arg(long, value_name = "DIR", env = "SVCNET_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
+    data_dir: PathBuf,
 }
 
 /// A server's report about its store.
@@ -93,6 +125,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
         Command::Snapshot(args) => block_on(snapshot(&args)),
         Command::Restore(args) => block_on(restore(&args)),
         Command::Check(args) => block_on(check(&args)),
+        Command::Salvage(args) => salvage(&args),
+        Command::NewCa(args) => new_ca(&args),
     }
 }
 
@@ -100,6 +134,20 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     if args.file.exists() {
         bail!("{} already exists", args.file.display());
     }
+    if let Some(data_dir) = &args.data_dir {
+        let pieces = match snapshot_store(data_dir) {
+            Err(OpenError::Locked { .. }) => bail!(
+                "a server is using {}: omit --data-dir to query it",
+                data_dir.display()
+            ),
+            pieces => pieces?,
+        };
+        let bytes = pieces.concat();
+        save(&args.file, &bytes)?;
+        println!("{} bytes in {}", bytes.len(), args.file.display());
+        return Ok(());
+    }
+
     let client = connect::client(&args.kubeconfig).await?;
     let request = http::Request::get(format!("{PATH}/snapshot")).body(Body::empty())?;
     let answer = client.send(request).await.context("query the API server")?;
@@ -109,7 +157,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
         bail!("the server refused: {}", String::from_utf8_lossy(&text).trim());
     }
     // Renamed when complete: the file is whole or missing.
-    let part = args.file.with_extension("part");
+    let part = svcnet_files::draft(&args.file);
     let written = write(&mut body, &part).await;
     let written = written.and_then(|bytes| Ok(svcnet_files::rename(&part, &args.file).map(|()| bytes)?));
     if written.is_err() {
@@ -145,6 +193,12 @@ async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
+fn save(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
+    let written = svcnet_files::replace(path, snapshot, svcnet_files::PRIVATE);
+    let written = written.inspect_err(|_| _ = fs::remove_file(svcnet_files::draft(path)));
+    written.with_context(|| format!("write {}", path.display()))
+}
+
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let given = GivenSettings::default();
     let mut problems = Problems::new(&given);
@@ -152,6 +206,9 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     problems.check()?;
     if let Some(etcd) = etcd {
         let done = restore_datastore(&args.file, &etcd, &args.data_dir, args.force).await?;
+        if let Some(aside) = &done.aside {
+            println!("the replaced objects are now in the snapshot {}", aside.display());
+        }
         println!(
             "{} objects restored to etcd, at revision {}",
             done.contents.objects(),
@@ -168,6 +225,98 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         done.contents.objects(),
         args.data_dir.join("store").display(),
         done.revision
+    );
+    if !args.data_dir.join("pki").exists() {
+        println!(
+            "{} contains no CA: before you start the server, copy pki and encryption.key from the backup. With a new CA, all \
+             nodes must join again",
+            args.data_dir.display()
+        );
+    }
+    Ok(())
+}
+
+fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
+    let file = args.file.display();
+    if args.file.exists() {
+        bail!("{file} already exists");
+    }
+    let salvaged = salvage_store(&args.data_dir)?;
+    let objects = salvaged.contents.objects();
+    if objects == 0 {
+        bail!(
+            "no object is readable in {}: restore a snapshot or a backup",
+            args.data_dir.join("store").display()
+        );
+    }
+    save(&args.file, &salvaged.snapshot.concat())?;
+
+    let mut out = io::stdout();
+    if salvaged.findings.is_empty() {
+        writeln!(out, "nothing was lost")?;
+    } else {
+        let head = ["STATE", "COLLECTION", "OBJECT", "DETAIL"].map(str::to_string);
+        let rows: Vec<_> = std::iter::once(head)
+            .chain(salvaged.findings.iter().map(row))
+            .collect();
+        write!(out, "{}", table(&rows))?;
+    }
+    match salvaged.expected_and_found {
+        None => writeln!(
+            out,
+            "the end of the log is lost or cannot be verified: the latest writes may be missing"
+        )?,
+        Some((expected, found)) if expected != found => {
+            writeln!(out, "the store had {expected} objects, and {found} were found")?
+        }
+        Some(_) => {}
+    }
+    writeln!(
+        out,
+        "{objects} objects saved to {file}; to use them: svcnet store restore {file} --force"
+    )?;
+    Ok(())
+}
+
+fn row(finding: &Finding) -> [String; 4] {
+    // Objects of the cluster have an empty namespace.
+    let name = |path: &str| path.trim_start_matches('/').to_string();
+    let (state, object, detail) = match &finding.problem {
+        Problem::Unusable { path, why } => ("lost", name(path), why.clone()),
+        Problem::Incomplete { from, to } => {
+            let range = match (from, to) {
+                (None, None) => "*".to_string(),
+                _ => [from, to]
+                    .map(|path| name(path.as_deref().unwrap_or_default()))
+                    .join(".."),
+            };
+            (
+                "incomplete",
+                range,
+                "objects in this range may be missing".to_string(),
+            )
+        }
+        Problem::Unconfirmed { path, revision } => (
+            "unconfirmed",
+            name(path),
+            format!("may have been changed or deleted after revision {revision}"),
+        ),
+        Problem::Corrected { path } => (
+            "corrected",
+            name(path),
+            "a flipped bit in its page was corrected".to_string(),
+        ),
+    };
+    [state.to_string(), finding.collection.clone(), object, detail]
+}
+
+fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
+    if let Some(aside) = replace_lost_ca(&args.data_dir)? {
+        println!("the remains of the previous CA are now in {}", aside.display());
+    }
+    println!(
+        "created a new CA in {}. Start the server, then give each node a new token (svcnet token create --role join --node NAME)",
+        args.data_dir.join("pki").display()
     );
     Ok(())
 }

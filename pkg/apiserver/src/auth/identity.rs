@@ -203,7 +203,7 @@ pub(super) fn account_groups(namespace: &str) -> Vec<String> {
 
 /// The user that a client certificate names (CN is the user, each O a group), and the second at which it expires. rustls
 /// has verified it, but does not check the expiry of resumed sessions.
-pub(crate) fn from_certificate(der: &CertificateDer<'_>) -> Option<(User, i64)> {
+pub(crate) fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Authority) -> Option<(User, i64)> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
     let groups = certificate
@@ -211,7 +211,8 @@ pub(crate) fn from_certificate(der: &CertificateDer<'_>) -> Option<(User, i64)> 
         .iter_organization()
         .filter_map(|o| o.as_str().ok().map(str::to_string));
     let validity = certificate.validity();
-    let end = validity.not_after.timestamp();
+    let now = authority.clock.read().now;
+    let end = authority.expiry(&certificate);
 
     let mut user = User::new(name, groups);
     user.certificate = Some(Certificate {
@@ -222,7 +223,7 @@ pub(crate) fn from_certificate(der: &CertificateDer<'_>) -> Option<(User, i64)> 
             after: pki::issued_after(user.groups.iter().map(String::as_str)),
         },
     });
-    (end > Timestamp::now().as_second()).then_some((user, end))
+    (end > now).then_some((user, end))
 }
 
 #[cfg(test)]

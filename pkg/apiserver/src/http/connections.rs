@@ -11,11 +11,9 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
-use rustls::RootCertStore;
 use rustls::crypto::ring;
-use rustls::server::{ServerConfig, WebPkiClientVerifier};
+use rustls::server::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
-use svcnet_runtime::clock::Lenient;
 use svcnet_runtime::connections::{Connections, files_max};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -94,19 +92,13 @@ impl Connection {
 
 /// Serves the server's certificate, and asks for a client certificate without requiring one.
 pub(crate) fn tls_config(
-    authority: &Authority,
+    authority: &Arc<Authority>,
     serving: Arc<Serving>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
     let provider = Arc::new(ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    roots.add(authority.der().clone())?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|e| rustls::Error::General(e.to_string()))?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::new(Lenient::new(verifier)))
+        .with_client_cert_verifier(authority.client_verifier()?)
         .with_cert_resolver(serving);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
@@ -209,7 +201,7 @@ async fn serve_connection(
     let certificates = stream.get_ref().1.peer_certificates();
     let user = certificates
         .and_then(|c| c.first())
-        .and_then(auth::from_certificate);
+        .and_then(|der| auth::from_certificate(der, &frontend.serving.authority));
     (connection.user, connection.until) = match user {
         Some((user, until)) => (user, Some(until)),
         None => (User::anonymous(), None),

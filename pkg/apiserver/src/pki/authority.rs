@@ -1,40 +1,42 @@
 //! The cluster's certificate authority, and the client certificates that it signs.
 //!
-//! The server's clock may be behind, on a board without a battery. Certificates are never dated ahead of it, or clients could
-//! not use them before the clock is set. They last from the latest time that is known to have passed, or they would expire
-//! when the clock is set. Members of the cluster accept certificates from the future of their own clocks
-//! (`svcnet_runtime::clock`). For other clients the CA's certificate begins in 1970, and the server issues itself a
-//! new certificate if it has none that is valid yet.
+//! The server's clock may be wrong (`clock`). Certificates are never dated ahead of it, or clients could not use them before it
+//! is set. They last from the latest time that is known to have passed, or they would expire when it is set. The CA's own
+//! certificate lasts from 1970 until at least 2045, so its hash in tokens never changes.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 use ring::hmac;
+use rustls::RootCertStore;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
-use svcnet_runtime::clock::AUTHORITY_NAME;
+use svcnet_runtime::clock::{AUTHORITY_NAME, Extensions, Lenient};
 use x509_parser::certificate::{Validity, X509Certificate};
 
-use super::{damaged, files, hex};
+use super::clock::{self, Clock, PRESENT_MIN, Reading, TimeSource};
+use super::{files, hex, lost_ca};
 
 /// What fails when a key or a signature cannot be made.
 pub(super) const MAKE: &str = "cannot create a certificate";
 
-const DAY: u64 = 24 * 60 * 60;
-/// 2026-01-01: this program is younger, so a clock that shows an earlier day is wrong.
-const PRESENT_MIN: i64 = 1_767_225_600;
-/// Lifetime of the CA: it must outlast the cluster.
-const CA_DAYS: u64 = 20 * 365;
+/// The name under which the server stores its client certificate for kubelets.
+pub(crate) const KUBELET_CLIENT: &str = "kubelet-client";
+
+const DAY: i64 = 24 * 60 * 60;
+/// Lifetime of the CA in seconds: it must outlast the cluster.
+const CA_LIFETIME: i64 = 20 * 365 * DAY;
 /// The fraction of its lifetime that a certificate has left when it is renewed: a third.
-const RENEW_PART: u32 = 3;
+const RENEW_PART: i64 = 3;
 /// A certificate of a subject that was revoked before has a second group: this, and the number of the revocation.
 const GROUP_ISSUED_AFTER: &str = "svcnet:issued-after:";
 /// The OID of the attribute O. rcgen keeps one value for each `DnType`, so the second group uses a custom one.
@@ -45,10 +47,26 @@ pub(crate) struct Authority {
     pem: String,
     der: CertificateDer<'static>,
     dir: PathBuf,
-    /// Lifetime of the certificates that it signs.
-    lasts: Duration,
-    /// The latest time known to have passed, in seconds since 1970: a certificate was issued then.
-    passed: AtomicI64,
+    /// Lifetime of the certificates that it signs, in seconds.
+    lifetime: i64,
+    pub(crate) clock: Clock,
+}
+
+/// Whose clock a certificate is verified by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum VerifiedBy {
+    Server,
+    /// Kubelets and kubectl, whose clocks may be right while the server's is not. The key never leaves the directory that has
+    /// the CA's key, so a long validity risks nothing.
+    Peers,
+}
+
+/// The validity of a certificate that is issued now, in seconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Period {
+    now: i64,
+    start: i64,
+    end: i64,
 }
 
 /// The subject of a client certificate.
@@ -71,36 +89,36 @@ impl std::fmt::Debug for Authority {
 impl Authority {
     /// Loads the CA from a directory, or creates one.
     pub(crate) fn open(dir: &Path, lasts: Duration) -> anyhow::Result<Self> {
-        let (cert_path, key_path) = (dir.join("ca.crt"), dir.join("ca.key"));
-        let (pem, key) = match (files::read(&cert_path)?, files::read(&key_path)?) {
-            (Some(cert), Some(key)) => (
-                cert,
-                KeyPair::from_pem(&key).map_err(|_| damaged(&key_path, "private key"))?,
-            ),
-            (None, None) => Self::make(&cert_path, &key_path)?,
-            (None, Some(_)) if last_made(dir) > 0 => return Err(damaged(&cert_path, "certificate")),
-            // The first start crashed before anything was signed.
-            (None, Some(_)) => Self::make(&cert_path, &key_path)?,
-            (Some(_), None) => return Err(damaged(&key_path, "private key")),
-        };
-        let der =
-            CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| damaged(&cert_path, "certificate"))?;
-        let issuer =
-            Issuer::from_ca_cert_pem(&pem, key).map_err(|_| damaged(&cert_path, "CA certificate"))?;
+        Self::open_with(dir, lasts, clock::system_time())
+    }
+
+    pub(super) fn open_with(dir: &Path, lasts: Duration, time: TimeSource) -> anyhow::Result<Self> {
+        if !Self::exists(dir)? {
+            Self::make(dir, time().0)?;
+        }
+        let (pem, der, issuer) = load(dir)?;
         Ok(Self {
             issuer,
             pem,
             der,
-            passed: AtomicI64::new(last_made(dir)),
             dir: dir.to_path_buf(),
-            lasts,
+            lifetime: i64::try_from(lasts.as_secs()).unwrap_or(CA_LIFETIME),
+            clock: Clock::open(dir, lasts, last_made(dir).unwrap_or(0), time),
         })
     }
 
-    fn make(cert_path: &Path, key_path: &Path) -> anyhow::Result<(String, KeyPair)> {
+    /// Whether a directory contains a CA. Fails if it is damaged, or has signed certificates and is missing.
+    pub(crate) fn exists(dir: &Path) -> anyhow::Result<bool> {
+        // A key without any certificate remains if the first start has crashed.
+        if files::read(&dir.join("ca.crt"))?.is_none() && last_made(dir).is_none() {
+            return Ok(false);
+        }
+        load(dir).map(|_| true)
+    }
+
+    fn make(dir: &Path, now: i64) -> anyhow::Result<()> {
         let key = KeyPair::generate().context(MAKE)?;
         let mut params = CertificateParams::default();
-        let now = Timestamp::now().as_second();
         params
             .distinguished_name
             .push(DnType::CommonName, format!("{AUTHORITY_NAME}{now}"));
@@ -110,12 +128,11 @@ impl Authority {
             KeyUsagePurpose::CrlSign,
             KeyUsagePurpose::DigitalSignature,
         ];
-        lasting_from(&mut params, now, now, Duration::from_secs(CA_DAYS * DAY));
-        params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+        let end = now.max(PRESENT_MIN) + CA_LIFETIME;
+        Period { now, start: 0, end }.apply(&mut params);
         let pem = params.self_signed(&key).context(MAKE)?.pem();
-        files::write_private(key_path, &key.serialize_pem())?;
-        files::write_private(cert_path, &pem)?;
-        Ok((pem, key))
+        files::write_private(&dir.join("ca.key"), &key.serialize_pem())?;
+        files::write_private(&dir.join("ca.crt"), &pem)
     }
 
     pub(crate) fn pem(&self) -> &str {
@@ -131,14 +148,55 @@ impl Authority {
         hex(&Sha256::digest(&self.der))
     }
 
-    /// Sets the validity of a new certificate.
-    pub(super) fn date(&self, params: &mut CertificateParams) {
-        self.date_from(params, Timestamp::now().as_second());
+    /// `after` is the number of the subject's latest revocation.
+    pub(super) fn period(&self, verified_by: VerifiedBy, after: Option<i64>) -> Period {
+        let Reading { now, latest } = self.clock.read();
+        // Servers of earlier releases compare the date with the revocation.
+        let issued = after.map_or(now, |after| now.max(after + 1));
+        let is_for_peers = verified_by == VerifiedBy::Peers;
+        let lifetime = if is_for_peers && now < PRESENT_MIN {
+            CA_LIFETIME
+        } else {
+            self.lifetime
+        };
+        Period {
+            now,
+            // A day early, since clocks differ.
+            start: if is_for_peers && after.is_none() {
+                0
+            } else {
+                (issued - DAY).max(0)
+            },
+            end: latest.max(issued) + lifetime,
+        }
     }
 
-    fn date_from(&self, params: &mut CertificateParams, from: i64) {
-        let passed = self.passed.fetch_max(from, Ordering::Relaxed).max(from);
-        lasting_from(params, from, passed, self.lasts);
+    /// When a client certificate expires. That of a node is extended by jumps of the clock, because nobody is there to replace
+    /// it; the server rewrites its other kubeconfigs itself.
+    pub(crate) fn expiry(&self, certificate: &X509Certificate<'_>) -> i64 {
+        let validity = certificate.validity();
+        let groups = certificate
+            .subject()
+            .iter_organization()
+            .filter_map(|o| o.as_str().ok());
+        let groups = groups.filter(|group| !group.starts_with(GROUP_ISSUED_AFTER));
+        if !groups.eq(["system:nodes"]) {
+            return validity.not_after.timestamp();
+        }
+        self.clock
+            .extended(issued_at(validity), validity.not_after.timestamp())
+    }
+
+    /// Verifies the certificates of clients that present one.
+    pub(crate) fn client_verifier(self: &Arc<Self>) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.der.clone())?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
+            .allow_unauthenticated()
+            .build()
+            .map_err(|e| rustls::Error::General(e.to_string()))?;
+        Ok(Arc::new(Lenient::new(verifier).with_extensions(self.clone())))
     }
 
     /// A secret that only the cluster's servers can derive.
@@ -169,7 +227,8 @@ impl Authority {
         name: ClientName<'_>,
         after: Option<i64>,
     ) -> anyhow::Result<String> {
-        self.sign(&self.client(name, after), &request.public_key)
+        let period = self.period(VerifiedBy::Server, after);
+        self.sign(&client(name, after, period), &request.public_key)
     }
 
     /// The certificate and key stored under this name. A new certificate is issued if it is missing, near its expiry, signed by
@@ -184,9 +243,15 @@ impl Authority {
             self.dir.join(format!("{file}.crt")),
             self.dir.join(format!("{file}.key")),
         );
+        let verified_by = if file == KUBELET_CLIENT {
+            VerifiedBy::Peers
+        } else {
+            VerifiedBy::Server
+        };
+        let period = self.period(verified_by, after);
         let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = kept
-            && self.is_good(&cert, |c| {
+            && self.is_good(&cert, period, |c| {
                 let common = c.subject().iter_common_name().next();
                 let groups = c.subject().iter_organization().filter_map(|o| o.as_str().ok());
                 common.and_then(|n| n.as_str().ok()) == Some(name.user)
@@ -197,34 +262,19 @@ impl Authority {
             return Ok((cert, key));
         }
         let key = KeyPair::generate().context(MAKE)?;
-        let cert = self.sign(&self.client(name, after), &key)?;
+        let cert = self.sign(&client(name, after, period), &key)?;
         files::write_private(&key_path, &key.serialize_pem())?;
         files::write_private(&cert_path, &cert)?;
         Ok((cert, key.serialize_pem()))
     }
 
-    fn client(&self, name: ClientName<'_>, after: Option<i64>) -> CertificateParams {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name.user);
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, name.group);
-        if let Some(after) = after {
-            let organization = DnType::CustomDnType(ORGANIZATION.to_vec());
-            params
-                .distinguished_name
-                .push(organization, format!("{GROUP_ISSUED_AFTER}{after}"));
-        }
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        // Servers of earlier releases compare the date with the revocation.
-        let now = Timestamp::now().as_second();
-        self.date_from(&mut params, after.map_or(now, |after| now.max(after + 1)));
-        params
-    }
-
-    /// Whether a stored certificate is signed by this CA, lasts long enough, and is as wanted.
-    pub(super) fn is_good(&self, pem: &str, wanted: impl Fn(&X509Certificate<'_>) -> bool) -> bool {
+    /// Whether a stored certificate is signed by this CA, is as wanted, and need not be replaced by one for `period`.
+    pub(super) fn is_good(
+        &self,
+        pem: &str,
+        period: Period,
+        wanted: impl Fn(&X509Certificate<'_>) -> bool,
+    ) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else {
             return false;
         };
@@ -234,11 +284,62 @@ impl Authority {
         let Ok((_, ca)) = x509_parser::parse_x509_certificate(&self.der) else {
             return false;
         };
-        let left = certificate.validity().not_after.timestamp() - Timestamp::now().as_second();
-        u64::try_from(left).is_ok_and(|left| left > self.lasts.as_secs() / u64::from(RENEW_PART))
+        // A certificate that begins or ends later than a new one was issued by a wrong clock.
+        let validity = certificate.validity();
+        let age = period.end - validity.not_after.timestamp();
+        validity.not_before.timestamp() <= period.now.max(period.start)
+            && (-DAY..self.lifetime - self.lifetime / RENEW_PART).contains(&age)
             && certificate.verify_signature(Some(ca.public_key())).is_ok()
             && wanted(&certificate)
     }
+}
+
+impl Extensions for Authority {
+    fn is_extended(&self, certificate: &CertificateDer<'_>) -> bool {
+        let now = self.clock.read().now;
+        x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| self.expiry(&parsed) > now)
+    }
+}
+
+impl Period {
+    pub(super) fn apply(self, params: &mut CertificateParams) {
+        let date = |at: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(at.unsigned_abs());
+        params.not_before = date(self.start);
+        params.not_after = date(self.end);
+    }
+}
+
+/// The CA's certificate as PEM and DER, and its key.
+fn load(dir: &Path) -> anyhow::Result<(String, CertificateDer<'static>, Issuer<'static, KeyPair>)> {
+    let (cert_path, key_path) = (dir.join("ca.crt"), dir.join("ca.key"));
+    let read = |path: &Path| files::read(path)?.ok_or_else(|| lost_ca(path, "is missing"));
+    let (pem, key_pem) = (read(&cert_path)?, read(&key_path)?);
+
+    let invalid = || lost_ca(&cert_path, "does not contain a valid certificate");
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid())?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|_| invalid())?;
+    let key = KeyPair::from_pem(&key_pem)
+        .map_err(|_| lost_ca(&key_path, "does not contain a valid private key"))?;
+    if !fits(&certificate, &key_pem) {
+        return Err(lost_ca(&key_path, "is not the key of ca.crt"));
+    }
+    let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid())?;
+    Ok((pem, der, issuer))
+}
+
+fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    let subject = &mut params.distinguished_name;
+    subject.push(DnType::CommonName, name.user);
+    subject.push(DnType::OrganizationName, name.group);
+    if let Some(after) = after {
+        let organization = DnType::CustomDnType(ORGANIZATION.to_vec());
+        subject.push(organization, format!("{GROUP_ISSUED_AFTER}{after}"));
+    }
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    period.apply(&mut params);
+    params
 }
 
 /// Whether a private key is that of a certificate.
@@ -249,7 +350,7 @@ pub(super) fn fits(certificate: &X509Certificate<'_>, key: &str) -> bool {
 
 /// When a certificate was issued, in seconds since 1970.
 pub(crate) fn issued_at(validity: &Validity) -> i64 {
-    validity.not_before.timestamp() + i64::try_from(DAY).unwrap_or_default()
+    validity.not_before.timestamp() + DAY
 }
 
 /// The number of the revocation after which a certificate with these groups was issued.
@@ -257,17 +358,8 @@ pub(crate) fn issued_after<'a>(mut groups: impl Iterator<Item = &'a str>) -> Opt
     groups.find_map(|group| group.strip_prefix(GROUP_ISSUED_AFTER)?.parse().ok())
 }
 
-/// Valid from the day before `from`, since clocks differ, and until its lifetime after `passed` is over.
-fn lasting_from(params: &mut CertificateParams, from: i64, passed: i64, lasts: Duration) {
-    let second = |at: i64| {
-        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(u64::try_from(at).unwrap_or_default())
-    };
-    params.not_before = second(from - i64::try_from(DAY).unwrap_or_default());
-    params.not_after = second(passed.max(PRESENT_MIN)) + lasts;
-}
-
 /// When the newest certificate in a directory was issued.
-fn last_made(dir: &Path) -> i64 {
+fn last_made(dir: &Path) -> Option<i64> {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let made = files.filter_map(|file| {
         let pem = std::fs::read(file.path()).ok()?;
@@ -275,7 +367,7 @@ fn last_made(dir: &Path) -> i64 {
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
         Some(issued_at(certificate.validity()))
     });
-    made.max().unwrap_or_default()
+    made.max()
 }
 
 #[cfg(test)]
@@ -283,52 +375,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_issued_by_a_slow_clock_are_valid_before_and_after_it_is_set() {
-        let (behind, right) = (1_000_000_000, 1_800_000_000);
-        let mut params = CertificateParams::default();
-        lasting_from(&mut params, behind, right, Duration::from_secs(90 * DAY));
-        let valid =
-            |at: i64| (params.not_before.unix_timestamp()..params.not_after.unix_timestamp()).contains(&at);
-        assert!(valid(behind) && valid(right) && valid(right + 89 * 86_400));
-        assert!(!valid(right + 91 * 86_400));
-        lasting_from(&mut params, 0, 0, Duration::from_secs(DAY));
-        assert!(params.not_after.unix_timestamp() > PRESENT_MIN);
-    }
-
-    #[test]
-    fn the_authority_learns_the_time_from_its_certificates() {
+    fn a_damaged_client_key_is_replaced_with_its_certificate() {
         let dir = tempfile::tempdir().unwrap();
-        let lasts = Duration::from_secs(90 * DAY);
+        let authority = Authority::open(dir.path(), crate::CERTIFICATES_LAST).unwrap();
         let name = ClientName {
             user: "u",
             group: "g",
         };
-        let before = Timestamp::now().as_second();
-        Authority::open(dir.path(), lasts)
-            .unwrap()
-            .client_pair("u", name, None)
-            .unwrap();
-        // A damaged key is replaced with its certificate, and not the CA.
+        authority.client_pair("u", name, None).unwrap();
         std::fs::write(dir.path().join("u.key"), "").unwrap();
-        let again = Authority::open(dir.path(), lasts).unwrap();
-        let (_, key) = again.client_pair("u", name, None).unwrap();
+        let (_, key) = authority.client_pair("u", name, None).unwrap();
         assert!(KeyPair::from_pem(&key).is_ok());
-        assert_eq!(again.client_pair("u", name, None).unwrap().1, key);
-        let kept = std::fs::read(dir.path().join("ca.crt")).unwrap();
-        std::fs::remove_file(dir.path().join("ca.crt")).unwrap();
-        let error = Authority::open(dir.path(), lasts).unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .contains("ca.crt does not contain a valid certificate"),
-            "{error}"
-        );
-        std::fs::write(dir.path().join("ca.crt"), kept).unwrap();
-        assert!(again.passed.load(Ordering::Relaxed) >= before);
-        // The clock is reset to 1970.
-        let mut params = CertificateParams::default();
-        again.date_from(&mut params, 0);
-        assert_eq!(params.not_before.unix_timestamp(), 0);
-        assert!(params.not_after.unix_timestamp() >= before + 90 * 86_400);
+        assert_eq!(authority.client_pair("u", name, None).unwrap().1, key);
     }
 }

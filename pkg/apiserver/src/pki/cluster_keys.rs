@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_store::passphrase::{self, PassphraseError};
 use svcnet_store::{EtcdConfig, Keyring, SharedValues};
 
-use super::{Authority, Token, files, hex};
+use super::{Authority, Token, files, hex, lost_ca};
 use crate::config::CERTIFICATES_LAST;
 
 /// Name of the keys in the datastore.
@@ -207,8 +207,15 @@ impl ClusterKeys {
     /// Stores keys in a datastore that has none: those of the data directory, or new ones. Returns false if another server
     /// was faster.
     async fn create(&self, given: Option<&str>) -> anyhow::Result<bool> {
-        let [_, ca_key, _] = Keys::paths(&self.data_dir);
-        let has_keys = ca_key.exists();
+        let [certificate, _, ring] = Keys::paths(&self.data_dir);
+        let has_keys = Authority::exists(&self.data_dir.join("pki"))?;
+        // The cluster is being moved from the embedded store.
+        if !has_keys && self.data_dir.join("store/FORMAT").exists() {
+            return Err(lost_ca(
+                &certificate,
+                "is missing, but the data directory contains a cluster",
+            ));
+        }
         // New keys lie in a directory of their own until the datastore has accepted them.
         let dir = if has_keys {
             self.data_dir.clone()
@@ -216,6 +223,10 @@ impl ClusterKeys {
             self.data_dir.join("founding")
         };
         let authority = Authority::open(&dir.join("pki"), CERTIFICATES_LAST)?;
+        // Restored Secrets need the existing encryption key.
+        if !has_keys && let Some(keys) = files::read(&ring)? {
+            files::write_private(&dir.join("encryption.key"), &keys)?;
+        }
         Keyring::open_or_make(&dir.join("encryption.key"))?;
         if let Some(given) = given {
             Token::set(&self.data_dir.join("token"), Token::secret_of(given), &authority)?;

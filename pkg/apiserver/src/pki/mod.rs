@@ -1,6 +1,9 @@
 //! The cluster's certificates and keys: the CA, the server's certificate, those of its clients, and the join token.
 
 mod authority;
+mod clock;
+#[cfg(test)]
+mod clock_tests;
 mod cluster_keys;
 mod files;
 mod kubeconfig;
@@ -9,7 +12,7 @@ mod token;
 
 use std::path::Path;
 
-pub(crate) use authority::{Authority, ClientName, issued_after, issued_at};
+pub(crate) use authority::{Authority, ClientName, KUBELET_CLIENT, issued_after, issued_at};
 pub(crate) use cluster_keys::ClusterKeys;
 pub(crate) use kubeconfig::write_kubeconfig;
 pub(crate) use serving::{Serving, first_host, sans};
@@ -19,6 +22,15 @@ pub(crate) use token::Token;
 fn damaged(path: &Path, what: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{} does not contain a valid {what} (was it edited?); restore it from a backup",
+        path.display()
+    )
+}
+
+/// The error for a file of the CA that is missing or invalid.
+pub(crate) fn lost_ca(path: &Path, problem: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "{} {problem}: restore the directory pki from a backup. If it is lost, `svcnet store new-ca` creates a new CA; all nodes \
+         must then join again, and all kubeconfigs and ServiceAccount tokens become invalid",
         path.display()
     )
 }

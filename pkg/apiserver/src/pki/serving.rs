@@ -11,9 +11,10 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use svcnet_runtime::clock::SERVER_NAME;
 use x509_parser::extensions::GeneralName;
 
-use super::authority::{Authority, MAKE, fits};
+use super::authority::{Authority, MAKE, Period, VerifiedBy, fits};
 use super::{damaged, files};
 use crate::config::Config;
 
@@ -23,7 +24,7 @@ const REACHED_MAX: usize = 64;
 /// The certificate for new connections.
 #[derive(Debug)]
 pub(crate) struct Serving {
-    authority: Arc<Authority>,
+    pub(crate) authority: Arc<Authority>,
     now: RwLock<Arc<CertifiedKey>>,
     names: Mutex<Names>,
 }
@@ -143,6 +144,8 @@ impl Serving {
 
 impl ResolvesServerCert for Serving {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        // Clients reconnect when a jump of the clock expires their certificates. Noticing it starts a renewal.
+        self.authority.clock.read();
         Some(self.now.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
 }
@@ -153,15 +156,11 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
         authority.dir().join("serving.key"),
     );
     let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
+    let period = authority.period(VerifiedBy::Peers, None);
     let (cert, key) = match kept {
-        // kubectl refuses a certificate that is not valid yet, as after the clock was set back.
-        Some(kept)
-            if authority.is_good(&kept.0, |c| names(c) == *sans && has_begun(c) && fits(c, &kept.1)) =>
-        {
-            kept
-        }
+        Some(kept) if authority.is_good(&kept.0, period, |c| names(c) == *sans && fits(c, &kept.1)) => kept,
         _ => {
-            let (cert, key) = make(authority, sans)?;
+            let (cert, key) = make(authority, sans, period)?;
             files::write_private(&key_path, &key)?;
             files::write_private(&cert_path, &cert)?;
             (cert, key)
@@ -176,12 +175,12 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
     pair.map_err(|_| damaged(&key_path, "key that matches serving.crt"))
 }
 
-fn make(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<(String, String)> {
+fn make(authority: &Authority, sans: &BTreeSet<String>, period: Period) -> anyhow::Result<(String, String)> {
     let key = KeyPair::generate().context(MAKE)?;
     let mut params = CertificateParams::default();
     params
         .distinguished_name
-        .push(rcgen::DnType::CommonName, "svcnet-apiserver");
+        .push(rcgen::DnType::CommonName, SERVER_NAME);
     for san in sans {
         let name = match san.parse::<IpAddr>() {
             Ok(ip) => SanType::IpAddress(ip),
@@ -195,13 +194,9 @@ fn make(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<(Strin
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    authority.date(&mut params);
+    period.apply(&mut params);
     let cert = authority.sign(&params, &key)?;
     Ok((cert, key.serialize_pem()))
-}
-
-fn has_begun(certificate: &x509_parser::certificate::X509Certificate<'_>) -> bool {
-    certificate.validity().not_before.timestamp() <= jiff::Timestamp::now().as_second()
 }
 
 fn names(certificate: &x509_parser::certificate::X509Certificate<'_>) -> BTreeSet<String> {

@@ -255,3 +255,38 @@ async fn a_leaked_kubeconfig_of_the_administrator_can_be_revoked() {
     assert_eq!((by(&token).await, by(&other).await), (401, 200));
     server.stop().await;
 }
+
+/// A client with a certificate of a server without a clock, which has expired.
+fn client_from_1970(server: &Running, user: &str, group: &str) -> Client {
+    let read = |name: &str| std::fs::read_to_string(server.path("data/pki").join(name)).unwrap();
+    let ca_key = rcgen::KeyPair::from_pem(&read("ca.key")).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&read("ca.crt"), ca_key).unwrap();
+
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, user);
+    params
+        .distinguished_name
+        .push(rcgen::DnType::OrganizationName, group);
+    params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2026, 7, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, &issuer).unwrap().pem();
+    let identity = (certificate.into_bytes(), key.serialize_pem().into_bytes());
+    Client::new(server, Some(identity), b"http/1.1")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_certificate_from_1970_works_after_its_date_until_it_is_revoked() {
+    let server = Running::start().await;
+    let node = client_from_1970(&server, "system:node:n2", "system:nodes");
+    let path = "/api/v1/namespaces";
+    assert_eq!(node.get(path).await, 200);
+
+    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let revoked = admin
+        .send(Method::DELETE, "/svcnet/v1/tokens/nodes/n2", "", &Value::Null)
+        .await;
+    assert_eq!((revoked.0, node.get(path).await), (200, 401));
+    server.stop().await;
+}

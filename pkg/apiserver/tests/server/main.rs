@@ -14,6 +14,7 @@ mod apply_every_kind;
 mod certificates;
 mod client;
 mod collect;
+mod data_dir;
 mod encoding;
 mod encryption;
 #[path = "../../../store/tests/etcd/mod.rs"]

@@ -20,7 +20,7 @@ fn store(args: &[&str], data_dir: &Path, kubeconfig: &Path) -> Ran {
     if args[0] != "snapshot" {
         command.arg("--data-dir").arg(data_dir);
     }
-    if args[0] != "restore" {
+    if args[0] != "restore" && args[0] != "salvage" {
         command.arg("--kubeconfig").arg(kubeconfig);
     }
     command.env_remove("KUBECONFIG").output().unwrap().into()
@@ -67,6 +67,20 @@ async fn a_snapshot_of_a_running_server_comes_back() {
     server.kill();
     let checked = run(&["check"]);
     assert!(checked.text().contains("is intact"), "{checked:?}");
+    let (stopped, salvaged) = (dir.path().join("stopped"), dir.path().join("salvaged"));
+    run(&[
+        "snapshot",
+        stopped.to_str().unwrap(),
+        "--data-dir",
+        data.to_str().unwrap(),
+    ])
+    .text();
+    assert!(
+        run(&["salvage", salvaged.to_str().unwrap()])
+            .text()
+            .contains("nothing was lost")
+    );
+    assert!(std::fs::read(stopped).unwrap() == std::fs::read(salvaged).unwrap());
     let cut = dir.path().join("cut").display().to_string();
     let bytes = std::fs::read(&file).unwrap();
     std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
@@ -244,7 +258,10 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
     server.stop();
     let refused = restore(&from_sled, &[]);
     assert!(!refused.ok && refused.err.contains("--force"), "{refused:?}");
-    assert!(restore(&from_sled, &["--force"]).ok);
+    let forced = restore(&from_sled, &["--force"]);
+    let mut lines = forced.text().lines();
+    let saved = lines.find_map(|line| line.strip_prefix("the replaced objects are now in the snapshot "));
+    assert!(run(&["restore", saved.unwrap(), "--force"]).ok);
     assert!(run(&["restore", &from_etcd, "--force"]).ok);
     let mut server = Server::new(&dir, "one", &[]);
     let client = server.start().await;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
@@ -27,7 +26,7 @@ use super::target::Reference;
 use super::upstream::Upstream;
 use crate::auth::{CertificateSubject, Revocation, User, from_certificate};
 use crate::object;
-use crate::pki::{ClientName, hex};
+use crate::pki::{Authority, ClientName, KUBELET_CLIENT, hex};
 use crate::server::Server;
 
 /// The port of kubelets that name none in their Node.
@@ -154,8 +153,7 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
             let mut roots = RootCertStore::empty();
             roots.add(authority.der().clone()).map_err(ApiError::internal)?;
             let roots = Arc::new(roots);
-            let signed = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
-            let members = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+            let signed = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
             let name = object::meta_text(node, "name");
             Arc::new(KubeletVerifier {
                 node: name.to_string(),
@@ -163,7 +161,8 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
                     .text(ANNOTATION_KUBELET_CERTIFICATE)
                     .to_string(),
                 signed: signed.build().map_err(ApiError::internal)?,
-                members: members.build().map_err(ApiError::internal)?,
+                members: authority.client_verifier().map_err(ApiError::internal)?,
+                authority: authority.clone(),
                 revocation: server.tokens.revocation(CertificateSubject::Node(name)),
                 provider: provider.clone(),
             })
@@ -175,7 +174,7 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
         group: user.groups.first().map_or("", String::as_str),
     };
     let revoked = server.tokens.revoked_until(CertificateSubject::User(&user.name));
-    let pair = authority.client_pair("kubelet-client", name, revoked);
+    let pair = authority.client_pair(KUBELET_CLIENT, name, revoked);
     let (certificate, key) = pair.map_err(ApiError::internal)?;
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(ApiError::internal)?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(ApiError::internal)?;
@@ -198,6 +197,7 @@ struct KubeletVerifier {
     reported: String,
     signed: Arc<WebPkiServerVerifier>,
     members: Arc<dyn ClientCertVerifier>,
+    authority: Arc<Authority>,
     revocation: Option<Revocation>,
     provider: Arc<CryptoProvider>,
 }
@@ -205,7 +205,7 @@ struct KubeletVerifier {
 impl KubeletVerifier {
     /// Whether the node has joined the cluster with this certificate.
     fn is_member(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let Some((user, _)) = from_certificate(certificate) else {
+        let Some((user, _)) = from_certificate(certificate, &self.authority) else {
             return false;
         };
         let is_revoked = |revocation: Revocation| {

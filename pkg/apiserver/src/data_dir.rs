@@ -1,0 +1,205 @@
+//! A data directory as a whole: whether a server may start with it, and the tools for a stopped server.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, bail};
+use bytes::Bytes;
+use svcnet_files::PRIVATE;
+use svcnet_store::{
+    Contents, Entry, EtcdConfig, Keyring, KeyringError, OpenError, Restored, Salvaged, Store,
+    unused_backup_path,
+};
+
+use crate::pki::{self, Authority};
+use crate::registry::collection_specs;
+use crate::{CERTIFICATES_LAST, Error, object, records};
+
+/// Marks a store that was restored into a directory without a cluster. Its first start may create a CA.
+const NEW_CA_MARKER: &str = "store/NEW-CA";
+
+/// Reads the whole store of a data directory, as a server does at its start, and checks each object. Fails if the store is missing,
+/// in use, damaged, or encrypted with a key that the directory lacks. Changes nothing.
+pub fn check_store(data_dir: &Path) -> Result<Contents, Error> {
+    let (store, keyring) = (data_dir.join("store"), existing_keyring(data_dir)?);
+    let mut checked = svcnet_store::check(&store, &collection_specs(), keyring, check_object);
+    if let Err(OpenError::Key { keys, .. }) = &mut checked {
+        *keys = Some(key_file(data_dir));
+    }
+    Ok(checked?)
+}
+
+/// A snapshot of a stopped server's store, as parts of a file. Changes nothing.
+pub fn snapshot_store(data_dir: &Path) -> Result<Vec<Bytes>, OpenError> {
+    svcnet_store::snapshot_stopped(&data_dir.join("store"), &collection_specs())
+}
+
+/// Reads what remains of a stopped server's store; see [`svcnet_store::salvage`]. Changes nothing.
+pub fn salvage_store(data_dir: &Path) -> Result<Salvaged, Error> {
+    let (store, keyring) = (data_dir.join("store"), existing_keyring(data_dir)?);
+    Ok(svcnet_store::salvage(
+        &store,
+        &collection_specs(),
+        keyring.as_ref(),
+        check_object,
+    )?)
+}
+
+/// Creates the store of a data directory from a snapshot; see [`svcnet_store::restore`]. An existing store is replaced only with
+/// `force`.
+pub fn restore_store(snapshot: &Path, data_dir: &Path, force: bool) -> anyhow::Result<Restored> {
+    let marker = data_dir.join(NEW_CA_MARKER);
+    let is_fresh = !data_dir.join("pki").exists() && (!has_store(data_dir) || marker.exists());
+    let restored = svcnet_store::restore(snapshot, &data_dir.join("store"), &collection_specs(), force)?;
+    if is_fresh {
+        svcnet_files::replace(&marker, b"", PRIVATE)
+            .with_context(|| format!("write {}", marker.display()))?;
+    }
+    Ok(restored)
+}
+
+/// Loads a snapshot into an etcd that no server uses; see [`svcnet_store::restore_etcd`]. Existing objects are replaced only with
+/// `force`, and first saved to a snapshot in the data directory, which also has the keys of the Secrets.
+pub async fn restore_datastore(
+    snapshot: &Path,
+    datastore: &EtcdConfig,
+    data_dir: &Path,
+    force: bool,
+) -> anyhow::Result<Restored> {
+    let aside = if force {
+        save_datastore(datastore, data_dir).await?
+    } else {
+        None
+    };
+    let (keyring, specs) = (existing_keyring(data_dir)?, collection_specs());
+    let restored =
+        svcnet_store::restore_etcd(snapshot, datastore, &specs, keyring, force, records::template_of);
+    Ok(Restored {
+        aside,
+        ..restored.await?
+    })
+}
+
+/// Saves the objects in an etcd to a snapshot. `None` if it has none, or if a server could not read them either.
+async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let store = match Store::open_etcd(datastore, &collection_specs(), existing_keyring(data_dir)?).await {
+        Ok(store) => store,
+        Err(error @ OpenError::Key { .. }) => {
+            return Err(error).context("cannot save the objects in etcd before they are replaced");
+        }
+        // The restore reports an unreachable etcd, and must be able to replace a damaged or half restored one.
+        Err(_) => return Ok(None),
+    };
+    let (is_empty, pieces) = (store.contents().objects() == 0, store.snapshot());
+    store.close().await;
+    if is_empty {
+        return Ok(None);
+    }
+
+    let path = unused_backup_path(&data_dir.join("store"));
+    let written = svcnet_files::replace(&path, &pieces.map_err(|why| anyhow!(why))?.concat(), PRIVATE);
+    written.with_context(|| format!("cannot save the objects in etcd to {}", path.display()))?;
+    Ok(Some(path))
+}
+
+/// Creates a CA in place of one that is lost or damaged. Returns the new path of what remained of `pki`.
+pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let dir = data_dir.join("pki");
+    if !has_store(data_dir) && !dir.exists() {
+        bail!(
+            "{} is not the data directory of a server (--data-dir)",
+            data_dir.display()
+        );
+    }
+    if Authority::exists(&dir).is_ok_and(|exists| exists) {
+        bail!(
+            "the CA in {0} is intact, and was not replaced; to replace it anyway, move {0} away first",
+            dir.display()
+        );
+    }
+    if let Err(locked @ Error::Store(OpenError::Locked { .. })) = check_store(data_dir) {
+        return Err(locked.into());
+    }
+
+    let aside = dir.exists().then(|| unused_backup_path(&dir));
+    if let Some(aside) = &aside {
+        fs::rename(&dir, aside).with_context(|| format!("cannot rename {}", dir.display()))?;
+    }
+    Authority::open(&dir, CERTIFICATES_LAST)?;
+    Ok(aside)
+}
+
+/// Refuses a directory for a local store that lacks a part of its cluster. Changes nothing.
+pub(crate) fn check_complete(data_dir: &Path) -> Result<(), Error> {
+    // The server's own certificate is created after the store.
+    if !has_store(data_dir) && data_dir.join("pki/serving.crt").exists() {
+        return Err(Error::Other(anyhow!(
+            "this server has run before, and {} is missing. Is its disk mounted, or is --datastore-endpoint not set? Restore a \
+             snapshot with `svcnet store restore`, or delete the server's data to begin a new cluster",
+            data_dir.join("store").display()
+        )));
+    }
+    check_ca(data_dir)?;
+
+    // A new key does no harm if no object is encrypted, but must not be created for a store that is then refused.
+    if has_store(data_dir) && existing_keyring(data_dir)?.is_none() {
+        check_store(data_dir)?;
+    }
+    Ok(())
+}
+
+/// Refuses a directory in which a new CA would replace one that nodes and tokens depend on.
+fn check_ca(data_dir: &Path) -> anyhow::Result<()> {
+    let dir = data_dir.join("pki");
+    if Authority::exists(&dir)? || !has_store(data_dir) || data_dir.join(NEW_CA_MARKER).exists() {
+        return Ok(());
+    }
+    match check_store(data_dir) {
+        // The first start was interrupted.
+        Ok(contents) if contents.objects() == 0 => Ok(()),
+        Err(locked @ Error::Store(OpenError::Locked { .. })) => Err(locked.into()),
+        _ => Err(pki::lost_ca(
+            &dir.join("ca.crt"),
+            "is missing, but the data directory contains a cluster",
+        )),
+    }
+}
+
+/// From now on, the store depends on the CA of its directory.
+pub(crate) fn bind_to_ca(data_dir: &Path) -> anyhow::Result<()> {
+    let marker = data_dir.join(NEW_CA_MARKER);
+    if marker.exists() {
+        svcnet_files::remove(&marker).with_context(|| format!("remove {}", marker.display()))?;
+    }
+    Ok(())
+}
+
+fn check_object(_collection: &str, path: &str, entry: &Entry) -> Result<(), String> {
+    let object = object::parse(entry).map_err(|e| e.message)?;
+    let (namespace, name) = path.split_once('/').unwrap_or(("", path));
+    // Only objects contain their name, records do not.
+    for (field, expected) in [("name", name), ("namespace", namespace)] {
+        match object["metadata"][field].as_str() {
+            Some(found) if found != expected && !expected.is_empty() => {
+                return Err(format!("its {field} is {found:?}"));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn has_store(data_dir: &Path) -> bool {
+    ["store/FORMAT", "store/db"]
+        .iter()
+        .any(|file| data_dir.join(file).exists())
+}
+
+fn key_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("encryption.key")
+}
+
+fn existing_keyring(data_dir: &Path) -> Result<Option<Keyring>, KeyringError> {
+    let keys = key_file(data_dir);
+    keys.exists().then(|| Keyring::open_or_make(&keys)).transpose()
+}

@@ -1,0 +1,208 @@
+//! The time by which certificates are issued and expire, on a host whose clock may be wrong.
+//!
+//! A node renews its certificate when a third of its lifetime is left. If the server's clock jumps over that third, the node
+//! never had the chance. So the server records each large jump forward, and a node's certificate keeps the time that it had left
+//! before the jump. A long shutdown of the server looks the same, and has the same effect on nodes.
+//!
+//! A clock before [`PRESENT_MIN`] counts as that date, so setting it is such a jump. Earlier releases dated certificates the same
+//! way, but recorded nothing: the first start of this version counts as the moment at which the clock was set.
+//!
+//! A clock that is behind never lowers the latest known time, unless it is plausible and stays there: then the later time was
+//! the wrong one.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::files;
+
+const FILE: &str = "clock.json";
+const HOUR: i64 = 60 * 60;
+/// 2026-01-01: this program is younger, so a clock that shows an earlier day is wrong.
+pub(super) const PRESENT_MIN: i64 = 1_767_225_600;
+/// A larger difference between the clock and the elapsed time, in seconds, means that the clock was set.
+const STEP_MIN: u64 = 60;
+/// How long a plausible clock must stay behind the latest known time to replace it. NTP corrects a stale clock sooner.
+const TRUST_AFTER: Duration = Duration::from_secs(60 * 60);
+const JUMPS_MAX: usize = 16;
+
+/// Returns the clock in seconds since 1970, and the monotonic time.
+pub(super) type TimeSource = Box<dyn Fn() -> (i64, Instant) + Send + Sync>;
+
+pub(crate) struct Clock {
+    path: PathBuf,
+    source: TimeSource,
+    /// Lifetime of certificates, in seconds.
+    lifetime: i64,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+/// In seconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reading {
+    pub(crate) now: i64,
+    /// The latest time known to have passed; never before `now` or [`PRESENT_MIN`].
+    pub(super) latest: i64,
+}
+
+/// The content of the file.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct History {
+    latest: i64,
+    jumps: Vec<Jump>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Jump {
+    from: i64,
+    to: i64,
+}
+
+struct State {
+    history: History,
+    saved: Option<History>,
+    previous: (i64, Instant),
+    behind_since: Option<Instant>,
+}
+
+pub(super) fn system_time() -> TimeSource {
+    Box::new(|| (jiff::Timestamp::now().as_second(), Instant::now()))
+}
+
+impl Clock {
+    /// Writes nothing yet. `last_issued` is the date of the newest certificate in the directory.
+    pub(super) fn open(dir: &Path, lifetime: Duration, last_issued: i64, source: TimeSource) -> Self {
+        let (path, previous) = (dir.join(FILE), source());
+        let text = files::read(&path).ok().flatten();
+        let saved: Option<History> = text.and_then(|text| serde_json::from_str(&text).ok());
+        let history = saved.clone().unwrap_or_else(|| {
+            let latest = previous.0.max(last_issued).max(PRESENT_MIN);
+            let jump = Jump {
+                from: PRESENT_MIN,
+                to: latest,
+            };
+            History {
+                latest,
+                jumps: vec![jump],
+            }
+        });
+
+        let state = State {
+            history,
+            saved,
+            previous,
+            behind_since: None,
+        };
+        Self {
+            path,
+            source,
+            lifetime: i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Reads the clock, and records a jump since the last reading.
+    pub(crate) fn read(&self) -> Reading {
+        let mut state = self.state();
+        let (now, monotonic) = (self.source)();
+        let (before, then) = std::mem::replace(&mut state.previous, (now, monotonic));
+        if now.abs_diff(before.saturating_add_unsigned((monotonic - then).as_secs())) > STEP_MIN {
+            self.changed.notify_one();
+        }
+
+        let latest = state.history.latest;
+        let is_behind = (PRESENT_MIN..latest.saturating_sub(HOUR)).contains(&now);
+        state.behind_since = is_behind.then(|| state.behind_since.unwrap_or(monotonic));
+        if state
+            .behind_since
+            .is_some_and(|since| monotonic - since >= TRUST_AFTER)
+        {
+            state.history.go_back(now);
+            self.changed.notify_one();
+        } else if now.saturating_sub(latest) > self.jump_min() {
+            state.history.jump(now);
+            let days = now.saturating_sub(latest) / (24 * HOUR);
+            tracing::info!(
+                days,
+                "the clock has jumped forward: certificates of nodes keep the time that they had left"
+            );
+        }
+        state.history.latest = state.history.latest.max(now);
+
+        self.save(&mut state);
+        Reading {
+            now,
+            latest: state.history.latest,
+        }
+    }
+
+    /// When a node's certificate expires, given the jumps since it was issued.
+    pub(super) fn extended(&self, issued: i64, mut expiry: i64) -> i64 {
+        for Jump { from, to } in self.state().history.jumps.iter().copied() {
+            // After a restart, `from` is the saved time, which lags.
+            let lag = if from == PRESENT_MIN { 0 } else { self.save_every() };
+            if issued <= from.saturating_add(lag) && from < expiry {
+                expiry = expiry.max(to.saturating_add(expiry.saturating_sub(from).min(self.lifetime)));
+            }
+        }
+        expiry
+    }
+
+    /// Returns when a reading has shown that the clock was set.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Smaller jumps leave a node at least half of its time for the renewal.
+    fn jump_min(&self) -> i64 {
+        (self.lifetime / 6).clamp(2 * HOUR, 60 * 24 * HOUR)
+    }
+
+    /// Once a month with the default lifetime, so that an idle server writes next to nothing.
+    fn save_every(&self) -> i64 {
+        self.jump_min() / 2
+    }
+
+    fn save(&self, state: &mut State) {
+        let history = &state.history;
+        let is_current = |saved: &History| {
+            saved.jumps == history.jumps
+                && (0..self.save_every()).contains(&history.latest.saturating_sub(saved.latest))
+        };
+        if state.saved.as_ref().is_some_and(is_current) {
+            return;
+        }
+        // Not retried until the next change: the history in memory lasts as long as the process.
+        if let Err(error) = files::write_private(&self.path, &serde_json::json!(history).to_string()) {
+            tracing::warn!(reason = format!("{error:#}"), "cannot save the time");
+        }
+        state.saved = Some(history.clone());
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl History {
+    fn jump(&mut self, to: i64) {
+        if self.jumps.len() >= JUMPS_MAX {
+            self.jumps.remove(0);
+        }
+        let from = self.latest;
+        self.jumps.push(Jump { from, to });
+    }
+
+    fn go_back(&mut self, now: i64) {
+        self.latest = now;
+        for jump in &mut self.jumps {
+            jump.to = jump.to.min(now);
+        }
+        self.jumps.retain(|jump| jump.from < jump.to);
+    }
+}
