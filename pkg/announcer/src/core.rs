@@ -65,7 +65,7 @@ impl Core {
             announced: AnnouncedAddresses::new(probe),
             standby: Standby::default(),
             tenures: Tenures::default(),
-            // An outage that is too short to move an address for good is also too short to lose a link.
+            // An outage that is too short to move an address permanently is also too short to lose a link.
             segments: Segments::new(timing.timeout + INTERIM),
             roles: Roles::default(),
             probe,

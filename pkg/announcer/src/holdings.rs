@@ -111,7 +111,10 @@ impl Holdings {
     pub(crate) fn new(ranks: BTreeMap<IpAddr, Rank>) -> Self {
         let mut digest = Sha256::new();
         for (address, rank) in &ranks {
-            digest.update(crate::message::address_bytes(*address));
+            digest.update(match address {
+                IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+                IpAddr::V6(v6) => v6.octets(),
+            });
             digest.update([rank.standing.code()]);
             digest.update(rank.term.to_be_bytes());
         }

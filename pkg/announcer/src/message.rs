@@ -352,7 +352,7 @@ impl Reader<'_> {
     }
 }
 
-pub(crate) fn address_bytes(address: IpAddr) -> Vec<u8> {
+fn address_bytes(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => [4].into_iter().chain(v4.octets()).collect(),
         IpAddr::V6(v6) => [6].into_iter().chain(v6.octets()).collect(),

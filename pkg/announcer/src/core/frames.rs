@@ -10,7 +10,7 @@ use crate::plan::{Host, Slot};
 
 /// How long two nodes without each other's heartbeats both announce an address before the first one gives way. Normally
 /// heartbeats return within this time, and the election decides.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DISPUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A frame of another host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,8 +85,9 @@ impl Core {
             self.membership.send_now();
             // The node that clients have used waits longest. Among equals, the lower MAC address does.
             let is_used = self.tenures.is_used(slot.address);
-            let patience = PATIENCE * (1 + 2 * u32::from(is_used) + u32::from(self.precedes(slot, mac)));
-            if self.announced.dispute(now, slot) >= patience {
+            let timeout =
+                DISPUTE_TIMEOUT * (1 + 2 * u32::from(is_used) + u32::from(self.precedes(slot, mac)));
+            if self.announced.dispute(now, slot) >= timeout {
                 return self.announced.give_way(now, slot, mac, host);
             }
         }
