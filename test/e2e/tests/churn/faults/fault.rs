@@ -93,7 +93,11 @@ pub(crate) struct Injected {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Host { name, role, .. } = self.target;
-        write!(f, "{:?} {name} ({role:?}) for {:?}", self.kind, self.duration)
+        write!(f, "{:?} {name} ({role:?})", self.kind)?;
+        if !self.duration.is_zero() {
+            write!(f, " for {:?}", self.duration)?;
+        }
+        Ok(())
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) const BRIDGE: &str = "lan";
 /// The number of the test itself on the public network.
 pub(crate) const OBSERVER: u8 = 2;
 pub(crate) const OBSERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, OBSERVER);
+const SITE_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 1);
 
 pub(crate) fn mac(number: u8) -> Mac {
     [2, 0, 0, 0, 0, number]
@@ -38,6 +39,7 @@ pub(crate) fn shell(host: Option<&str>, script: &str) -> String {
 pub(crate) fn build(topology: &Topology) {
     let mut script = format!(
         "ip link set lo up
+         echo 0 >/proc/sys/net/ipv4/ip_forward
          ip link add {BRIDGE} address 02:00:00:00:00:{OBSERVER:02x} up type bridge
          ip address add {OBSERVER_ADDRESS}/24 dev {BRIDGE}\n"
     );
@@ -64,10 +66,14 @@ fn connect(host: &Host) {
     );
     shell(host.site, &cable);
 
-    let mut script = format!("ip link set lo up; ip link set eth0 up; ip address add {address}/24 dev eth0");
-    if host.site.is_some() {
-        script += "; ip route add default via 192.168.1.1 proto static";
-    }
+    // The public network's gateway is the test's namespace, which drops what it gets.
+    let gateway = host.site.map_or(OBSERVER_ADDRESS, |_| SITE_GATEWAY);
+    let script = format!(
+        "ip link set lo up
+         ip link set eth0 up
+         ip address add {address}/24 dev eth0
+         ip route add default via {gateway} proto static"
+    );
     shell(Some(name), &script);
 }
 
@@ -75,7 +81,7 @@ fn start_router(router: &Host, random_ports: bool) {
     let flags = if random_ports { "fully-random" } else { "" };
     let script = format!(
         "ip link add {BRIDGE} address 02:00:00:00:00:01 up type bridge
-         ip address add 192.168.1.1/24 dev {BRIDGE}
+         ip address add {SITE_GATEWAY}/24 dev {BRIDGE}
          echo 1 >/proc/sys/net/ipv4/ip_forward
          nft 'table ip router {{
            chain prerouting {{ type nat hook prerouting priority dstnat; iifname eth0 drop; }}

@@ -373,14 +373,15 @@ impl Trial {
             if !is_allowed {
                 let hosts = paths[index].iter().filter(|part| matches!(part, Part::Host(_)));
                 findings.push(format!("{finding}; path {:?}", Vec::from_iter(hosts)));
-            } else if fault.kind.is_planned() {
+                continue;
+            }
+            allowed += 1;
+            if fault.kind.is_planned() {
                 self.say(&format!("  allowed: {finding}"));
-            } else {
-                allowed += 1;
             }
         }
         self.say(&format!(
-            "  recovered; {allowed} flows failed with the fault on their path"
+            "  recovered; {allowed} flows had failures that are allowed"
         ));
         findings
     }
