@@ -4,6 +4,7 @@
 //! service manager.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
@@ -27,6 +28,8 @@ use super::topology::{Host, Name, Role, Topology};
 const STATE: &str = "/run/hosts";
 const OPS_PORT: u16 = 10249;
 const ETCD_PORT: u16 = 2379;
+/// On a busy machine, debug binaries stall for longer than the default of 0.7 s, which would move addresses without any fault.
+const ANNOUNCER_FAILURE_TIMEOUT: &str = "--announcer-failure-timeout=3s";
 
 pub(crate) struct Cluster {
     pub(crate) topology: Topology,
@@ -37,6 +40,8 @@ pub(crate) struct Cluster {
     binaries: [PathBuf; 2],
     /// The index of each host's installed binary.
     installed: BTreeMap<Name, usize>,
+    /// Whether the first binary is that of an earlier release.
+    starts_earlier: bool,
 }
 
 fn directory(host: &str) -> PathBuf {
@@ -47,9 +52,17 @@ pub(crate) fn kubeconfig(server: &str) -> PathBuf {
     directory(server).join("kubeconfig.yaml")
 }
 
+/// A program in a session of its own, as under a service manager. The scheduler shares the CPU by session, so that a busy
+/// process does not starve the others.
+fn in_own_session(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new("setsid");
+    command.arg(program);
+    command
+}
+
 /// The host's installed svcnet, without the test's settings.
 fn svcnet(host: &str) -> Command {
-    let mut command = Command::new(directory(host).join("svcnet"));
+    let mut command = in_own_session(directory(host).join("svcnet"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("SVCNET_") {
             command.env_remove(name);
@@ -139,6 +152,7 @@ impl Cluster {
             supervisors: Vec::new(),
             binaries,
             installed: BTreeMap::new(),
+            starts_earlier: release.commit.is_some(),
         };
         for host in cluster.topology.select(Host::runs_svcnet) {
             fs::create_dir(directory(host.name)).unwrap();
@@ -222,7 +236,7 @@ impl Cluster {
             .map(|m| format!("{}={}", m.name, peer(m)))
             .collect();
 
-        let mut command = Command::new("etcd");
+        let mut command = in_own_session("etcd");
         command
             .args(["--name", host.name, "--logger", "zap", "--data-dir"])
             .arg(directory(host.name))
@@ -266,6 +280,9 @@ impl Cluster {
             command
                 .arg("--config")
                 .arg(directory(host.name).join("config.yaml"));
+            if !self.starts_earlier || self.installed[host.name] == 1 {
+                command.arg(ANNOUNCER_FAILURE_TIMEOUT);
+            }
             command
         };
         let child = self.launch(host.name, host.name, command);

@@ -322,7 +322,10 @@ impl Trial {
         let (failed, recovered) = (fault.failed_parts(), self.holders.since(self.steady_mark));
         for (address, mut hosts) in self.holders.since(mark) {
             let mut holder = before.holders[&address];
-            if failed.contains(&Part::Host(holder)) {
+            // Nodes withdraw the address of a Service without ready endpoints.
+            let is_its_backend = |node: &Host| workload::load_balancer_ip(node) == address;
+            let backend = self.cluster.topology.nodes().into_iter().find(is_its_backend);
+            if failed.contains(&Part::Host(holder)) || backend.is_some_and(|node| fault.isolates(&node)) {
                 // Any node may take over, but it must then keep the address.
                 holder = self.layout.holders[&address];
                 hosts.clear();
