@@ -9,12 +9,13 @@ use super::topology::Topology;
 
 const TOPOLOGY: &str = "SVCNET_SANDBOX_TOPOLOGY";
 const LOGS: &str = "SVCNET_SANDBOX_LOGS";
-/// Pods write to /etc/netns. The shell stays as process 1, to reap orphans.
+/// Pods write to /etc/netns. The shell stays as process 1, to reap orphans. A session of their own gives the clients a share
+/// of a busy CPU.
 const INIT: &str = r#"
 mount -t tmpfs tmpfs /run
 mkdir /run/etc /run/etc-work
 mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work /etc
-"$@"
+setsid "$@"
 exit"#;
 
 /// Calls `body` with each topology and a directory for logs, all at the same time. `test` is the full name of the calling test.

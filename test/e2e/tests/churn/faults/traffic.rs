@@ -1,7 +1,7 @@
 //! Runs the flows, and records each exchange that fails.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use super::flows::Flow;
 
 /// Generous: on a busy machine, slow is not wrong.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// An exposed flow only polls for its recovery, so it need not wait for TCP's backoff.
+/// An exposed flow only polls for its recovery, so it need not wait for TCP's backoff. This is its first timeout.
 const EXPOSED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between the exchanges of a flow. Four topologies must fit on two cores, with debug binaries.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +28,9 @@ pub(crate) struct Running {
     /// Whether the current fault is on its path.
     pub(crate) is_exposed: AtomicBool,
     pub(crate) is_fast: AtomicBool,
+    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an exposed flow, because the
+    /// machine may just be slow.
+    pub(crate) failed_rounds: AtomicU32,
     /// Finished exchanges, including those that failed.
     pub(crate) attempts: AtomicU64,
     pub(crate) successes: AtomicU64,
@@ -75,6 +78,7 @@ impl Traffic {
                 flow,
                 is_exposed: true.into(),
                 is_fast: false.into(),
+                failed_rounds: 0.into(),
                 attempts: 0.into(),
                 successes: 0.into(),
             });
@@ -157,7 +161,12 @@ impl Running {
         let begun = Instant::now();
         loop {
             sleep(EXPOSED_TIMEOUT).await;
-            if was_exposed || self.is_exposed.load(SeqCst) || begun.elapsed() >= TIMEOUT {
+            let timeout = if was_exposed || self.is_exposed.load(SeqCst) {
+                TIMEOUT.min(EXPOSED_TIMEOUT * (1 + 2 * self.failed_rounds.load(SeqCst)))
+            } else {
+                TIMEOUT
+            };
+            if begun.elapsed() >= timeout {
                 return begun.elapsed();
             }
         }

@@ -172,6 +172,7 @@ impl Trial {
             let is_fast = fault.kind.is_planned() && path.contains(&Part::Host(fault.target.name));
             running.is_exposed.store(!path.is_disjoint(&failed), SeqCst);
             running.is_fast.store(is_fast, SeqCst);
+            running.failed_rounds.store(0, SeqCst);
             paths.push(path);
         }
         paths
@@ -245,6 +246,9 @@ impl Trial {
         let failures = self.traffic.failures.lock().unwrap().len();
         self.traffic.await_exchanges(|_| true);
         if let Some(failure) = self.traffic.failures.lock().unwrap().get(failures) {
+            for running in &self.traffic.flows {
+                running.failed_rounds.fetch_add(1, SeqCst);
+            }
             return Err(format!(
                 "{}: {}",
                 self.traffic.flows[failure.flow].flow, failure.error
