@@ -97,7 +97,7 @@ pub(crate) struct RestartFlags {
 }
 
 fn up_to_a_day(text: &str) -> Result<Duration, String> {
-    let duration = crate::cli::duration::parse(text)?;
+    let duration = crate::duration::parse(text)?;
     if duration > Duration::from_secs(24 * 3600) {
         return Err(format!("{text:?} is longer than the maximum of 24h"));
     }

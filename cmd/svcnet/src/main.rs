@@ -1,6 +1,7 @@
 //! The svcnet binary: command line and wiring, no logic of its own.
 
 mod cli;
+mod duration;
 mod flags;
 mod process;
 mod restart;

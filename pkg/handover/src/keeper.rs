@@ -4,35 +4,18 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::FileTypeExt as _;
-use std::os::unix::net::UnixListener;
-use std::path::{Path, PathBuf};
-use std::pin::Pin;
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use nix::unistd::{ForkResult, alarm, dup2_stderr, dup2_stdin, dup2_stdout, setsid};
-use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::address::{self, Address};
-use crate::part::{FINAL_DRAIN_MAX, Handover, Part, Release, State};
-use crate::terminate;
-use crate::threads::{self, Paused, Running};
-
-/// How long pods are still served after the last renewal of the Lease: until it has expired and they have left their Services.
-const AFTER_LEASE: Duration = Duration::from_secs(10);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timeouts {
-    /// How long a stopped process waits for the next one. Zero disables the keeper.
-    pub grace: Duration,
-    /// How long open connections may stay open afterwards.
-    pub drain: Duration,
-}
+use crate::handover::Handover;
+use crate::part::{FINAL_DRAIN_MAX, Part, Release, State};
+use crate::shared::{AFTER_LEASE, Shared, Timeouts, lock};
+use crate::{terminate, threads};
 
 /// Cheap to clone.
 #[derive(Debug, Clone)]
@@ -49,56 +32,10 @@ pub enum Forked {
     Keeper,
 }
 
-pub(crate) struct Shared {
-    pub(crate) run_dir: Option<PathBuf>,
-    pub(crate) timeouts: Timeouts,
-    /// Cancelled when no next process is expected.
-    pub(crate) terminating: CancellationToken,
-    parts: Mutex<Vec<Arc<State>>>,
-    threads: Mutex<Vec<Running>>,
-    all_threads: TaskTracker,
-    /// The inodes of the listening sockets that the keeper needs.
-    retained: Mutex<Vec<u64>>,
-    /// Accepts requests to terminate.
-    control: Mutex<Option<(Address, UnixListener)>>,
-}
-
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut fields = f.debug_struct("Keeper");
-        fields.field("run_dir", &self.run_dir).finish_non_exhaustive()
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Keeper {
     /// Processes with the same run directory hand over to each other.
     pub fn new(run_dir: &Path, timeouts: Timeouts) -> Self {
-        Self::with(Some(run_dir.to_path_buf()), timeouts)
-    }
-
-    pub(crate) fn none() -> Self {
-        let timeouts = Timeouts {
-            grace: Duration::ZERO,
-            drain: FINAL_DRAIN_MAX,
-        };
-        Self::with(None, timeouts)
-    }
-
-    fn with(run_dir: Option<PathBuf>, timeouts: Timeouts) -> Self {
-        Self(Arc::new(Shared {
-            run_dir,
-            timeouts,
-            terminating: CancellationToken::new(),
-            parts: Mutex::default(),
-            threads: Mutex::default(),
-            all_threads: TaskTracker::new(),
-            retained: Mutex::default(),
-            control: Mutex::default(),
-        }))
+        Self(Shared::new(Some(run_dir.to_path_buf()), timeouts))
     }
 
     pub fn handover(&self, part: Part) -> Handover {
@@ -108,7 +45,7 @@ impl Keeper {
     /// Stops the parts of the previous process for which this one has no [`Handover`], because their roles are now disabled. Blocks.
     pub fn release_unused_parts(&self) {
         let used: Vec<Part> = lock(&self.0.parts).iter().map(|state| state.part).collect();
-        let other = Self::with(self.0.run_dir.clone(), self.0.timeouts);
+        let other = Self(Shared::new(self.0.run_dir.clone(), self.0.timeouts));
         for part in Part::ALL.into_iter().filter(|part| !used.contains(part)) {
             drop(other.handover(part).take());
         }
@@ -218,42 +155,6 @@ impl Keeper {
     pub async fn finished(&self) {
         self.0.all_threads.close();
         self.0.all_threads.wait().await;
-    }
-}
-
-impl Shared {
-    pub(crate) fn register(&self, state: Arc<State>) {
-        lock(&self.parts).push(state);
-    }
-
-    pub(crate) fn has_grace_period(&self) -> bool {
-        !self.timeouts.grace.is_zero() && !self.terminating.is_cancelled()
-    }
-
-    pub(crate) fn grace_period_of(&self, part: Part) -> Duration {
-        match part {
-            Part::Dns | Part::Relays => self.timeouts.grace + AFTER_LEASE,
-            Part::Ingress | Part::Announcer | Part::Lease => self.timeouts.grace,
-        }
-    }
-
-    pub(crate) fn retain<'a>(&self, sockets: impl Iterator<Item = BorrowedFd<'a>>) {
-        let inodes = sockets.filter_map(|socket| nix::sys::stat::fstat(socket).ok());
-        lock(&self.retained).extend(inodes.map(|file| file.st_ino));
-    }
-
-    pub(crate) fn spawn(
-        &self,
-        name: &'static str,
-        is_urgent: bool,
-        future: Pin<Box<dyn Future<Output = ()> + Send>>,
-        tracked: Option<TaskTrackerToken>,
-    ) -> io::Result<Handle> {
-        let tracked = tracked.into_iter().chain([self.all_threads.token()]).collect();
-        let thread = Paused::new(name, is_urgent, future, tracked)?;
-        let handle = thread.handle();
-        lock(&self.threads).push(thread.resume()?);
-        Ok(handle)
     }
 }
 

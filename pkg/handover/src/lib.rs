@@ -17,13 +17,17 @@
 //! the running one, which becomes the keeper without a fork ([`replace`]).
 
 mod address;
+mod handover;
 mod keeper;
 mod part;
 pub mod replace;
+mod shared;
 mod terminate;
 mod threads;
 mod transfer;
 
-pub use keeper::{Forked, Keeper, Timeouts};
-pub use part::{Handover, Inherited, Part, Release};
+pub use handover::{Handover, Inherited};
+pub use keeper::{Forked, Keeper};
+pub use part::{Part, Release};
+pub use shared::Timeouts;
 pub use terminate::{kill_keepers, terminate_keepers};

@@ -17,7 +17,7 @@ use svcnet_node::host_address;
 use svcnet_runtime::output;
 
 use super::datastore::{Datastore, DatastoreFlags};
-use super::duration;
+use crate::duration;
 use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, list, namespaced};
 use crate::process::{self, Process};
 use crate::restart::RestartConfig;

@@ -9,8 +9,9 @@ use svcnet_connectivity::{CheckKind, Options};
 use svcnet_why::gather::block_on;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::exit_code;
 use super::local_agent::{InspectFlags, Output};
-use super::{duration, exit_code};
+use crate::duration;
 
 /// Try every kind of connection in a running cluster
 ///

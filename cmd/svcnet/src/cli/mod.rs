@@ -14,7 +14,6 @@ pub(crate) mod container;
 mod controller;
 mod datastore;
 mod dns;
-pub(crate) mod duration;
 mod ingress;
 mod input;
 mod inspect;

@@ -15,7 +15,8 @@ use svcnet_join::tokens::{PATH, Token, joined_with_server_token};
 use svcnet_runtime::{connect, kubeconfig};
 use svcnet_text::table;
 
-use super::{block_on, duration};
+use super::block_on;
+use crate::duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

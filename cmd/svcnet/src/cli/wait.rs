@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use svcnet_node::Facts;
 use svcnet_runtime::{Status, ops, reported};
 
-use super::duration;
+use crate::duration;
 use crate::flags::address_and_port;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,0 +1,310 @@
+//! What a role uses to hand its part of the process over, and to take it over from the previous process.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use socket2::{SockRef, Type};
+use tokio::runtime::Handle;
+
+use crate::address::{self, Address};
+use crate::part::{FINAL_DRAIN_MAX, Part, Release, State};
+use crate::shared::{Shared, Timeouts};
+use crate::terminate::kill_keepers;
+use crate::transfer;
+
+/// The handover of one part. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Handover {
+    keeper: Arc<Shared>,
+    state: Arc<State>,
+}
+
+/// The sockets of the previous process. Those that are not claimed are closed on drop.
+#[derive(Debug, Default)]
+pub struct Inherited {
+    sockets: Vec<(Type, SocketAddr, OwnedFd)>,
+    predecessor: Option<UnixStream>,
+}
+
+impl Handover {
+    pub(crate) fn new(keeper: Arc<Shared>, part: Part) -> Self {
+        let state = Arc::new(State::new(part));
+        keeper.register(state.clone());
+        Self { keeper, state }
+    }
+
+    /// For a role that runs without a keeper: there is nothing to take, and an offer expires immediately.
+    pub fn none(part: Part) -> Self {
+        let timeouts = Timeouts {
+            grace: Duration::ZERO,
+            drain: FINAL_DRAIN_MAX,
+        };
+        Self::new(Shared::new(None, timeouts), part)
+    }
+
+    fn address(&self) -> Option<Address> {
+        Some(Address::of(self.keeper.run_dir.as_ref()?, self.state.part))
+    }
+
+    /// Runs a future on a thread that continues in the keeper. Its sockets and tasks must belong to the returned runtime.
+    pub fn spawn(
+        &self,
+        name: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<Handle> {
+        let is_urgent = self.state.part == Part::Announcer;
+        let tracked = Some(self.state.threads.token());
+        self.keeper.spawn(name, is_urgent, Box::pin(future), tracked)
+    }
+
+    /// Whether the previous process still serves this part.
+    pub fn has_predecessor(&self) -> bool {
+        self.address().and_then(|address| address.connect()).is_some()
+    }
+
+    /// Takes over from the previous process, if there is one. Blocks for a few seconds if that hangs, and then kills it, because
+    /// its ports would stay in use.
+    pub fn take(&self) -> Option<Inherited> {
+        let stream = self.address()?.connect()?;
+        let part = self.state.part.name();
+        match transfer::receive(&stream) {
+            Ok(sockets) => {
+                tracing::debug!(
+                    part,
+                    sockets = sockets.len(),
+                    "took over from the previous process"
+                );
+                Some(Inherited::new(sockets, stream))
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                tracing::warn!(part, "killing the previous process, which does not respond");
+                kill_keepers(self.keeper.run_dir.as_ref()?);
+                None
+            }
+            // Its grace period has just expired.
+            Err(_) => None,
+        }
+    }
+
+    /// Whether the part should continue to serve after shutdown.
+    pub fn has_grace_period(&self) -> bool {
+        self.keeper.has_grace_period()
+    }
+
+    /// Offers sockets to the next process, until that takes them or the grace period expires.
+    pub fn offer(&self, sockets: &[BorrowedFd<'_>]) {
+        if !self.has_grace_period() {
+            return self.state.release(Release::Expired);
+        }
+        let offered = self.listen().and_then(|listener| {
+            let sockets: io::Result<Vec<OwnedFd>> =
+                sockets.iter().map(BorrowedFd::try_clone_to_owned).collect();
+            self.offer_on(listener, sockets?)
+        });
+        if let Err(error) = offered {
+            let part = self.state.part.name();
+            tracing::warn!(part, %error, "cannot hand over to the next process: the restart may lose requests");
+            self.state.release(Release::Expired);
+        }
+    }
+
+    /// The socket on which the next process asks for this part.
+    pub fn listen(&self) -> io::Result<UnixListener> {
+        // This process may have stopped before it took over from its own predecessor.
+        if let Some(unclaimed) = self.take() {
+            unclaimed.wait_until_stopped();
+        }
+        self.address().ok_or(io::ErrorKind::Unsupported)?.listen()
+    }
+
+    /// Like [`offer`](Self::offer), with the result of [`listen`](Self::listen).
+    pub fn offer_on(&self, listener: UnixListener, sockets: Vec<OwnedFd>) -> io::Result<()> {
+        self.keeper
+            .retain(sockets.iter().map(AsFd::as_fd).chain([listener.as_fd()]));
+        let offering = Box::pin(self.clone().await_successor(listener, sockets));
+        self.keeper.spawn("handover", false, offering, None)?;
+        self.state.is_offered.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    async fn await_successor(self, listener: UnixListener, sockets: Vec<OwnedFd>) {
+        let taken = async move {
+            let listener = address::register(listener).ok()?;
+            loop {
+                let stream = address::accept(&listener).await;
+                let sockets: Vec<BorrowedFd<'_>> = sockets.iter().map(AsFd::as_fd).collect();
+                if transfer::send(&stream, &sockets).is_ok() {
+                    return Some(stream);
+                }
+            }
+        };
+        let successor = tokio::select! {
+            successor = taken => successor,
+            () = tokio::time::sleep(self.keeper.grace_period_of(self.state.part)) => None,
+            () = self.keeper.terminating.cancelled() => None,
+            _ = self.released() => None,
+        };
+
+        let Some(_successor) = successor else {
+            return self.state.release(Release::Expired);
+        };
+        self.state.release(Release::Taken);
+        // Closing the connection notifies the successor that the part has stopped.
+        self.state.threads.close();
+        self.state.threads.wait().await;
+    }
+
+    /// Completes when the part must stop serving new clients.
+    pub async fn released(&self) -> Release {
+        let mut release = self.state.release.subscribe();
+        let reason = release.wait_for(Option::is_some).await.ok();
+        reason.and_then(|reason| *reason).unwrap_or(Release::Expired)
+    }
+
+    /// Completes if the role has stopped without an offer, for example because it panicked.
+    pub async fn abandoned(&self) {
+        self.state.abandoned.cancelled().await;
+    }
+
+    /// Completes when a drain that starts now must close the remaining connections.
+    pub async fn drain_timeout(&self) {
+        let terminated = async {
+            if self.has_grace_period() {
+                self.keeper.terminating.cancelled().await;
+            }
+            tokio::time::sleep(FINAL_DRAIN_MAX).await;
+        };
+        _ = tokio::time::timeout(self.keeper.timeouts.drain, terminated).await;
+    }
+}
+
+impl Inherited {
+    fn new(sockets: Vec<OwnedFd>, predecessor: UnixStream) -> Self {
+        let described = sockets.into_iter().filter_map(|socket| {
+            let view = SockRef::from(&socket);
+            Some((view.r#type().ok()?, view.local_addr().ok()?.as_socket()?, socket))
+        });
+        let mut sockets: Vec<_> = described.collect();
+        sockets.sort_by_key(|(_, address, _)| *address);
+        Self {
+            sockets,
+            predecessor: Some(predecessor),
+        }
+    }
+
+    /// The addresses of the sockets that have not been claimed.
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.sockets.iter().map(|(_, address, _)| *address)
+    }
+
+    /// Removes the sockets of a type that are bound to an address. There are several with `SO_REUSEPORT`.
+    pub fn claim(&mut self, kind: Type, address: SocketAddr) -> Vec<OwnedFd> {
+        let start = self.sockets.partition_point(|(_, bound, _)| *bound < address);
+        let end = self.sockets.partition_point(|(_, bound, _)| *bound <= address);
+        let claimed = self.sockets.extract_if(start..end, |(found, ..)| *found == kind);
+        claimed.map(|(.., socket)| socket).collect()
+    }
+
+    /// Blocks, for a few seconds at most, until the part has stopped in the previous process.
+    pub fn wait_until_stopped(self) {
+        if let Some(stream) = &self.predecessor {
+            _ = transfer::wait_until_closed(stream, transfer::TIMEOUT);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream, UdpSocket};
+
+    use super::*;
+    use crate::Keeper;
+
+    fn keeper(run_dir: &std::path::Path, grace: Duration) -> Keeper {
+        let drain = Duration::from_secs(600);
+        Keeper::new(run_dir, Timeouts { grace, drain })
+    }
+
+    #[tokio::test]
+    async fn clients_wait_for_the_next_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (tcp_address, udp_address) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+        let old = keeper(dir.path(), Duration::from_secs(600)).handover(Part::Ingress);
+        old.offer(&[tcp.as_fd(), udp.as_fd()]);
+        drop((tcp, udp));
+        let client = TcpStream::connect(tcp_address).unwrap();
+
+        let next = keeper(dir.path(), Duration::ZERO);
+        assert!(next.handover(Part::Relays).take().is_none());
+        let new = next.handover(Part::Ingress);
+        assert!(new.has_predecessor());
+        let mut inherited = new.take().unwrap();
+        assert_eq!(old.released().await, Release::Taken);
+
+        assert!(
+            inherited
+                .claim(Type::DGRAM, "127.0.0.2:1".parse().unwrap())
+                .is_empty()
+        );
+        assert_eq!(inherited.claim(Type::DGRAM, udp_address).len(), 1);
+        let tcp = TcpListener::from(inherited.claim(Type::STREAM, tcp_address).remove(0));
+        assert_eq!(tcp.accept().unwrap().1, client.local_addr().unwrap());
+        assert!(new.take().is_none(), "taken once");
+    }
+
+    #[tokio::test]
+    async fn without_a_next_process_the_sockets_are_closed() {
+        let dir = tempfile::tempdir().unwrap();
+        for grace in [Duration::ZERO, Duration::from_millis(1)] {
+            let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = tcp.local_addr().unwrap();
+            let old = keeper(dir.path(), grace).handover(Part::Announcer);
+            old.offer(&[tcp.as_fd()]);
+            drop(tcp);
+            assert_eq!(old.released().await, Release::Expired);
+            assert!(TcpStream::connect(address).is_err());
+            assert!(old.take().is_none());
+        }
+    }
+
+    #[test]
+    fn the_successor_can_wait_until_the_part_has_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = keeper(dir.path(), Duration::from_secs(600)).handover(Part::Announcer);
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (address, part) = (socket.local_addr().unwrap(), old.clone());
+        let serve = async move {
+            part.released().await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            drop(socket);
+        };
+        old.spawn("test", serve).unwrap();
+        old.offer(&[]);
+
+        let new = keeper(dir.path(), Duration::ZERO).handover(Part::Announcer);
+        new.take().unwrap().wait_until_stopped();
+        UdpSocket::bind(address).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_part_that_the_next_process_does_not_run_is_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = keeper(dir.path(), Duration::from_secs(600));
+        let [dns, lease] = [Part::Dns, Part::Lease].map(|part| old.handover(part));
+        dns.offer(&[]);
+        lease.offer(&[]);
+
+        let next = keeper(dir.path(), Duration::ZERO);
+        let new_lease = next.handover(Part::Lease);
+        next.release_unused_parts();
+        assert_eq!(dns.released().await, Release::Taken);
+        assert!(new_lease.has_predecessor());
+    }
+}

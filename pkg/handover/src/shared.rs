@@ -1,0 +1,103 @@
+//! What the keeper and the handovers of a process share.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::address::Address;
+use crate::part::{Part, State};
+use crate::threads::{Paused, Running};
+
+/// How long pods are still served after the last renewal of the Lease: until it has expired and they have left their Services.
+pub(crate) const AFTER_LEASE: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timeouts {
+    /// How long a stopped process waits for the next one. Zero disables the keeper.
+    pub grace: Duration,
+    /// How long open connections may stay open afterwards.
+    pub drain: Duration,
+}
+
+pub(crate) struct Shared {
+    pub(crate) run_dir: Option<PathBuf>,
+    pub(crate) timeouts: Timeouts,
+    /// Cancelled when no next process is expected.
+    pub(crate) terminating: CancellationToken,
+    pub(crate) parts: Mutex<Vec<Arc<State>>>,
+    pub(crate) threads: Mutex<Vec<Running>>,
+    pub(crate) all_threads: TaskTracker,
+    /// The inodes of the listening sockets that the keeper needs.
+    pub(crate) retained: Mutex<Vec<u64>>,
+    /// Accepts requests to terminate.
+    pub(crate) control: Mutex<Option<(Address, UnixListener)>>,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("Keeper");
+        fields.field("run_dir", &self.run_dir).finish_non_exhaustive()
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    pub(crate) fn new(run_dir: Option<PathBuf>, timeouts: Timeouts) -> Arc<Self> {
+        Arc::new(Self {
+            run_dir,
+            timeouts,
+            terminating: CancellationToken::new(),
+            parts: Mutex::default(),
+            threads: Mutex::default(),
+            all_threads: TaskTracker::new(),
+            retained: Mutex::default(),
+            control: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn register(&self, state: Arc<State>) {
+        lock(&self.parts).push(state);
+    }
+
+    pub(crate) fn has_grace_period(&self) -> bool {
+        !self.timeouts.grace.is_zero() && !self.terminating.is_cancelled()
+    }
+
+    pub(crate) fn grace_period_of(&self, part: Part) -> Duration {
+        match part {
+            Part::Dns | Part::Relays => self.timeouts.grace + AFTER_LEASE,
+            Part::Ingress | Part::Announcer | Part::Lease => self.timeouts.grace,
+        }
+    }
+
+    pub(crate) fn retain<'a>(&self, sockets: impl Iterator<Item = BorrowedFd<'a>>) {
+        let inodes = sockets.filter_map(|socket| nix::sys::stat::fstat(socket).ok());
+        lock(&self.retained).extend(inodes.map(|file| file.st_ino));
+    }
+
+    pub(crate) fn spawn(
+        &self,
+        name: &'static str,
+        is_urgent: bool,
+        future: Pin<Box<dyn Future<Output = ()> + Send>>,
+        tracked: Option<TaskTrackerToken>,
+    ) -> io::Result<Handle> {
+        let tracked = tracked.into_iter().chain([self.all_threads.token()]).collect();
+        let thread = Paused::new(name, is_urgent, future, tracked)?;
+        let handle = thread.handle();
+        lock(&self.threads).push(thread.resume()?);
+        Ok(handle)
+    }
+}
