@@ -456,9 +456,10 @@ show_log() {
 snapshot() {
   version=$("$bin" version | head -n 1 | tr ' ' '-')
   file=$(data_dir)/before-upgrade-$version.snapshot
-  rm -f "$file"
-  "$bin" store snapshot --kubeconfig "$(setting kubeconfig-out $etc/kubeconfig.yaml)" "$file" >/dev/null ||
+  rm -f "$file.new"
+  "$bin" store snapshot --kubeconfig "$(setting kubeconfig-out $etc/kubeconfig.yaml)" "$file.new" >/dev/null ||
     fail "cannot write a snapshot of the server's data before the upgrade: nothing was changed"
+  mv -f "$file.new" "$file"
   say "the data before the upgrade: $file"
 }
 
