@@ -1,7 +1,7 @@
 //! Checks the API servers, which are the endpoints of the Service that the probes connect to. A failed server stays an endpoint for
 //! some seconds, and the probes that the proxy sends there say nothing about this node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -17,6 +17,16 @@ use crate::ask;
 const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the connections of one check.
 const SERVERS_MAX: usize = 16;
+
+/// The addresses of the servers. Empty if the API does not report them.
+pub(crate) async fn addresses(client: &kube::Client) -> Vec<IpAddr> {
+    let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
+    let Ok(Ok(Some(slice))) = timeout(API_TIMEOUT, slices.get_leniently("kubernetes")).await else {
+        return Vec::new();
+    };
+    let endpoints = endpoint_slice::endpoints(&slice).filter_map(|endpoint| endpoint.address());
+    endpoints.take(SERVERS_MAX).collect()
+}
 
 /// Whether the API is unavailable, or only some of its servers accept a direct connection from this host.
 pub(crate) async fn is_any_down(client: &kube::Client) -> bool {

@@ -1,5 +1,7 @@
 //! Selects the peers of a round.
 
+use std::net::IpAddr;
+
 use crate::failures::Failures;
 use crate::target::{Peers, ProbeTarget};
 use crate::view::View;
@@ -39,6 +41,18 @@ pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
     silent.take(PEERS_MAX).collect()
 }
 
+/// Whether a peer with one of these host addresses did not answer the last time. False if none of several peers did, which points
+/// to this host.
+pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) -> bool {
+    let silent = failures.targets().filter_map(|target| match target {
+        ProbeTarget::Peer { node } => view.peer(node),
+        ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
+    });
+    let silent: Vec<Option<IpAddr>> = silent.map(|peer| peer.host).collect();
+    let is_isolated = silent.len() > 1 && silent.len() == view.peers().count();
+    !is_isolated && hosts.iter().any(|host| silent.contains(&Some(*host)))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -56,7 +70,10 @@ mod tests {
             let node = json!({
                 "metadata": { "name": format!("n{n:04}") },
                 "spec": { "podCIDR": format!("10.{}.{}.0/24", n / 256, n % 256) },
-                "status": { "conditions": [{ "type": "Ready", "status": "True" }] },
+                "status": {
+                    "conditions": [{ "type": "Ready", "status": "True" }],
+                    "addresses": [{ "type": "InternalIP", "address": format!("172.16.{}.{}", n / 256, n % 256) }],
+                },
             });
             Arc::new(serde_json::from_value::<Node>(node).unwrap())
         });
@@ -88,6 +105,20 @@ mod tests {
         let asked: Vec<(&str, usize)> = round.iter().map(|(name, at)| (name.as_str(), at.len())).collect();
         assert_eq!(asked, [("n0002", 2), ("n0001", 1)]);
         assert_eq!(silent(&view, &failures).len(), 1);
+    }
+
+    #[test]
+    fn a_silent_server_is_the_cause_unless_all_peers_are_silent() {
+        let (view, mut failures) = (view(4), Failures::default());
+        let mut fail = |node: &str| {
+            let peer = ProbeTarget::Peer { node: node.into() };
+            failures.record(peer, Err("no answer".to_string()), Instant::now());
+            is_any_silent(&view, &failures, &[[172, 16, 0, 2].into()])
+        };
+        assert_eq!(
+            [fail("n0001"), fail("n0002"), fail("n0003")],
+            [false, true, false]
+        );
     }
 
     #[test]

@@ -68,6 +68,8 @@ struct State {
     cursor: String,
     /// The address of the Service `kubernetes`, if it has one; `None` until the API has answered.
     service: Option<Option<SocketAddr>>,
+    /// The addresses of the API servers, as of the last failed probe of that Service.
+    servers: Vec<IpAddr>,
     causes: BTreeMap<ProbeTarget, Cause>,
     /// The failures whose causes were last searched, and when.
     searched: Option<(Vec<ProbeTarget>, Instant)>,
@@ -127,6 +129,7 @@ impl Prober {
                 failures: Failures::default(),
                 cursor: ctx.node_name.clone(),
                 service: None,
+                servers: Vec::new(),
                 causes: BTreeMap::new(),
                 searched: None,
                 leftovers: Vec::new(),
@@ -292,6 +295,9 @@ impl State {
         };
         let (connected, resolved, answered) =
             tokio::join!(connect, resolve, ask::ping(&probe_source, &peers));
+        if matches!(connected, Some((_, Err(_)))) {
+            self.servers = api_servers::addresses(&self.client).await;
+        }
         let pinged = peers.into_iter().map(|(node, _)| {
             let result = if answered.contains(&node) {
                 Ok(())
@@ -332,7 +338,12 @@ impl State {
             let mut causes = self.causes.clone();
             let failed = self.failures.failed(now).map(|(target, _)| target);
             causes.extend(failed.filter_map(|target| Some((target.clone(), view.cause(target)?))));
-            let should_answer = |target: &ProbeTarget| view.should_answer(target);
+            let is_server_silent = peer_selection::is_any_silent(&view, &self.failures, &self.servers);
+            let should_answer = |target: &ProbeTarget| match target {
+                // The probe crosses the tunnel to a server's node, whose end may have failed.
+                ProbeTarget::Service { .. } if is_server_silent => false,
+                _ => view.should_answer(target),
+            };
             let faults = faults(&self.node, &self.failures, &causes, should_answer, now);
             let is_here = |node: &&str| {
                 let target = ProbeTarget::Peer {
