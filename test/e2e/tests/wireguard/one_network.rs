@@ -73,6 +73,19 @@ fn assert_nothing_leaves_without_the_device(lab: &Lab, node: &str, pod: &str) {
     );
 }
 
+/// In another mount namespace, as in a new container, the agent replaces the device's process as it does in an upgrade.
+fn upgrade(lab: &Lab, node: &str, is_in_kernel: bool) {
+    let holders = || shell(lab, node, "ss -Hlunp 'sport = 51820' | grep -o 'pid=[0-9]*' || :");
+    let before = holders();
+
+    lab.lab(&["node", "stop"], &[node, "--keep-pods"]).text();
+    let mut start = Command::new("unshare");
+    start.args(["--mount", "--propagation=unchanged"]).arg(binary());
+    start.args(["lab", "node", "start", "--name", lab.name(), node]);
+    Ran::from(start.output().unwrap()).text();
+    assert_eq!(holders() == before, is_in_kernel);
+}
+
 #[test]
 fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--dual-stack"]].concat());
@@ -125,31 +138,7 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     }
     restart(&lab, "n2", &[]);
     path(&lab, "n2", "n3", "direct");
-    // In another mount namespace, as in a new container, the agent replaces the device's process as it does in an upgrade.
-    let holders = || {
-        shell(
-            &lab,
-            "n2",
-            "ss -Hlunp 'sport = 51820' | grep -o 'pid=[0-9]*' || :",
-        )
-    };
-    let before = holders();
-    lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
-    let start = [
-        "--mount",
-        "--propagation=unchanged",
-        binary().to_str().unwrap(),
-        "lab",
-        "node",
-        "start",
-    ]
-    .map(String::from);
-    let started = Command::new("unshare")
-        .args(start)
-        .args(["--name", lab.name(), "n2"])
-        .output();
-    Ran::from(started.unwrap()).text();
-    assert_eq!(holders() == before, is_in_kernel);
+    upgrade(&lab, "n2", is_in_kernel);
     streams.into_iter().for_each(Stream::assert_no_loss);
 
     // The agent repairs what others delete.
