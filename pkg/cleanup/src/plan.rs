@@ -271,7 +271,10 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .chain(ingress)
         .collect();
     let written = records.iter().map(|record| record.path().to_path_buf());
-    let in_run_dirs: Vec<PathBuf> = written.chain(left.iter().cloned()).collect();
+    let handovers = record.run_dirs.iter().map(|dir| svcnet_handover::directory(dir));
+    let handovers: Vec<PathBuf> = handovers.filter(|dir| dir.exists()).collect();
+    let in_run_dirs: Vec<PathBuf> = written.chain(left.iter().chain(&handovers).cloned()).collect();
+    operations.extend(handovers.into_iter().map(Operation::Directory));
     // Any pair of former directories may have been in use together.
     let installed: BTreeSet<PathBuf> = record
         .cni_conf_dirs

@@ -20,7 +20,8 @@ pub(crate) enum Address {
     Abstract(Vec<u8>),
 }
 
-pub(crate) fn directory(run_dir: &Path) -> PathBuf {
+/// Contains the sockets of stopped processes. Those of processes that have exited stay until `svcnet cleanup`.
+pub fn directory(run_dir: &Path) -> PathBuf {
     run_dir.join("handover")
 }
 

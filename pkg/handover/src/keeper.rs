@@ -81,7 +81,7 @@ impl Keeper {
     pub fn fork(&self, around: impl FnOnce(Fork) -> io::Result<ForkResult>) -> io::Result<Forked> {
         let (mut is_ready, in_child) = io::pipe()?;
         let paused = threads::pause_all(std::mem::take(&mut *lock(&self.0.threads)));
-        let forked = around(svcnet_netlink::process::fork_abandoning_threads);
+        let forked = around(threads::fork_when_idle);
         if let Ok(ForkResult::Parent { .. }) = forked {
             // Dropping a socket would remove it from the epoll instance, which the child shares.
             std::mem::forget(paused);

@@ -26,6 +26,7 @@ mod terminate;
 mod threads;
 mod transfer;
 
+pub use address::directory;
 pub use handover::{Handover, Inherited};
 pub use keeper::{Forked, Keeper};
 pub use part::{Part, Release};

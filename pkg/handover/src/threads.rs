@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use nix::unistd::{ForkResult, gettid};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -17,6 +18,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A thread that does not pause within this time is stuck in a system call, and is lost in the fork.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the fork waits for a busy thread. Other nodes get no heartbeats meanwhile.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A future and its runtime, without a thread.
 pub(crate) struct Paused {
@@ -120,6 +123,32 @@ pub(crate) fn pause_all(threads: Vec<Running>) -> Vec<Paused> {
     all
 }
 
+/// Forks once all other threads have exited or are blocked.
+///
+/// A running thread may hold a lock, which would never be released in the child. In particular, the standard library takes a global
+/// lock whenever a thread starts or exits (`stack_overflow::thread_info`), and the paused threads are exiting at this moment.
+pub(crate) fn fork_when_idle() -> io::Result<ForkResult> {
+    let deadline = Instant::now() + IDLE_TIMEOUT;
+    while is_another_thread_running() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_micros(200));
+    }
+    svcnet_netlink::process::fork_abandoning_threads()
+}
+
+fn is_another_thread_running() -> bool {
+    let this = gettid().to_string();
+    let tasks = std::fs::read_dir("/proc/self/task")
+        .into_iter()
+        .flatten()
+        .flatten();
+    tasks.filter(|task| task.file_name() != *this).any(|task| {
+        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        // The state follows the name, which may contain anything (proc_pid_stat(5)).
+        let fields = stat.rsplit_once(") ").map(|(_, fields)| fields);
+        fields.is_some_and(|fields| fields.starts_with(['R', 'D']))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -153,6 +182,21 @@ mod tests {
             assert_eq!(sum, [expected]);
             paused = pause_all(vec![running]);
         }
+    }
+
+    #[test]
+    fn a_busy_thread_is_noticed() {
+        let is_done = std::sync::atomic::AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+            let is_noticed = (0..1000).any(|_| is_another_thread_running());
+            is_done.store(true, Ordering::Relaxed);
+            assert!(is_noticed);
+        });
     }
 
     #[test]

@@ -242,7 +242,9 @@ fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
         ran.out.contains("1 live connection").then_some(())
     });
     let gone = lab.pod_ip("lost");
-    assert!(lab.exec("lost", &["ip", "link", "set", "eth0", "down"]).ok);
+    // The connection must not be closed with the pod. The agent would repair a link that is set down.
+    let mute = "table inet mute { chain out { type filter hook output priority 0; policy drop; }; }";
+    assert!(lab.exec("lost", &["nft", mute]).ok);
     assert!(lab.lab(&["pod", "rm"], &["lost"]).ok);
     lab.pod("found", "n3", "app=lost");
     let text = fails(
