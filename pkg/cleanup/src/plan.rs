@@ -274,7 +274,11 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let handovers = record.run_dirs.iter().map(|dir| svcnet_handover::directory(dir));
     let handovers: Vec<PathBuf> = handovers.filter(|dir| dir.exists()).collect();
     let in_run_dirs: Vec<PathBuf> = written.chain(left.iter().chain(&handovers).cloned()).collect();
-    operations.extend(handovers.into_iter().map(Operation::Directory));
+    for directory in handovers {
+        let sockets = std::fs::read_dir(&directory).into_iter().flatten().flatten();
+        operations.extend(sockets.map(|socket| Operation::File(socket.path())));
+        operations.push(Operation::EmptyDirectory(directory));
+    }
     // Any pair of former directories may have been in use together.
     let installed: BTreeSet<PathBuf> = record
         .cni_conf_dirs
