@@ -23,7 +23,7 @@ pub(crate) type Ranks = BTreeMap<IpAddr, Rank>;
 #[derive(Debug, Default)]
 pub(crate) struct Tenures {
     tenures: BTreeMap<IpAddr, Tenure>,
-    /// Addresses of a silent holder, from the election until the end of the interim period.
+    /// Addresses of a silent holder, from the election until the interim period has passed and the tenure is confirmed.
     takeovers: BTreeSet<IpAddr>,
     /// The highest term that this node has seen.
     term: u32,
@@ -140,7 +140,10 @@ impl Tenures {
             possession != Possession::Lost
         });
 
-        let is_interim = |tenure: &Tenure| tenure.rank.standing == Standing::Interim;
+        // Without a majority or a client, this node may be the one that is cut off. When the partition heals, some segments of the
+        // real holder's connections reach it before it yields.
+        let is_interim =
+            |tenure: &Tenure| matches!(tenure.rank.standing, Standing::Interim | Standing::Unconfirmed);
         self.takeovers
             .retain(|address| won.contains(address) && self.tenures.get(address).is_none_or(is_interim));
     }
@@ -209,5 +212,28 @@ impl Tenure {
             Standing::Quorate => used,
             Standing::Used => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_may_be_cut_off_resets_no_connections() {
+        let (address, start) = (IpAddr::from([192, 0, 2, 1]), Instant::now());
+        let mut tenures = Tenures::default();
+        tenures.take_over(address);
+        let is_protecting = |tenures: &mut Tenures, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            tenures.update(now, &[address].into(), |_| Possession::Answering);
+            tenures.takeovers().contains(&address)
+        };
+        assert!(is_protecting(&mut tenures, 0));
+        assert!(is_protecting(&mut tenures, 60));
+
+        tenures.note_use(start + Duration::from_secs(60), address);
+        assert!(is_protecting(&mut tenures, 60));
+        assert!(!is_protecting(&mut tenures, 62));
     }
 }
