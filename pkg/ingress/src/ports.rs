@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use socket2::Socket;
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_runtime::SyncError;
 
@@ -116,10 +117,10 @@ impl Ports {
         }
     }
 
-    pub(crate) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
+    pub(crate) fn sockets(&self) -> Vec<Arc<Socket>> {
         let all = [&self.http, &self.https].into_iter().flatten();
         let all = all.chain(&self.host).chain(self.gateways.values());
-        all.flat_map(Listener::descriptors).collect()
+        all.flat_map(Listener::sockets).collect()
     }
 
     /// The open ports of Gateways.

@@ -1,5 +1,6 @@
 //! The ingress between two processes: it serves its last routes until the next process takes the listeners, and then drains.
 
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -38,7 +39,10 @@ impl Restart {
         ports: Ports,
         withdrawal: Option<Withdrawal>,
     ) -> std::io::Result<()> {
-        self.handover.offer(&ports.descriptors());
+        let sockets = ports.sockets();
+        let descriptors: Vec<_> = sockets.iter().map(AsFd::as_fd).collect();
+        self.handover.offer(&descriptors);
+
         let handover = self.handover.clone();
         let serving = async move {
             if self.handover.released().await == Release::Taken {

@@ -3,8 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener as StdListener};
-use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use http::Request;
@@ -51,13 +50,14 @@ impl ListenError {
 pub struct Listener {
     pub address: SocketAddr,
     pub scheme: Scheme,
-    sockets: Vec<Socket>,
+    /// Owned by the tasks that accept, so that they close at shutdown.
+    sockets: Vec<Weak<Socket>>,
     _open: DropGuard,
 }
 
 impl Listener {
-    pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.sockets.iter().map(AsFd::as_fd)
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = Arc<Socket>> {
+        self.sockets.iter().filter_map(Weak::upgrade)
     }
 }
 
@@ -76,12 +76,14 @@ impl Server {
     ) -> Result<Listener, ListenError> {
         let failed = |source| ListenError { address, source };
         let (bound, sockets) = self.sockets(address).map_err(failed)?;
+        let sockets: Vec<Arc<Socket>> = sockets.into_iter().map(Arc::new).collect();
         let closed = self.shared.shutdown.child_token();
         let open = closed.clone().drop_guard();
         for (socket, (runtime, worker)) in sockets.iter().zip(self.workers.iter().cycle()) {
             let listener: StdListener = socket.try_clone().map_err(failed)?.into();
-            let (worker, closed) = (worker.clone(), closed.clone());
+            let (worker, closed, socket) = (worker.clone(), closed.clone(), socket.clone());
             runtime.spawn(async move {
+                let _socket = socket;
                 match TcpListener::from_std(listener) {
                     Ok(listener) => worker.accept(listener, (scheme, entrance), closed).await,
                     Err(error) => tracing::warn!(%error, "cannot accept connections"),
@@ -91,7 +93,7 @@ impl Server {
         Ok(Listener {
             address: bound,
             scheme,
-            sockets,
+            sockets: sockets.iter().map(Arc::downgrade).collect(),
             _open: open,
         })
     }
