@@ -285,6 +285,7 @@ metadata:
   name: svcnet
   namespace: svcnet-system
 spec:
+  minReadySeconds: 5
   selector:
     matchLabels:
       app.kubernetes.io/name: svcnet
@@ -317,6 +318,8 @@ spec:
           value: "10.43.0.10"
         - name: SVCNET_CLUSTER_DOMAIN
           value: cluster.local
+        - name: SVCNET_TAKE_OVER
+          value: "true"
         - name: SVCNET_DISABLE
           value: overlay,policy,cni,proxy,dns,announcer
         - name: SVCNET_INGRESS
@@ -358,6 +361,7 @@ spec:
         kubernetes.io/os: linux
       priorityClassName: system-node-critical
       serviceAccountName: svcnet
+      terminationGracePeriodSeconds: 330
       tolerations:
       - operator: Exists
       volumes:
@@ -372,3 +376,8 @@ spec:
           path: /run/svcnet
           type: DirectoryOrCreate
         name: run
+  updateStrategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+    type: RollingUpdate

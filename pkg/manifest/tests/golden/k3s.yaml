@@ -793,6 +793,7 @@ metadata:
   name: svcnet
   namespace: svcnet-system
 spec:
+  minReadySeconds: 5
   selector:
     matchLabels:
       app.kubernetes.io/name: svcnet
@@ -825,6 +826,8 @@ spec:
           value: "10.43.0.10"
         - name: SVCNET_CLUSTER_DOMAIN
           value: cluster.local
+        - name: SVCNET_TAKE_OVER
+          value: "true"
         - name: SVCNET_CNI_CONF_DIR
           value: /var/lib/rancher/k3s/agent/etc/cni/net.d
         image: docker.io/library/svcnet:0.1.0
@@ -881,6 +884,7 @@ spec:
         kubernetes.io/os: linux
       priorityClassName: system-node-critical
       serviceAccountName: svcnet
+      terminationGracePeriodSeconds: 330
       tolerations:
       - operator: Exists
       volumes:
@@ -907,6 +911,11 @@ spec:
           path: /var/lib/rancher/k3s/data/cni
           type: DirectoryOrCreate
         name: cni-bin
+  updateStrategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+    type: RollingUpdate
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -119,6 +119,7 @@ metadata:
   name: svcnet
   namespace: svcnet-system
 spec:
+  minReadySeconds: 5
   selector:
     matchLabels:
       app.kubernetes.io/name: svcnet
@@ -151,6 +152,8 @@ spec:
           value: 10.96.0.10,fd00:96::a
         - name: SVCNET_CLUSTER_DOMAIN
           value: cluster.local
+        - name: SVCNET_TAKE_OVER
+          value: "true"
         - name: SVCNET_DISABLE
           value: overlay,policy,cni,dns,announcer
         image: registry.example.com/svcnet:v1
@@ -188,6 +191,7 @@ spec:
         kubernetes.io/os: linux
       priorityClassName: system-node-critical
       serviceAccountName: svcnet
+      terminationGracePeriodSeconds: 330
       tolerations:
       - operator: Exists
       volumes:
@@ -202,3 +206,8 @@ spec:
           path: /run/svcnet
           type: DirectoryOrCreate
         name: run
+  updateStrategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+    type: RollingUpdate
