@@ -236,10 +236,11 @@ mod tests {
         params.not_after = rcgen::date_time_ymd(valid.end, 1, 1);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
+        let certificate = params.self_signed(&key).unwrap().pem();
         let kubeconfig = NodeKubeconfig {
             server: "https://192.0.2.1:6443".to_string(),
-            ca: STANDARD.encode("ca"),
-            certificate: params.self_signed(&key).unwrap().pem(),
+            ca: STANDARD.encode(&certificate),
+            certificate,
             key: key.serialize_pem(),
         };
         kubeconfig.write(&path).unwrap();

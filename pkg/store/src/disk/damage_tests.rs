@@ -254,6 +254,12 @@ fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
                 .collect();
             let case = format!("seed {seed}, {damages:?}");
             let before = files(&image);
+            if !image.join("FORMAT").exists() && !image.join(LOG_FILE).exists() {
+                // There is no store left to salvage.
+                let checked = snapshot::check(&image, &specs(), None, look);
+                assert!(checked.is_err() && files(&image) == before, "{case}");
+                continue;
+            }
 
             let is_intact = snapshot::check(&image, &specs(), None, look).is_ok();
             assert_eq!(
