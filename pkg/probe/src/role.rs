@@ -316,22 +316,25 @@ impl State {
         self.evaluate().await;
     }
 
+    /// Forgets the failures of targets that are no longer probed.
+    fn forget_obsolete_failures(&mut self) {
+        let (view, probe_source) = (lock(&self.view), self.config.probe_source.borrow());
+        let can_ask = |address| {
+            probe_source
+                .as_ref()
+                .is_none_or(|probe_source| can_ask(probe_source, address))
+        };
+        self.failures.retain(|target| match target {
+            ProbeTarget::Peer { node } => view.peer(node).is_some(),
+            ProbeTarget::Service { address } => can_ask(address.ip()),
+            ProbeTarget::Dns { server } => can_ask(*server),
+        });
+    }
+
     /// Evaluates the recorded failures.
     async fn evaluate(&mut self) {
         let now = Instant::now();
-        {
-            let (view, probe_source) = (lock(&self.view), self.config.probe_source.borrow());
-            let can_ask = |address| {
-                probe_source
-                    .as_ref()
-                    .is_none_or(|probe_source| can_ask(probe_source, address))
-            };
-            self.failures.retain(|target| match target {
-                ProbeTarget::Peer { node } => view.peer(node).is_some(),
-                ProbeTarget::Service { address } => can_ask(address.ip()),
-                ProbeTarget::Dns { server } => can_ask(*server),
-            });
-        }
+        self.forget_obsolete_failures();
         self.find_causes(now).await;
         let (faults, expected, shared) = {
             let view = lock(&self.view);
