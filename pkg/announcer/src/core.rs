@@ -40,7 +40,7 @@ pub(crate) struct Core {
     links: Vec<AnnouncingLink>,
     /// The addresses whose election this node has won.
     won: BTreeSet<IpAddr>,
-    /// Those of them that it has only because no other node can take them.
+    /// The subset of `won` for which no other node is eligible.
     last_resort: BTreeSet<IpAddr>,
     /// When to re-evaluate standby and tenures.
     review_at: Option<Instant>,

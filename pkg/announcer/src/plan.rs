@@ -23,7 +23,7 @@ const ANNOUNCEMENTS: u8 = 5;
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(1100);
 /// Pause before probing again while a node of the cluster still answers, which will stop soon.
 const RETRY_NODE: Duration = Duration::from_millis(100);
-/// The same while a node without heartbeats answers. Only probes reveal its death.
+/// Probe interval while a node without heartbeats answers. Only probes can detect its failure.
 const RETRY_SILENT: Duration = Duration::from_millis(500);
 /// The same while another host answers.
 const RETRY_FOREIGN: Duration = Duration::from_secs(3);

@@ -23,7 +23,7 @@ pub(crate) struct Heard {
 pub(crate) enum Said {
     /// The sender has this address.
     Claim(IpAddr),
-    /// The same, in reply to an ARP probe of this node.
+    /// The sender claims this address in reply to an ARP probe of this node.
     ProbeReply(IpAddr),
     /// A request for an address, with the sender's own address in the case of ARP.
     Request(IpAddr, Option<Ipv4Addr>),

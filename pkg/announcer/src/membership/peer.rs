@@ -16,7 +16,7 @@ pub(super) struct Peer {
     pub(super) state: Option<PeerState>,
     /// It was active and is settling again without having been down, and stays a candidate until then.
     pub(super) grace: Option<Instant>,
-    /// Its candidacies. The previous list stays until the new one is complete.
+    /// The addresses that the peer is a candidate for. The previous list is used until the new one is complete.
     pub(super) list: Option<Arc<CandidateList>>,
     incoming: Option<Incoming>,
     pub(super) holdings: PeerHoldings,

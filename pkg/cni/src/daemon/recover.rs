@@ -230,7 +230,7 @@ fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
-/// A path to each namespace that a link leads to, by its ID. A mount is preferred to a process, whose ID may be reused.
+/// Maps the ID of each peer network namespace to a path. A bind mount is preferred to a process, whose pid may be reused.
 fn namespace_paths(rt: &mut Rtnl) -> BTreeMap<i32, PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mounts = mounts
