@@ -14,7 +14,7 @@ pub use flow::Flow;
 pub use leftovers::{Leftover, Settings, leftovers};
 pub use obstacle::Obstacle;
 pub use owner::Owner;
-pub use trace::{Trace, dropped_by};
+pub use trace::{DroppedAt, Trace, dropped_by};
 
 /// The kernel refused to report its rules or links.
 #[derive(Debug, thiserror::Error)]

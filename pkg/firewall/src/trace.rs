@@ -124,8 +124,39 @@ impl Trace {
 
     /// Describes what dropped a packet that had entered a base chain.
     fn obstacle(&mut self, step: &TraceEvent, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
-        let TraceEvent { table, chain, by, .. } = step;
-        let chains = self.socket.chains(table)?;
+        // After address translation the packet may match none of the flows.
+        let flow = self.flows.iter().find(|flow| flow.matches(packet));
+        let flow = flow.or(self.flows.first()).copied().unwrap_or_default();
+        let place = DroppedAt {
+            table: &step.table,
+            base,
+            chain: &step.chain,
+            by: step.by,
+        };
+        place.obstacle(&mut self.socket, &flow, packet)
+    }
+}
+
+/// The rule or policy that drops a packet.
+#[derive(Debug, Clone, Copy)]
+pub struct DroppedAt<'a> {
+    pub table: &'a Table,
+    /// The base chain that the packet has entered.
+    pub base: &'a str,
+    pub chain: &'a str,
+    pub by: Decision,
+}
+
+impl DroppedAt<'_> {
+    /// Describes it, with the command that lets the packet's flow through.
+    pub fn obstacle(&self, socket: &mut Socket, flow: &Flow, packet: &Packet) -> Result<Obstacle, Error> {
+        let Self {
+            table,
+            base,
+            chain,
+            by,
+        } = *self;
+        let chains = socket.chains(table)?;
         let hook = chains
             .iter()
             .find(|chain| chain.name == base)
@@ -133,29 +164,24 @@ impl Trace {
         let rule = match by {
             Decision::Policy => "policy drop".to_string(),
             Decision::Rule(handle) => {
-                let rules = self.socket.rules(table)?;
-                let rule = rules.into_iter().find(|rule| rule.handle == *handle);
+                let rules = socket.rules(table)?;
+                let rule = rules.into_iter().find(|rule| rule.handle == handle);
                 rule.map_or_else(|| "a deleted rule".to_string(), |rule| rule.text())
             }
         };
+
         let owner = Owner::of_chain(&table.name, chain, chains.iter().map(|chain| chain.name.as_str()));
-        // After address translation the packet may match none of the flows.
-        let flow = self
-            .flows
-            .iter()
-            .find(|flow| flow.matches(packet))
-            .or(self.flows.first());
         let place = DropPoint {
             table,
             base,
             hook: hook.unwrap_or_default(),
             owner,
         };
-        let remedy = remedy(place, &flow.copied().unwrap_or_default(), packet);
+        let remedy = remedy(place, flow, packet);
         Ok(Obstacle {
             family: table.family_name().to_string(),
             table: table.name.to_string(),
-            chain: chain.clone(),
+            chain: chain.to_string(),
             rule,
             owner,
             remedy: remedy.command,

@@ -15,6 +15,7 @@ pub mod conntrack;
 pub mod descriptors;
 pub mod ethtool;
 mod exchange;
+pub mod fib;
 pub mod follow;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;

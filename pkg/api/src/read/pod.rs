@@ -69,18 +69,38 @@ pub fn is_ready(pod: &Pod) -> bool {
 
 /// The ports of the containers that keep running, sidecars included.
 pub fn ports(pod: &Pod) -> impl Iterator<Item = ContainerPort<'_>> {
+    declared_ports(pod).filter_map(container_port)
+}
+
+/// The ports that the pod's node forwards to it: `hostIP` unless it stands for all addresses, `hostPort`, and the container's port.
+pub fn host_ports(pod: &Pod) -> impl Iterator<Item = (Option<IpAddr>, u16, ContainerPort<'_>)> {
+    declared_ports(pod).filter_map(|port| {
+        let number = u16::try_from(port.host_port?)
+            .ok()
+            .filter(|number| *number != 0)?;
+        let address = port.host_ip.as_ref().and_then(|text| text.parse::<IpAddr>().ok());
+        Some((
+            address.filter(|address| !address.is_unspecified()),
+            number,
+            container_port(port)?,
+        ))
+    })
+}
+
+fn declared_ports(pod: &Pod) -> impl Iterator<Item = &k8s_openapi::api::core::v1::ContainerPort> {
     let containers = pod.spec.iter().flat_map(|spec| {
         let init = spec.init_containers.iter().flatten();
         let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
         spec.containers.iter().chain(sidecars)
     });
-    let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    ports.filter_map(|port| {
-        Some(ContainerPort {
-            name: port.name.as_deref().filter(|name| !name.is_empty()),
-            protocol: Protocol::parse(port.protocol.as_deref())?,
-            number: u16::try_from(port.container_port).ok()?,
-        })
+    containers.flat_map(|container| container.ports.iter().flatten())
+}
+
+fn container_port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPort<'_>> {
+    Some(ContainerPort {
+        name: port.name.as_deref().filter(|name| !name.is_empty()),
+        protocol: Protocol::parse(port.protocol.as_deref())?,
+        number: u16::try_from(port.container_port).ok()?,
     })
 }
 

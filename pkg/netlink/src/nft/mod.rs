@@ -18,6 +18,7 @@
 //!   (`netlink_parse_concat_expr`), and so on a `dynset` that stores one.
 //! - A dump of a hash set that is still growing, in the second after a large batch, can miss elements.
 
+mod active;
 pub(crate) mod batch;
 mod concat;
 mod contents;
@@ -41,6 +42,7 @@ mod watch;
 #[cfg(any(test, fuzzing))]
 pub(crate) use listing::fuzzing::read_any;
 
+pub use active::{ActiveTable, Attributes, BaseChain};
 pub use batch::{Batch, Data, Element};
 pub use concat::{Concat, Fields};
 pub use contents::{Change, Contents, ElementKey, Value};

@@ -1,0 +1,548 @@
+//! Policy routing as a whole, for diagnosis: the rules and routes of all programs, tables and types.
+//!
+//! [`Rtnl::fib_lookup`] returns the kernel's decision about a flow. The kernel reports a rejection as an error number only, so
+//! [`Rtnl::fib_decision`] repeats the lookup in user space to find the rule and the route behind it.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use futures::FutureExt as _;
+use ipnet::IpNet;
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType, RouteVia};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use crate::addr::family;
+use crate::ip_protocol::{TCP, UDP};
+use crate::link::Link;
+use crate::route::{LOCAL, MAIN, ip_of, table_of};
+use crate::rt::{Blocking, Error, Rtnl, Socket as _};
+
+/// `RT_TABLE_DEFAULT`
+const DEFAULT: u32 = 253;
+
+/// The fields of a packet that routing depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flow {
+    pub destination: IpAddr,
+    /// None lets the kernel choose it, for a packet of this host.
+    pub source: Option<IpAddr>,
+    /// Index of the incoming link; none for a packet of this host.
+    pub in_link: Option<u32>,
+    /// Index of the link that the sender is bound to.
+    pub out_link: Option<u32>,
+    pub mark: u32,
+    /// IP protocol, source port and destination port.
+    pub transport: Option<(u8, u16, u16)>,
+}
+
+impl Flow {
+    /// A packet that this host sends.
+    pub fn to(destination: IpAddr) -> Self {
+        Self {
+            destination,
+            source: None,
+            in_link: None,
+            out_link: None,
+            mark: 0,
+            transport: None,
+        }
+    }
+}
+
+/// The kernel's decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookup {
+    /// A route of the type [`Kind::Unicast`] or [`Kind::Local`].
+    Found(NextHop),
+    /// No route, a rejecting rule or route, forwarding disabled, or an invalid source.
+    Rejected,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NextHop {
+    /// Whether the packet is for this host.
+    pub local: bool,
+    pub link: u32,
+    pub gateway: Option<IpAddr>,
+    /// The source address that the kernel selects, if the flow has none.
+    pub source: Option<IpAddr>,
+}
+
+/// The type of a route, or the action of a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kind {
+    Unicast,
+    Local,
+    Blackhole,
+    Unreachable,
+    Prohibit,
+    Throw,
+    Other,
+}
+
+impl Kind {
+    pub fn rejects(self) -> bool {
+        matches!(self, Self::Blackhole | Self::Unreachable | Self::Prohibit)
+    }
+
+    /// As `ip` prints it.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Unicast => "unicast",
+            Self::Local => "local",
+            Self::Blackhole => "blackhole",
+            Self::Unreachable => "unreachable",
+            Self::Prohibit => "prohibit",
+            Self::Throw => "throw",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// A route of any table and type. It prints the arguments of `ip route del`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AnyRoute {
+    pub table: u32,
+    pub kind: Kind,
+    pub destination: IpNet,
+    pub gateway: Option<IpAddr>,
+    /// Index and name. Of a multipath route, the first next hop.
+    pub link: Option<(u32, String)>,
+    pub metric: u32,
+    pub protocol: u8,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    Lookup(u32),
+    /// Continues at the rule with this priority.
+    Goto(u32),
+    Reject(Kind),
+    Nop,
+}
+
+/// A routing rule of any program. It prints the arguments of `ip rule del`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AnyRule {
+    pub ipv6: bool,
+    pub priority: u32,
+    pub action: Action,
+    pub protocol: u8,
+    pub inverted: bool,
+    pub from: Option<IpNet>,
+    pub to: Option<IpNet>,
+    pub in_link: Option<String>,
+    pub out_link: Option<String>,
+    /// Value and mask.
+    pub mark: Option<(u32, u32)>,
+    pub ip_protocol: Option<u8>,
+    pub source_ports: Option<RangeInclusive<u16>>,
+    pub ports: Option<RangeInclusive<u16>>,
+    /// Lookups are those of root.
+    pub users: Option<RangeInclusive<u32>>,
+    /// Whether it also selects by TOS, tunnel ID or VRF, which a [`Flow`] never has.
+    pub has_other_selectors: bool,
+    pub suppress_prefix_length: Option<u32>,
+}
+
+/// The rule and the route that decide about a flow. Without a rule, no table has a route for it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Decision {
+    pub rule: Option<AnyRule>,
+    /// None if the rule itself rejects the flow.
+    pub route: Option<AnyRoute>,
+}
+
+impl Rtnl {
+    /// Asks the kernel, like `ip route get`. The source of a packet of this host must be a local address.
+    pub fn fib_lookup(&mut self, flow: &Flow) -> Result<Lookup, Error> {
+        let bits = if flow.destination.is_ipv4() { 32 } else { 128 };
+        let mut message = RouteMessage::default();
+        message.header.address_family = family(flow.destination);
+        message.header.destination_prefix_length = bits;
+        message.header.source_prefix_length = flow.source.map_or(0, |_| bits);
+        let attributes = [
+            Some(RouteAttribute::Destination(flow.destination.into())),
+            flow.source.map(|source| RouteAttribute::Source(source.into())),
+            flow.in_link.map(RouteAttribute::Iif),
+            flow.out_link.map(RouteAttribute::Oif),
+            (flow.mark != 0).then_some(RouteAttribute::Mark(flow.mark)),
+        ];
+        message.attributes = attributes.into_iter().flatten().collect();
+        // The kernel refuses other protocols here.
+        if let Some((protocol @ (TCP | UDP), from, to)) = flow.transport {
+            message.attributes.extend([
+                RouteAttribute::IpProto(protocol),
+                RouteAttribute::Sport(from),
+                RouteAttribute::Dport(to),
+            ]);
+        }
+
+        let about = ("look up the route to", flow.destination);
+        let found = self.get(
+            about,
+            RouteNetlinkMessage::GetRoute(message),
+            |answer| match answer {
+                RouteNetlinkMessage::NewRoute(route) => next_hop(&route),
+                _ => None,
+            },
+        );
+        let found = found.map(|found| match found {
+            Ok(hop) => Ok(hop.map_or(Lookup::Rejected, Lookup::Found)),
+            Err(error) => match error.source.kind() {
+                ErrorKind::NetworkUnreachable
+                | ErrorKind::HostUnreachable
+                | ErrorKind::InvalidInput
+                | ErrorKind::PermissionDenied
+                | ErrorKind::CrossesDevices => Ok(Lookup::Rejected),
+                _ => Err(error),
+            },
+        });
+        Blocking::output(found.boxed())
+    }
+
+    /// Finds the rule and the route that decide about a flow. Ignores forwarding and reverse path filtering.
+    pub fn fib_decision(&mut self, flow: &Flow) -> Result<Decision, Error> {
+        let (destination, links) = (flow.destination, self.links()?);
+        let routes = self.any_routes(move |route| route.destination.contains(&destination))?;
+        let mut rules = self.any_rules()?;
+        rules.retain(|rule| rule.ipv6 == destination.is_ipv6());
+        if rules.is_empty() {
+            // A kernel without policy routing.
+            rules.extend(
+                [LOCAL, MAIN].map(|table| AnyRule::new(destination.is_ipv6(), Action::Lookup(table))),
+            );
+        }
+        Ok(decide(&rules, &routes, &links, flow))
+    }
+
+    /// The rules of both families, in the order in which they apply.
+    pub fn any_rules(&mut self) -> Result<Vec<AnyRule>, Error> {
+        self.rules(AnyRule::read)
+    }
+
+    /// The routes of both families that `is_wanted` accepts.
+    pub fn any_routes(
+        &mut self,
+        is_wanted: impl Fn(&AnyRoute) -> bool + Send + Sync,
+    ) -> Result<Vec<AnyRoute>, Error> {
+        let links = self.links()?;
+        let mut found = Vec::new();
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let mut message = RouteMessage::default();
+            message.header.address_family = family;
+            let read = |answer| match answer {
+                // A kernel without IPv6 responds with the routes of all families.
+                RouteNetlinkMessage::NewRoute(route) if route.header.address_family == family => {
+                    AnyRoute::read(&route, &links).filter(&is_wanted)
+                }
+                _ => None,
+            };
+            found.extend(self.dump(("list", "routes"), RouteNetlinkMessage::GetRoute(message), read)?);
+        }
+        Ok(found)
+    }
+}
+
+fn next_hop(message: &RouteMessage) -> Option<NextHop> {
+    let local = match message.header.kind {
+        RouteType::Unicast => false,
+        RouteType::Local => true,
+        _ => return None,
+    };
+    let mut hop = NextHop {
+        local,
+        link: 0,
+        gateway: None,
+        source: None,
+    };
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Oif(link) => hop.link = *link,
+            RouteAttribute::Gateway(address) => hop.gateway = ip_of(address),
+            RouteAttribute::Via(RouteVia::Inet6(address)) => hop.gateway = Some((*address).into()),
+            RouteAttribute::PrefSource(address) => hop.source = ip_of(address),
+            _ => {}
+        }
+    }
+    Some(hop)
+}
+
+fn decide(rules: &[AnyRule], routes: &[AnyRoute], links: &[Link], flow: &Flow) -> Decision {
+    let mut skip_to = 0;
+    for rule in rules {
+        if rule.priority < skip_to || !rule.matches(flow, links) {
+            continue;
+        }
+        let route = match rule.action {
+            Action::Nop => continue,
+            Action::Goto(priority) => {
+                skip_to = priority;
+                continue;
+            }
+            Action::Reject(_) => None,
+            Action::Lookup(table) => {
+                let is_usable = |route: &&AnyRoute| {
+                    let links = flow.out_link.zip(route.link.as_ref());
+                    route.table == table && links.is_none_or(|(bound, (link, _))| bound == *link)
+                };
+                let candidates = routes.iter().filter(is_usable);
+                let best = candidates
+                    .min_by_key(|route| (std::cmp::Reverse(route.destination.prefix_len()), route.metric));
+                let is_suppressed = |route: &AnyRoute| {
+                    let length = u32::from(route.destination.prefix_len());
+                    !route.kind.rejects() && rule.suppress_prefix_length.is_some_and(|limit| length <= limit)
+                };
+                match best {
+                    Some(route) if route.kind != Kind::Throw && !is_suppressed(route) => Some(route.clone()),
+                    _ => continue,
+                }
+            }
+        };
+        let rule = Some(rule.clone());
+        return Decision { rule, route };
+    }
+    Decision::default()
+}
+
+impl AnyRoute {
+    fn read(message: &RouteMessage, links: &[Link]) -> Option<Self> {
+        let header = &message.header;
+        if header.flags.contains(RouteFlags::Cloned) {
+            return None;
+        }
+        let mut destination: IpAddr = match header.address_family {
+            AddressFamily::Inet => [0; 4].into(),
+            _ => [0; 16].into(),
+        };
+        let (mut link, mut gateway, mut metric) = (None, None, 0);
+        for attribute in &message.attributes {
+            match attribute {
+                RouteAttribute::Destination(address) => destination = ip_of(address)?,
+                RouteAttribute::Gateway(address) => gateway = ip_of(address),
+                RouteAttribute::Oif(index) => link = Some(*index),
+                RouteAttribute::MultiPath(hops) => link = hops.first().map(|hop| hop.interface_index),
+                RouteAttribute::Priority(found) => metric = *found,
+                _ => {}
+            }
+        }
+
+        let kind = match header.kind {
+            RouteType::Unicast => Kind::Unicast,
+            RouteType::Local => Kind::Local,
+            RouteType::BlackHole => Kind::Blackhole,
+            RouteType::Unreachable => Kind::Unreachable,
+            RouteType::Prohibit => Kind::Prohibit,
+            RouteType::Throw => Kind::Throw,
+            _ => Kind::Other,
+        };
+        // Rejecting routes of IPv6 point to lo.
+        let link = links
+            .iter()
+            .find(|found| Some(found.index) == link && !kind.rejects());
+        Some(Self {
+            table: table_of(message),
+            kind,
+            destination: IpNet::new(destination, header.destination_prefix_length).ok()?,
+            gateway,
+            link: link.map(|link| (link.index, link.name.clone())),
+            metric,
+            protocol: header.protocol.into(),
+        })
+    }
+
+    pub fn delete_command(&self) -> String {
+        let family = if self.destination.addr().is_ipv6() {
+            " -6"
+        } else {
+            ""
+        };
+        format!("ip{family} route del {self}")
+    }
+}
+
+impl fmt::Display for AnyRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.kind != Kind::Unicast {
+            write!(f, "{} ", self.kind.word())?;
+        }
+        match self.destination.prefix_len() {
+            0 => f.write_str("default")?,
+            length if length == self.destination.max_prefix_len() => self.destination.addr().fmt(f)?,
+            _ => self.destination.fmt(f)?,
+        }
+        if let Some(gateway) = self.gateway {
+            write!(f, " via {gateway}")?;
+        }
+        if let Some((_, name)) = &self.link {
+            write!(f, " dev {name}")?;
+        }
+        if self.table != MAIN {
+            write!(f, " table {}", table_name(self.table))?;
+        }
+        Ok(())
+    }
+}
+
+impl AnyRule {
+    fn new(ipv6: bool, action: Action) -> Self {
+        Self {
+            ipv6,
+            priority: 0,
+            action,
+            protocol: 0,
+            inverted: false,
+            from: None,
+            to: None,
+            in_link: None,
+            out_link: None,
+            mark: None,
+            ip_protocol: None,
+            source_ports: None,
+            ports: None,
+            users: None,
+            has_other_selectors: false,
+            suppress_prefix_length: None,
+        }
+    }
+
+    fn read(message: &RuleMessage) -> Option<Self> {
+        let header = &message.header;
+        let mut rule = Self::new(header.family == AddressFamily::Inet6, Action::Nop);
+        rule.inverted = header.flags.contains(RuleFlags::Invert);
+        rule.has_other_selectors = header.tos != 0;
+
+        let (mut table, mut target, mut mark, mut mask) = (header.table.into(), 0, None, None);
+        for attribute in &message.attributes {
+            match attribute {
+                RuleAttribute::Source(address) => rule.from = IpNet::new(*address, header.src_len).ok(),
+                RuleAttribute::Destination(address) => rule.to = IpNet::new(*address, header.dst_len).ok(),
+                RuleAttribute::Iifname(name) => rule.in_link = Some(name.clone()),
+                RuleAttribute::Oifname(name) => rule.out_link = Some(name.clone()),
+                RuleAttribute::Priority(priority) => rule.priority = *priority,
+                RuleAttribute::Protocol(protocol) => rule.protocol = (*protocol).into(),
+                RuleAttribute::IpProtocol(protocol) => rule.ip_protocol = Some((*protocol).into()),
+                RuleAttribute::SourcePortRange(range) => rule.source_ports = Some(range.start..=range.end),
+                RuleAttribute::DestinationPortRange(range) => rule.ports = Some(range.start..=range.end),
+                RuleAttribute::UidRange(range) => rule.users = Some(range.start..=range.end),
+                // The kernel reports -1 for rules without it.
+                RuleAttribute::SuppressPrefixLen(length) if *length != u32::MAX => {
+                    rule.suppress_prefix_length = Some(*length);
+                }
+                RuleAttribute::TunId(_) | RuleAttribute::L3MDev(true) => rule.has_other_selectors = true,
+                RuleAttribute::Table(found) => table = *found,
+                RuleAttribute::Goto(priority) => target = *priority,
+                RuleAttribute::FwMark(found) => mark = Some(*found),
+                RuleAttribute::FwMask(found) => mask = Some(*found),
+                _ => {}
+            }
+        }
+
+        rule.mark = mark
+            .or(mask)
+            .map(|_| (mark.unwrap_or(0), mask.unwrap_or(u32::MAX)));
+        rule.action = match header.action {
+            RuleAction::ToTable => Action::Lookup(table),
+            RuleAction::Goto => Action::Goto(target),
+            RuleAction::Blackhole => Action::Reject(Kind::Blackhole),
+            RuleAction::Unreachable => Action::Reject(Kind::Unreachable),
+            RuleAction::Prohibit => Action::Reject(Kind::Prohibit),
+            _ => Action::Nop,
+        };
+        matches!(header.family, AddressFamily::Inet | AddressFamily::Inet6).then_some(rule)
+    }
+
+    fn matches(&self, flow: &Flow, links: &[Link]) -> bool {
+        let name = |index: Option<u32>| {
+            let link = links.iter().find(|link| Some(link.index) == index);
+            link.map(|link| link.name.as_str())
+        };
+        let (protocol, source_port, port) = flow.transport.unwrap_or_default();
+        let selectors = [
+            self.from
+                .map(|net| flow.source.is_some_and(|source| net.contains(&source))),
+            self.to.map(|net| net.contains(&flow.destination)),
+            // Packets of this host count as arriving on lo.
+            self.in_link
+                .as_deref()
+                .map(|link| link == name(flow.in_link).unwrap_or("lo")),
+            self.out_link
+                .as_deref()
+                .map(|link| Some(link) == name(flow.out_link)),
+            self.mark.map(|(mark, mask)| (mark ^ flow.mark) & mask == 0),
+            self.ip_protocol.map(|wanted| wanted == protocol),
+            self.source_ports
+                .as_ref()
+                .map(|range| range.contains(&source_port)),
+            self.ports.as_ref().map(|range| range.contains(&port)),
+            self.users.as_ref().map(|range| range.contains(&0)),
+            Some(!self.has_other_selectors),
+        ];
+        selectors.into_iter().flatten().all(|matches| matches) != self.inverted
+    }
+
+    /// Whether it is one of the rules that the kernel creates for the tables local, main and default.
+    pub fn is_builtin(&self) -> bool {
+        matches!(
+            (self.priority, self.action),
+            (0, Action::Lookup(LOCAL | MAIN))
+                | (32766, Action::Lookup(MAIN))
+                | (32767, Action::Lookup(DEFAULT))
+        )
+    }
+
+    pub fn delete_command(&self) -> String {
+        format!("ip{} rule del {self}", if self.ipv6 { " -6" } else { "" })
+    }
+}
+
+impl fmt::Display for AnyRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ports =
+            |word: &str, range: &RangeInclusive<u16>| format!("{word} {}-{}", range.start(), range.end());
+        let words = [
+            Some(format!("pref {}", self.priority)),
+            self.inverted.then(|| "not".to_string()),
+            Some(
+                self.from
+                    .map_or_else(|| "from all".to_string(), |net| format!("from {net}")),
+            ),
+            self.to.map(|net| format!("to {net}")),
+            self.mark
+                .map(|(mark, mask)| format!("fwmark {mark:#x}/{mask:#x}")),
+            self.in_link.as_ref().map(|link| format!("iif {link}")),
+            self.out_link.as_ref().map(|link| format!("oif {link}")),
+            self.ip_protocol.map(|protocol| format!("ipproto {protocol}")),
+            self.source_ports.as_ref().map(|range| ports("sport", range)),
+            self.ports.as_ref().map(|range| ports("dport", range)),
+            self.users
+                .as_ref()
+                .map(|range| format!("uidrange {}-{}", range.start(), range.end())),
+            Some(match self.action {
+                Action::Lookup(table) => format!("lookup {}", table_name(table)),
+                Action::Goto(priority) => format!("goto {priority}"),
+                Action::Reject(kind) => kind.word().to_string(),
+                Action::Nop => "nop".to_string(),
+            }),
+            self.suppress_prefix_length
+                .map(|length| format!("suppress_prefixlength {length}")),
+        ];
+        f.write_str(&words.into_iter().flatten().collect::<Vec<_>>().join(" "))
+    }
+}
+
+fn table_name(table: u32) -> String {
+    match table {
+        LOCAL => "local".to_string(),
+        MAIN => "main".to_string(),
+        DEFAULT => "default".to_string(),
+        other => other.to_string(),
+    }
+}
