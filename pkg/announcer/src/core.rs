@@ -302,7 +302,9 @@ impl Core {
             Ok(_) => self.membership.is_settling(),
             Err(why) => why == NotAnnounced::NoLink,
         };
-        if is_paused && !self.membership.is_taken_over(address) {
+        if self.membership.is_taken_over(address) {
+            Possession::Yielded
+        } else if is_paused {
             Possession::Interrupted
         } else {
             Possession::Lost
@@ -310,7 +312,7 @@ impl Core {
     }
 
     /// The links on which this node may announce the address.
-    fn slots(&self, address: IpAddr) -> impl Iterator<Item = Slot> {
+    pub(crate) fn slots(&self, address: IpAddr) -> impl Iterator<Item = Slot> {
         let links = self.candidacy(address).ok().into_iter();
         let links = links.flat_map(|links| selected(&self.links, links));
         links.map(move |link| Slot {
@@ -357,6 +359,15 @@ impl Core {
 
     pub(crate) fn links(&self) -> &[AnnouncingLink] {
         &self.links
+    }
+
+    /// The networks of the links.
+    pub(crate) fn networks(&self) -> impl Iterator<Item = IpNet> {
+        self.segments.networks()
+    }
+
+    pub(crate) fn slot_status(&self, slot: Slot) -> Result<(), NotAnnounced> {
+        self.announced.status(slot)
     }
 
     pub(crate) fn membership(&self) -> &Membership {

@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::core::{Core, Said};
 use crate::desired::{Desired, Target};
 use crate::heartbeats::{self, HeartbeatSocket};
+use crate::inspect::{Inspections, Request};
 use crate::links;
 use crate::membership::Timing;
 use crate::message::{DATAGRAM_LENGTH_MAX, Message};
@@ -56,6 +57,7 @@ pub(crate) struct Engine {
     pub(crate) statuses: watch::Sender<Option<Statuses>>,
     pub(crate) trust: watch::Receiver<TrustedKeys>,
     pub(crate) moved: watch::Sender<MovedNodes>,
+    pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) health: Component,
     /// Only stops an engine that has not started. One that has runs until `handover` is released.
     pub(crate) shutdown: CancellationToken,
@@ -78,6 +80,7 @@ struct Running {
     measured: BTreeMap<IpAddr, Vec<Target>>,
     /// Nodes with unsigned heartbeats, each of which is logged once.
     unsigned: BTreeSet<Box<str>>,
+    inspections: Inspections,
 }
 
 impl Engine {
@@ -118,6 +121,7 @@ impl Engine {
             roles: Roles::STARTING,
             measured: BTreeMap::new(),
             unsigned: BTreeSet::new(),
+            inspections: Inspections::default(),
         };
         running.update_desired();
         running.run(monitor, frames).await;
@@ -166,6 +170,7 @@ impl Running {
                 Some(frame) = frames.recv() => self.receive_frame(&frame),
                 Ok(()) = self.engine.desired.changed() => self.update_desired(),
                 Ok(()) = self.engine.observed_rules.changed() => self.observe_rules(),
+                Some(request) = self.engine.requests.recv() => self.inspect(request),
                 () = links_changed(monitor.as_mut(), affects) => self.update_links().await,
                 () = tokio::time::sleep_until(deadline.into()) => {}
             }
@@ -282,13 +287,29 @@ impl Running {
 
     fn receive_frame(&mut self, frame: &Frame) {
         let heard = frame.content.heard();
-        if !self.core.hear(Instant::now(), frame.link, heard) {
+        let now = Instant::now();
+        self.inspections.hear(&self.core, now, frame.link, heard);
+        if !self.core.hear(now, frame.link, heard) {
             return;
         }
         self.ports.answer(frame.link, &frame.content);
         if let Said::Request(address, _) | Said::Probe(address) | Said::Challenge(address) = heard.said {
             metrics::request(address);
             metrics::response(address);
+        }
+    }
+
+    fn inspect(&mut self, request: Request) {
+        let now = Instant::now();
+        match request {
+            Request::Probe(question) => {
+                for probe in self.inspections.probes(&self.core, now, &question) {
+                    self.ports.apply(&probe);
+                }
+            }
+            Request::Read(question, reply) => {
+                _ = reply.try_send(self.inspections.state(&self.core, now, &question));
+            }
         }
     }
 
@@ -311,6 +332,7 @@ impl Running {
         let address = self.engine.address(&desired);
         let v6 = address.is_some_and(|a| a.is_ipv6());
         self.core.set_desired((*desired).clone(), v6);
+        self.inspections.forget_expired(Instant::now());
         // An address that returns with its Node needs no new socket, but a new health status.
         if previous != address || self.socket.as_ref().map(HeartbeatSocket::address) != address {
             self.retry_at = Some(Instant::now());
@@ -467,12 +489,12 @@ impl Running {
     fn publish_rules(&mut self, announced: BTreeMap<IpAddr, String>) {
         let rules = DesiredRules {
             announced,
-            takeovers: self.core.tenures().takeovers().clone(),
+            takeovers: self.core.tenures().contested().collect(),
             awaits_use: self.core.awaits_use(),
         };
-        let is_known = |before: &DesiredRules| before.takeovers.is_superset(&rules.takeovers);
-        let is_known =
-            rules.takeovers.is_empty() || self.engine.rules.borrow().as_ref().is_some_and(is_known);
+        let takeovers = self.core.tenures().takeovers();
+        let is_known = |before: &DesiredRules| before.takeovers.is_superset(takeovers);
+        let is_known = takeovers.is_empty() || self.engine.rules.borrow().as_ref().is_some_and(is_known);
         if !is_known && !self.engine.rules.is_closed() {
             self.core.delay_claims(Some(Instant::now() + RULES_WAIT_MAX));
         }

@@ -146,6 +146,66 @@ fn a_process_that_was_paused_does_not_answer_with_its_old_state() {
 }
 
 #[test]
+fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
+    let (mut segment, all, before) = cluster(3);
+    let foreign = all[before.iter().position(|owner| *owner != 0).unwrap()];
+    let is_dropping = |segment: &Segment| segment.hosts[0].core.tenures().contested().any(|a| a == foreign);
+    segment.cut(0, false);
+    segment.run(Duration::from_secs(8));
+    assert!(segment.owners(foreign).contains(&0));
+
+    segment.heal(0);
+    for _ in 0..500 {
+        segment.run(Duration::from_millis(10));
+        assert!(is_dropping(&segment));
+    }
+    assert!(!segment.owners(foreign).contains(&0));
+    segment.run(Duration::from_secs(2));
+    assert!(!is_dropping(&segment));
+}
+
+#[test]
+fn an_inspection_probes_for_devices_that_have_a_held_address() {
+    use crate::inspect::{Inspections, Question};
+
+    let (segment, all, before) = cluster(2);
+    let (address, now) = (all[0], segment.now);
+    let [holder, other] = [before[0], 1 - before[0]].map(|host| &segment.hosts[host].core);
+    let question = Question {
+        addresses: vec![address],
+    };
+    let mut inspections = Inspections::default();
+    assert!(inspections.probes(other, now, &question).is_empty());
+    let state = inspections
+        .state(other, now, &question)
+        .addresses
+        .remove(&address)
+        .unwrap();
+    assert_eq!(state.not_announced.unwrap().name, "lost_election");
+
+    assert_eq!(inspections.probes(holder, now, &question).len(), 1);
+    assert!(
+        inspections.probes(holder, now, &question).is_empty(),
+        "rate limit"
+    );
+    let reply = Heard {
+        mac: CLIENT_MAC,
+        said: Said::ProbeReply(address),
+    };
+    inspections.hear(holder, now, ETH0, reply);
+    let state = inspections
+        .state(holder, now, &question)
+        .addresses
+        .remove(&address)
+        .unwrap();
+    assert_eq!(state.links, ["eth0"]);
+    assert_eq!(state.foreign.unwrap().link, "eth0");
+
+    let later = inspections.state(holder, now + Duration::from_secs(3), &question);
+    assert_eq!(later.addresses[&address].foreign, None);
+}
+
+#[test]
 fn a_short_loss_of_the_carrier_moves_nothing() {
     let (mut segment, all, _) = cluster(2);
     segment.kill(0);

@@ -13,7 +13,7 @@
 //! - `plan`: probes, claims and announcements for the addresses won, and their timing.
 //! - `core`: all of these together, without clock and sockets. `engine` adds both, on a thread of its own.
 //! - `links`, `apply`, `heartbeats`: the links to announce on, their frames, and the heartbeat socket.
-//! - `rules`: nftables rules for pings and takeovers. `statuses`, `metrics`: reports to users and tools.
+//! - `rules`: nftables rules for pings and takeovers. `statuses`, `metrics`, `inspect`: reports to users and tools.
 //!
 //! Elections need only the nodes: if the API is down, an address still moves when its owner dies.
 
@@ -25,6 +25,7 @@ mod election;
 mod engine;
 mod heartbeats;
 mod holdings;
+pub mod inspect;
 mod links;
 mod membership;
 mod message;
@@ -69,6 +70,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::desired::Desired;
 use crate::engine::Engine;
+use crate::inspect::{Inspector, Request};
 use crate::restart::EngineThread;
 use crate::resume::HoldingsFile;
 use crate::trust::TrustedKeys;
@@ -86,6 +88,7 @@ pub struct Announcer {
     nodes: mpsc::Receiver<Change<Node>>,
     moved: watch::Sender<MovedNodes>,
     handover: Handover,
+    inspection: (Inspector, mpsc::Receiver<Request>),
 }
 
 fn events<K: Send + Sync + 'static>(
@@ -127,6 +130,7 @@ impl Announcer {
             nodes: informers.subscribe(Scope::default()),
             moved: watch::Sender::default(),
             handover: Handover::none(Part::Announcer),
+            inspection: Inspector::new(),
         })
     }
 
@@ -141,6 +145,10 @@ impl Announcer {
         self.moved.subscribe()
     }
 
+    pub fn inspector(&self) -> Inspector {
+        self.inspection.0.clone()
+    }
+
     /// Runs until shutdown. Without a keeper, its peers then take over its addresses, unless it is back within the timeout.
     pub async fn run(self) -> anyhow::Result<()> {
         let Self {
@@ -150,6 +158,7 @@ impl Announcer {
             nodes,
             moved,
             handover,
+            inspection: (_, requests),
         } = self;
         let (desired, receiver) = watch::channel(None);
         let (recorder, notices) = Recorder::new("svcnet-announcer");
@@ -158,11 +167,7 @@ impl Announcer {
         let (statuses, statuses_receiver) = watch::channel(None);
         let class = config.load_balancer_class.clone();
         let has_own_key = !config.key.is_empty();
-        let trust = watch::Sender::new(if has_own_key {
-            TrustedKeys::by_operator()
-        } else {
-            TrustedKeys::default()
-        });
+        let trust = watch::Sender::new(has_own_key.then(TrustedKeys::by_operator).unwrap_or_default());
         let engine = Engine {
             config,
             node: context.node_name.clone(),
@@ -175,6 +180,7 @@ impl Announcer {
             statuses,
             trust: trust.subscribe(),
             moved,
+            requests,
             health: context.health.component("announcer"),
             shutdown: context.shutdown.clone(),
             handover: handover.clone(),

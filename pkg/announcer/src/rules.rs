@@ -2,7 +2,7 @@
 //!
 //! - The proxy only translates the ports of Services, and an echo request has none, so a rule redirects it to this host.
 //! - Just after a takeover, segments of the previous holder's connections are dropped. An endpoint would reset them, but that
-//!   holder may return, and clients retransmit.
+//!   holder may return, and clients retransmit. The same applies just after this node has yielded an address.
 //! - A set records through which links clients have contacted an address, which decides between holders after a partition.
 //!
 //! An nftables transaction may wait for another one, such as the initial ruleset of a large proxy. So this runs as a

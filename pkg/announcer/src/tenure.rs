@@ -13,6 +13,8 @@ use crate::holdings::{Holdings, Rank, Standing};
 /// that it does not know, instead of resetting them. If the holder is dead, this delays the resets: with the default timeout
 /// until the retransmission that a Linux client sends after 3 s.
 pub(crate) const INTERIM: Duration = Duration::from_secs(2);
+/// How long clients may still send to a node that has yielded an address: until the holder's last announcement reaches them.
+const STALE_NEIGHBOURS: Duration = Duration::from_secs(6);
 /// Evidence counts after this delay. A node that was cut off collects some in the moments after the partition heals, before
 /// it has heard of the real holder.
 const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
@@ -25,6 +27,8 @@ pub(crate) struct Tenures {
     tenures: BTreeMap<IpAddr, Tenure>,
     /// Addresses of a silent holder, from the election until the interim period has passed and the tenure is confirmed.
     takeovers: BTreeSet<IpAddr>,
+    /// Addresses that this node has yielded to another holder, and until when their traffic may still arrive here.
+    yielded: BTreeMap<IpAddr, Instant>,
     /// The highest term that this node has seen.
     term: u32,
     /// Since when this node hears a majority of the nodes.
@@ -47,6 +51,8 @@ pub(crate) enum Possession {
     Answering,
     /// It does not answer, but may do so again without a move.
     Interrupted,
+    /// Another node answers.
+    Yielded,
     Lost,
 }
 
@@ -92,6 +98,11 @@ impl Tenures {
         &self.takeovers
     }
 
+    /// The addresses for which segments of another node's connections may arrive here.
+    pub(crate) fn contested(&self) -> impl Iterator<Item = IpAddr> {
+        self.takeovers.iter().chain(self.yielded.keys()).copied()
+    }
+
     /// Notes that a client has contacted the address. Returns whether it is the first one.
     pub(crate) fn note_use(&mut self, now: Instant, address: IpAddr) -> bool {
         let tenure = self.tenures.get_mut(&address).filter(|tenure| tenure.is_unused());
@@ -129,6 +140,7 @@ impl Tenures {
         }
 
         let majority_since = self.majority_since;
+        self.yielded.retain(|_, until| now < *until);
         self.tenures.retain(|address, tenure| {
             let possession = possession(*address);
             tenure.is_active = possession == Possession::Answering;
@@ -137,7 +149,10 @@ impl Tenures {
             {
                 tenure.rank.standing = standing;
             }
-            possession != Possession::Lost
+            if possession == Possession::Yielded {
+                self.yielded.insert(*address, now + STALE_NEIGHBOURS);
+            }
+            matches!(possession, Possession::Answering | Possession::Interrupted)
         });
 
         // Without a majority or a client, this node may be the one that is cut off. When the partition heals, some segments of the
@@ -148,13 +163,14 @@ impl Tenures {
             .retain(|address| won.contains(address) && self.tenures.get(address).is_none_or(is_interim));
     }
 
-    /// When the next promotion is due.
+    /// When [`update`](Self::update) has its next effect.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let promotions = self
             .tenures
             .values()
             .filter_map(|tenure| tenure.promotion(self.majority_since));
-        promotions.map(|(at, _)| at).min()
+        let promotions = promotions.map(|(at, _)| at);
+        promotions.chain(self.yielded.values().copied()).min()
     }
 
     /// What peers are told.

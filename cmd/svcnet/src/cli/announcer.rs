@@ -92,7 +92,12 @@ pub(super) fn start(
         ..Config::default()
     };
     let announcer = Announcer::new(config, ctx)?.with_handover(process.handover(Part::Announcer));
-    let moved = announcer.moved_nodes();
+    let (moved, inspector) = (announcer.moved_nodes(), announcer.inspector());
+    process
+        .routes
+        .add(svcnet_announcer::inspect::STATE, move |question| {
+            inspector.state(question)
+        });
     process.spawn("announcer", announcer.run());
     Ok(moved)
 }

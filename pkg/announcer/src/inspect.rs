@@ -1,0 +1,183 @@
+//! The announcer's actual state, for `svcnet status` and `svcnet why`.
+//!
+//! A device that has one of the addresses may answer only the client that asks, which the holder never sees. So each inspection
+//! first probes the addresses that this node answers for.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use svcnet_api::types::MacAddr;
+use svcnet_netlink::packet::Mac;
+use tokio::sync::mpsc;
+
+use crate::core::{Core, Heard, Said};
+use crate::desired::NotAnnounced;
+use crate::plan::{Host, Operation, Slot};
+
+/// The path of the agent's handler, which takes a [`Question`] and returns a [`State`]. Agents without an announcer lack it.
+pub const STATE: &str = "/inspect/announcer";
+
+/// How long replies to the probes may take.
+const REPLY_WAIT: Duration = Duration::from_millis(150);
+/// The minimum time between two probes of an address.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A device is reported for this long after its last claim: longer than the age of the last probe.
+const CLAIM_LIFETIME: Duration = Duration::from_millis(2500);
+/// Probes for one inspection, so that heartbeats are not delayed.
+const PROBES_MAX: usize = 1024;
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
+const QUEUE_LENGTH: usize = 32;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    /// Empty for all addresses.
+    pub addresses: Vec<IpAddr>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct State {
+    /// The requested addresses that a Service has, according to this node.
+    pub addresses: BTreeMap<IpAddr, AddressState>,
+    /// The networks of the links that this node can announce on.
+    pub networks: Vec<IpNet>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AddressState {
+    /// The links on which this node answers for the address. Empty if it does not.
+    pub links: Vec<String>,
+    /// Why it does not.
+    pub not_announced: Option<Cause>,
+    /// A device outside the cluster that answers for it. Only the elected node detects that reliably.
+    pub foreign: Option<ForeignDevice>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cause {
+    /// One of [`NotAnnounced::NAMES`].
+    pub name: String,
+    pub text: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForeignDevice {
+    pub mac: String,
+    pub link: String,
+}
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    Probe(Question),
+    Read(Question, SyncSender<State>),
+}
+
+/// Asks a running announcer. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Inspector(mpsc::Sender<Request>);
+
+impl Inspector {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Request>) {
+        let (sender, requests) = mpsc::channel(QUEUE_LENGTH);
+        (Self(sender), requests)
+    }
+
+    /// Blocks while it waits for replies to the probes.
+    pub fn state(&self, question: Question) -> anyhow::Result<State> {
+        const NO_ANSWER: &str = "the announcer does not respond; it may still be waiting for the API server";
+        let send = |request| self.0.try_send(request).ok().context(NO_ANSWER);
+        send(Request::Probe(question.clone()))?;
+        std::thread::sleep(REPLY_WAIT);
+
+        let (reply, state) = sync_channel(1);
+        send(Request::Read(question, reply))?;
+        state.recv_timeout(ENGINE_TIMEOUT).ok().context(NO_ANSWER)
+    }
+}
+
+/// What the engine remembers for inspections.
+#[derive(Debug, Default)]
+pub(crate) struct Inspections {
+    probed: BTreeMap<Slot, Instant>,
+    foreign: BTreeMap<Slot, (Mac, Instant)>,
+}
+
+impl Inspections {
+    pub(crate) fn hear(&mut self, core: &Core, now: Instant, link: u32, Heard { mac, said }: Heard) {
+        let address = match said {
+            Said::Claim(address) | Said::ProbeReply(address) => address,
+            Said::Request(_, Some(sender)) => sender.into(),
+            _ => return,
+        };
+        if core.desired().addresses.contains_key(&address)
+            && core.membership().host_with(mac) == Host::Foreign
+            && core.links().iter().all(|own| own.mac != mac)
+        {
+            self.foreign.insert(Slot { address, link }, (mac, now));
+        }
+    }
+
+    pub(crate) fn forget_expired(&mut self, now: Instant) {
+        self.probed.retain(|_, at| now < *at + PROBE_INTERVAL);
+        self.foreign.retain(|_, (_, at)| now < *at + CLAIM_LIFETIME);
+    }
+
+    pub(crate) fn probes(&mut self, core: &Core, now: Instant, question: &Question) -> Vec<Operation> {
+        self.forget_expired(now);
+        let slots = selected(core, question).flat_map(|address| core.slots(address));
+        let slots = slots.filter(|slot| core.answers(*slot) && !self.probed.contains_key(slot));
+        let slots: Vec<Slot> = slots.take(PROBES_MAX).collect();
+        self.probed.extend(slots.iter().map(|slot| (*slot, now)));
+        slots.into_iter().map(Operation::Probe).collect()
+    }
+
+    pub(crate) fn state(&mut self, core: &Core, now: Instant, question: &Question) -> State {
+        self.forget_expired(now);
+        let addresses = selected(core, question).map(|address| (address, self.of_address(core, address)));
+        State {
+            addresses: addresses.collect(),
+            networks: core.networks().collect(),
+        }
+    }
+
+    fn of_address(&self, core: &Core, address: IpAddr) -> AddressState {
+        let slot = |link| Slot { address, link };
+        let not_announced = core.status(address).err();
+        let links = core.links().iter();
+        let answered = links
+            .clone()
+            .filter(|link| not_announced.is_none() && core.answers(slot(link.index)));
+
+        let foreign = links.clone().find_map(|link| {
+            let mac = match core.slot_status(slot(link.index)) {
+                Err(NotAnnounced::AddressInUse { mac, node: None }) => mac,
+                _ => self.foreign.get(&slot(link.index))?.0,
+            };
+            Some(ForeignDevice {
+                mac: MacAddr::new(mac).to_string(),
+                link: link.name.clone(),
+            })
+        });
+        AddressState {
+            links: answered.map(|link| link.name.clone()).collect(),
+            not_announced: not_announced.as_ref().map(|why| Cause {
+                name: why.name().to_string(),
+                text: why.to_string(),
+            }),
+            foreign,
+        }
+    }
+}
+
+fn selected(core: &Core, question: &Question) -> impl Iterator<Item = IpAddr> {
+    let known = &core.desired().addresses;
+    let all = known.keys().filter(|_| question.addresses.is_empty());
+    let requested = question.addresses.iter().filter(|a| known.contains_key(a));
+    all.chain(requested).copied()
+}
