@@ -5,7 +5,8 @@
 //!
 //! - while this process is stopped or starved;
 //! - while the store accepts no writes, which the renewals of the controllers' own Lease show;
-//! - while all other nodes are silent at once, because this host is then more likely to be the one that is cut off.
+//! - while all other nodes are silent at once, because this host is then more likely to be the one that is cut off. That
+//!   excuse lasts longer if the host receives no packets at all.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,6 +14,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::time::Instant;
+
+use super::reception::Reception;
 
 /// How long a node is considered up without a renewal if its Lease has no duration.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
@@ -31,6 +34,9 @@ const MASS_SILENCE_MIN: usize = 2;
 /// A node is no longer excused once its Lease has been expired for this long, counting only time in which this process and the
 /// store worked.
 const EXCUSED_MAX: Duration = Duration::from_secs(18);
+/// The same while this host receives no packets. It is still possible that all other hosts have failed. Kubernetes tolerates an
+/// unreachable node for as long before it evicts pods.
+const CUT_OFF_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseStatus {
@@ -62,6 +68,9 @@ impl Renewal {
 pub(super) struct Liveness {
     nodes: HashMap<String, Record>,
     last_check: Option<Instant>,
+    reception: Reception,
+    /// For how much of the present silence of all nodes this host was cut off.
+    cut_off: Duration,
     /// When the store last accepted a write of this process. `None` without leader election.
     pub(super) store_verified: Option<Instant>,
 }
@@ -100,6 +109,13 @@ struct ObservedRenewal {
 }
 
 impl Liveness {
+    pub(super) fn new(reception: Reception) -> Self {
+        Self {
+            reception,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn node_seen(&mut self, node: &str, now: Instant) {
         self.record(node, now);
     }
@@ -175,9 +191,17 @@ impl Liveness {
                 .for_each(|record| record.silence += elapsed);
         }
 
-        if is_blind || self.are_all_silent(is_witness) {
+        let are_all_silent = self.are_all_silent(is_witness);
+        if !are_all_silent {
+            self.cut_off = Duration::ZERO;
+        } else if !is_blind && self.reception.is_cut_off(now) {
+            self.cut_off += elapsed;
+        }
+
+        if is_blind || are_all_silent {
+            let limit = (EXCUSED_MAX + self.cut_off).min(CUT_OFF_MAX);
             for record in self.nodes.values_mut() {
-                if record.silence < record.duration() + EXCUSED_MAX {
+                if record.silence < record.duration() + limit {
                     record.excuse(now);
                 }
             }

@@ -3,6 +3,7 @@
 
 mod apply;
 mod liveness;
+mod reception;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -23,6 +24,7 @@ use crate::pods::{Key, node_key, node_of};
 use crate::versioned_index::{Version, VersionedIndex};
 
 use liveness::{LeaseStatus, Liveness, Renewal};
+use reception::Reception;
 
 /// Reason of the Ready condition of a pod on a node that is down. Only pods with this reason are marked as
 /// ready again.
@@ -112,6 +114,7 @@ impl NodeLifeController {
         Self {
             own_node: own_node.to_string(),
             own_renewals,
+            liveness: Liveness::new(Reception::of_this_host()),
             ..Self::default()
         }
     }

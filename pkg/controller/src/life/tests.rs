@@ -157,6 +157,7 @@ async fn pods_of_a_deleted_node_are_not_ready_unless_it_registers_again() {
 fn world_of(nodes: &[&str], own_renewals: Option<watch::Receiver<Option<Instant>>>) -> World {
     let mut world = World::new();
     world.controller = NodeLifeController::new("server", own_renewals);
+    world.controller.liveness = Liveness::default();
     for node in nodes {
         world.named_node(node, "True", "KubeletReady");
         world.lease_of(node, 1);
@@ -216,6 +217,16 @@ async fn the_silence_of_all_other_nodes_is_tolerated_for_a_while() {
     }
     assert_eq!(plans[..14], [0; 14]);
     assert_eq!(plans[15], 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_receives_no_packets_waits_five_minutes() {
+    let mut world = world_of(&["n1", "n2"], None);
+    world.controller.liveness = Liveness::new(Reception::new(|| Some(7)));
+    world.lease_of("n1", 2);
+    world.lease_of("n2", 2);
+    assert!(world.plans_after(305).await.is_empty());
+    assert_eq!(world.plans_after(10).await.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]

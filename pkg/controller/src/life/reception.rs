@@ -1,0 +1,67 @@
+//! Tells whether packets from other hosts reach this one. If none do, this host is cut off, and the other nodes may be healthy.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A host that has received no packet for this long counts as cut off.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// Links that carry traffic of this host's own processes and pods, or packets from a tunnel over another link.
+const LOCAL_LINK_PREFIXES: [&str; 2] = ["svcnet", "veth"];
+
+#[derive(Debug)]
+pub(super) struct Reception {
+    /// Returns the number of packets received so far, if known.
+    read: fn() -> Option<u64>,
+    /// The last count, and since when it has not changed.
+    last: Option<(u64, Instant)>,
+}
+
+impl Default for Reception {
+    fn default() -> Self {
+        Self::new(|| None)
+    }
+}
+
+impl Reception {
+    pub(super) fn new(read: fn() -> Option<u64>) -> Self {
+        Self { read, last: None }
+    }
+
+    pub(super) fn of_this_host() -> Self {
+        Self::new(|| packets(&std::fs::read_to_string("/proc/thread-self/net/dev").ok()?))
+    }
+
+    pub(super) fn is_cut_off(&mut self, now: Instant) -> bool {
+        self.last = (self.read)().map(|count| match self.last {
+            Some((before, since)) if before == count => (count, since),
+            _ => (count, now),
+        });
+        self.last.is_some_and(|(_, since)| now >= since + SILENCE_MIN)
+    }
+}
+
+/// Sums the received packets in `/proc/net/dev`, the second number of each link (proc_pid_net(5)).
+fn packets(table: &str) -> Option<u64> {
+    let links = table.lines().filter_map(|line| line.trim_start().split_once(':'));
+    let is_local = |name: &str| name == "lo" || LOCAL_LINK_PREFIXES.iter().any(|p| name.starts_with(p));
+    let counts = links
+        .filter(|(name, _)| !is_local(name))
+        .map(|(_, numbers)| numbers.split_whitespace().nth(1)?.parse::<u64>().ok());
+    counts.reduce(|a, b| Some(a?.wrapping_add(b?)))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_links_to_other_hosts_count() {
+        let local = "Inter-|   Receive\n face |bytes    packets errs\n    lo: 900 9 0\nsvcnet0: 800 8 0\nveth12: 700 7 0\n";
+        assert_eq!(packets(local), None);
+        assert_eq!(
+            packets(&format!("{local}  eth0: 500 5 0\n wlan0:300 3 0\n")),
+            Some(8)
+        );
+    }
+}
