@@ -7,6 +7,8 @@
 //! Each renewal requires the resource version of the last one. If the Lease has changed in between, [`NodeOwnership`] decides
 //! whether another host runs under this node's name.
 //!
+//! During a restart the keeper renews the Lease too, until the new process has shown that it can.
+//!
 //! Where a kubelet has registered the node, the kubelet renews the Lease, and the agent does not.
 
 use std::time::Duration;
@@ -25,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::node_ownership::{NodeOwnership, Owner, Renewal};
+use crate::restart::Overlap;
 
 const LEASE_SECONDS: u8 = 6;
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(LEASE_SECONDS as u64);
@@ -41,6 +44,7 @@ struct Heartbeat<'a> {
     ownership: NodeOwnership,
     /// The resource version from our last renewal.
     version: Option<String>,
+    overlap: Overlap,
 }
 
 /// Renews the Lease forever, and reports which host owns the node.
@@ -50,12 +54,14 @@ pub(crate) async fn run(
     host: HostId,
     (owner, kubelet): (&watch::Sender<Owner>, &watch::Receiver<bool>),
     renewals: LeaseRenewals,
+    overlap: Overlap,
 ) {
     let mut heartbeat = Heartbeat {
         leases: Api::namespaced(client, NAMESPACE_NODE_LEASE),
         node,
         ownership: NodeOwnership::new(host),
         version: None,
+        overlap,
     };
     let mut failures = Backoff::default();
     let mut is_handed_over = false;
@@ -80,6 +86,10 @@ pub(crate) async fn run(
             _ if has_kubelet => renewals.handed_over(),
             Ok(Ok(_)) => renewals.renewed(),
             _ => {}
+        }
+        heartbeat.overlap.note_renewal(matches!(beat, Ok(Ok(_))));
+        if has_kubelet {
+            heartbeat.overlap.end();
         }
         let (found, failure) = match beat {
             Ok(Ok(found)) => (Some(found), None),
@@ -112,6 +122,7 @@ impl Heartbeat<'_> {
                     self.ownership.renewed();
                     return Ok(Owner::ThisHost);
                 }
+                Err(kube::Error::Api(status)) if status.code == 409 && self.overlap.is_possible() => {}
                 Err(kube::Error::Api(status)) if status.code == 409 => self.ownership.overwritten(),
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => return Err(error),

@@ -126,15 +126,13 @@ impl NodeRole {
         let component = self.registration.component.clone();
         let mut owner = self.owner.subscribe();
         let heartbeat = async {
-            if let Some((handover, _)) = &self.handover {
-                restart::take_over(handover).await;
-            }
             heartbeat::run(
                 client,
                 &node_name,
                 self.host.clone(),
                 (&self.owner, &self.kubelet),
                 informers.lease_renewals(),
+                restart::Overlap::at_start(self.handover.as_ref().map(|(handover, _)| handover)),
             )
             .await;
         };
