@@ -175,7 +175,7 @@ impl Inspections {
     }
 }
 
-fn selected(core: &Core, question: &Question) -> impl Iterator<Item = IpAddr> {
+fn selected<'a>(core: &'a Core, question: &'a Question) -> impl Iterator<Item = IpAddr> {
     let known = &core.desired().addresses;
     let all = known.keys().filter(|_| question.addresses.is_empty());
     let requested = question.addresses.iter().filter(|a| known.contains_key(a));
