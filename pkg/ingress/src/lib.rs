@@ -48,6 +48,7 @@ pub mod regex;
 mod registration;
 pub mod report;
 pub mod request;
+pub mod responses;
 mod restart;
 mod role;
 pub mod routing;

@@ -144,6 +144,11 @@ impl IngressRole {
         })
     }
 
+    /// For the agent's handler [`RESPONSES`](crate::responses::RESPONSES).
+    pub fn responses(&self) -> wire::ResponseReader {
+        self.server.responses()
+    }
+
     /// Serves until shutdown. Then the keeper continues, or the role completes the requests in flight.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let (component, shutdown) = (self.component.clone(), self.shutdown.clone());

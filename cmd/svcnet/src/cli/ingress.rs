@@ -14,8 +14,10 @@ use svcnet_api::types::{NodeIps, ObjectKey};
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_handover::Part;
 use svcnet_ingress::report::Objects;
+use svcnet_ingress::responses::RESPONSES;
 use svcnet_ingress::wire::Entry;
 use svcnet_ingress::{IngressRole, Publisher};
+use svcnet_inspect::NoParameters;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::{Context, connect, ops};
 use svcnet_why::SourceArg;
@@ -88,7 +90,12 @@ pub(super) fn start(
         shutdown: process.stopping.clone(),
     };
     let restart = svcnet_ingress::Restart::new(process.handover(Part::Ingress), kubeconfig.into());
-    process.spawn_draining("ingress", IngressRole::restartable(config, ctx, restart)?.run());
+    let role = IngressRole::restartable(config, ctx, restart)?;
+    let responses = role.responses();
+    process
+        .routes
+        .add(RESPONSES, move |NoParameters {}| Ok(responses.read()));
+    process.spawn_draining("ingress", role.run());
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use super::external_auth::{AuthGrant, GrantedHeaders};
 use super::forward::{ConnectTime, Head, Route};
 use super::head::{self, Connection};
 use super::limits::LimitExceeded;
-use super::telemetry::{Record, Trace};
+use super::telemetry::{Record, Responded, Trace};
 use super::upgrade::{SILENCE_MAX, Upgrade, UpgradedBackend};
 use super::{compression, error_page};
 use crate::defaults::{Defaults, Headers};
@@ -42,11 +42,7 @@ impl Worker {
             Ok(request) => request,
             Err(status) => return invalid(status),
         };
-        let id = match request.header("x-request-id") {
-            Some(id) => id.to_string(),
-            None if table.defaults.headers.generates_id => random_id(),
-            None => String::new(),
-        };
+        let id = request_id(&request, &table.defaults.headers);
         let request = Request { id: &id, ..request };
         let found = table.find(&request);
         let settings = found.as_ref().ok().map(|found| &found.route.settings);
@@ -56,7 +52,7 @@ impl Worker {
         let upload = Upload::new(incoming, body_max, table.defaults.client_timeouts.body);
         let progress = upload.progress().clone();
         let mut trace = Trace::new(started, connection.client);
-        let handled = match &found {
+        let (handled, page) = match &found {
             Ok(found) => {
                 let handled = self
                     .handle(&table, found, &request, upload, upgrade, &mut trace)
@@ -70,35 +66,40 @@ impl Worker {
                     Some(backend) => {
                         let page =
                             Box::pin(self.error_page(&table, found, &request, trace.peer, backend, status));
-                        page.await.map_or(handled, Ok)
+                        (handled, page.await)
                     }
-                    None => handled,
+                    None => (handled, None),
                 }
             }
-            Err(answer) => Err(answer.clone()),
+            Err(answer) => (Err(answer.clone()), None),
         };
         let (mut response, reason) = match handled {
-            Ok(response) => (response, None),
-            Err(answer) => (own_response(&answer), Some(answer.reason.to_string())),
+            Ok(response) => (page.unwrap_or(response), None),
+            Err(answer) => (page.unwrap_or_else(|| own_response(&answer)), Some(answer.reason)),
         };
         let status = response.status();
         if let Ok(found) = &found {
             headers::to_client(response.headers_mut(), found, &request, &table, status);
         }
         let route = found.as_ref().ok().map(|found| found.route);
+        let responded = Responded {
+            status,
+            reason: reason.as_ref(),
+            after: started.elapsed(),
+        };
         let record = Record {
             sent: 0,
             upload: progress,
             started,
-            responded: started.elapsed(),
+            responded: responded.after,
             connected: trace.connected,
-            series: self.metrics.series(route, &trace, request.method, status),
+            series: self.metrics.count(route, &trace, request.method, &responded),
             line: self.shared.log.line(
                 &table.defaults.access_log,
                 (&request, parts.version),
                 route,
                 &trace,
-                (status, reason),
+                &responded,
             ),
             _permit: trace.permit.take(),
         };

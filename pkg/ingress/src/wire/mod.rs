@@ -24,6 +24,7 @@ mod password;
 mod pool;
 mod proxy_protocol;
 mod rate_limiter;
+mod response_window;
 mod target;
 mod tee;
 mod telemetry;
@@ -33,7 +34,7 @@ mod upgrade;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use metrics::Gauge;
@@ -51,6 +52,7 @@ use tokio_util::task::TaskTracker;
 pub(crate) use http1::fuzzing;
 pub use listen::{ListenError, Listener};
 pub use names::Names;
+pub use response_window::ResponseReader;
 pub use telemetry::AccessLog;
 pub use tls::self_signed;
 
@@ -101,6 +103,8 @@ struct Shared {
     auth_cache: auth_cache::AuthCache,
     mirrors: mirror::Mirrors,
     log: AccessLog,
+    /// The origin of the time slots in which recent responses are counted.
+    epoch: Instant,
     pod: HostNetworkPod,
     open_connections: Gauge,
     connections: Connections,
@@ -151,6 +155,7 @@ impl Server {
             auth_cache: auth_cache::AuthCache::default(),
             mirrors: mirror::Mirrors::default(),
             log: AccessLog::default(),
+            epoch: Instant::now(),
             open_connections: telemetry::open_connections(&config.pod.key.name),
             pod: config.pod,
             connections: Connections::new(files_max() / 4),
@@ -189,6 +194,14 @@ impl Server {
 
     pub fn access_log(&self) -> &AccessLog {
         &self.shared.log
+    }
+
+    pub fn responses(&self) -> ResponseReader {
+        let workers = self.workers.iter().map(|(_, worker)| Arc::downgrade(worker));
+        ResponseReader {
+            epoch: self.shared.epoch,
+            workers: workers.collect(),
+        }
     }
 
     /// Stops accepting connections, and closes the open ones when their requests are complete.
@@ -242,7 +255,7 @@ impl Worker {
         let worker = Arc::new(Self {
             shared: shared.clone(),
             pool: Arc::default(),
-            metrics: telemetry::Metrics::new(&shared.pod.key.name),
+            metrics: telemetry::Metrics::new(&shared.pod.key.name, shared.epoch),
         });
         let handle = shared.handover.spawn("ingress", worker.clone().run(is_first))?;
         Ok((handle, worker))

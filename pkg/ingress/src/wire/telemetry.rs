@@ -17,11 +17,14 @@ use super::balance;
 use super::body::Progress;
 use super::forward::ConnectTime;
 use super::limits::Permit;
+use super::response_window::{Window, route_id};
 use crate::NAMESPACE;
 use crate::defaults::{AccessLogOptions, Defaults};
 use crate::log_format::{Entry, PartialLine};
 use crate::regex::Captures;
 use crate::request::{Request, credentials};
+use crate::responses::Origin;
+use crate::routing::Reason;
 use crate::table::{Backend, Route};
 use crate::variables::Matched;
 use crate::view::CONTROLLERS;
@@ -47,9 +50,24 @@ pub(super) struct Series {
 /// The series of one worker, because finding a series by its labels is slower than counting.
 pub(super) struct Metrics {
     controller_pod: String,
-    /// By the hash of the values that determine the labels.
-    series: Mutex<HashMap<u64, Arc<Series>, RandomState>>,
+    /// By the hash of the values that determine the labels, and of the response's origin.
+    series: Mutex<HashMap<u64, Box<Counters>, RandomState>>,
     hashes: RandomState,
+    epoch: Instant,
+}
+
+struct Counters {
+    series: Arc<Series>,
+    recent: Window,
+}
+
+/// The head of a response.
+pub(super) struct Responded<'a> {
+    pub(super) status: StatusCode,
+    /// Why the ingress generated it, if it did.
+    pub(super) reason: Option<&'a Reason>,
+    /// Since the request's head.
+    pub(super) after: Duration,
 }
 
 /// An open connection of a client, counted until this is dropped.
@@ -125,7 +143,7 @@ impl AccessLog {
         (request, version): (&Request<'_>, Version),
         route: Option<&Route>,
         trace: &Trace<'_>,
-        (status, reason): (StatusCode, Option<String>),
+        responded: &Responded<'_>,
     ) -> Option<Line> {
         let is_skipped = || {
             options.disabled
@@ -150,7 +168,7 @@ impl AccessLog {
             method: request.method.to_string(),
             host: request.host.to_string(),
             uri: request.uri.to_string(),
-            status: status.as_u16(),
+            status: responded.status.as_u16(),
             sent: 0,
             referer: header("referer"),
             user_agent: header("user-agent"),
@@ -158,7 +176,7 @@ impl AccessLog {
             seconds: 0.0,
             backend: trace.backend.map_or_else(String::new, |backend| name(backend)),
             endpoint: trace.endpoint,
-            reason,
+            reason: responded.reason.map(ToString::to_string),
             request_id: request.id.to_string(),
             formatted: None,
         });
@@ -283,21 +301,29 @@ impl Drop for OpenConnection {
 }
 
 impl Metrics {
-    pub(super) fn new(controller_pod: &str) -> Self {
+    pub(super) fn new(controller_pod: &str, epoch: Instant) -> Self {
         Self {
             controller_pod: controller_pod.to_string(),
             series: Mutex::default(),
             hashes: RandomState::default(),
+            epoch,
         }
     }
 
-    pub(super) fn series(
+    pub(super) fn for_each_window(&self, mut visit: impl FnMut(&Window)) {
+        let known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        known.values().for_each(|counters| visit(&counters.recent));
+    }
+
+    /// Counts a response among the recent ones, and returns the series in which to record the request when it completes.
+    pub(super) fn count(
         &self,
         route: Option<&Route>,
         trace: &Trace<'_>,
         method: &Method,
-        status: StatusCode,
+        responded: &Responded<'_>,
     ) -> Arc<Series> {
+        let (status, origin) = (responded.status, Origin::of(responded.reason));
         // Text from clients must not become a label: it could exhaust the memory.
         let method = match *method {
             Method::GET
@@ -310,7 +336,8 @@ impl Metrics {
             _ => "OTHER",
         };
         let mut hasher = self.hashes.build_hasher();
-        (method, status.as_u16(), trace.is_canary).hash(&mut hasher);
+        let kind = route.and_then(|route| Some(route.gateway.as_ref()?.kind));
+        (method, status.as_u16(), trace.is_canary, origin, kind).hash(&mut hasher);
         route
             .map(|route| (&route.ingress, &route.host, &route.path))
             .hash(&mut hasher);
@@ -318,9 +345,18 @@ impl Metrics {
             .backend
             .map(|backend| (&backend.service, &backend.port))
             .hash(&mut hasher);
+
         let mut known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = || Arc::new(Series::open(&self.controller_pod, route, trace, method, status));
-        known.entry(hasher.finish()).or_insert_with(open).clone()
+        let counters = known.entry(hasher.finish()).or_insert_with(|| {
+            let id = route.map(|route| route_id(route, trace.backend.map(Arc::as_ref)));
+            Box::new(Counters {
+                series: Arc::new(Series::open(&self.controller_pod, route, trace, method, status)),
+                recent: Window::new(id, status, origin),
+            })
+        });
+        let now = trace.started.saturating_duration_since(self.epoch) + responded.after;
+        counters.recent.record(now, responded.after, responded.reason);
+        counters.series.clone()
     }
 }
 

@@ -17,6 +17,7 @@ mod manifests;
 mod mirroring;
 mod options;
 mod protocols;
+mod responses;
 mod restrictions;
 mod routes;
 mod sessions;

@@ -227,3 +227,23 @@ fn grpc_calls_are_routed_by_host_method_headers_and_weight() {
         );
     });
 }
+
+#[test]
+fn recent_responses_name_the_route_and_its_backend() {
+    site(|s| {
+        s.apply(
+            "HTTPRoute r",
+            "hostnames: [r.test], rules: [{->a}, {matches: [{path: {value: /gone}}], ->missing}]",
+        );
+        for path in ["/", "/gone"] {
+            s.get("g:80", &format!("r.test{path}"));
+        }
+        assert_eq!(
+            crate::responses::outcomes(s.w),
+            [
+                "HTTPRoute r r.test/ default/a: 1 x 200 Backend",
+                "HTTPRoute r r.test/gone -: 1 x 500 InvalidRoute",
+            ]
+        );
+    });
+}
