@@ -153,6 +153,8 @@ fn stance(
         (BestAlternative::Silent, Some(StandbyState::Left)) => Some(StandbyState::Reserve(now + HEAD_START)),
         (BestAlternative::Silent, None) if !is_recovering => Some(StandbyState::Reserve(now + YIELD)),
         (BestAlternative::Silent, _) => before,
+        // It works again, and a move would reset connections.
+        (BestAlternative::Ready, Some(StandbyState::Kept(_))) if is_recovering && owns => None,
         (BestAlternative::Ready, Some(StandbyState::Kept(since))) if now < since + HOLD => before,
         (BestAlternative::Ready, None) if is_recovering => None,
         (BestAlternative::Ready, _) => Some(StandbyState::Left),

@@ -41,6 +41,24 @@ fn a_node_without_a_pod_network_leaves_its_addresses_to_others_until_it_has_reco
 }
 
 #[test]
+fn a_node_that_recovers_keeps_the_addresses_that_it_took_back() {
+    let all = addresses(4);
+    let mut segment = Segment::new(2, &all);
+    segment.run(Duration::from_secs(2));
+    segment.report(1, Some(NodeFault::PodNetwork), 0..2);
+    segment.run(Duration::from_secs(1));
+
+    // The other node is no candidate for a moment.
+    segment.restart(0, &[]);
+    segment.run(Duration::from_secs(2));
+    assert_eq!(segment.all_owners(&all), [1; 4]);
+    segment.report(1, None, 0..2);
+    segment.restart(0, &all);
+    segment.run(Duration::from_secs(30));
+    assert_eq!(segment.all_owners(&all), [1; 4]);
+}
+
+#[test]
 fn a_kubelet_that_restarts_moves_nothing() {
     let all = addresses(20);
     let mut segment = Segment::new(3, &all);
