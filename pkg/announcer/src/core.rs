@@ -361,9 +361,8 @@ impl Core {
         &self.links
     }
 
-    /// The networks of the links.
-    pub(crate) fn networks(&self) -> impl Iterator<Item = IpNet> {
-        self.segments.networks()
+    pub(crate) fn segments(&self) -> &Segments {
+        &self.segments
     }
 
     pub(crate) fn slot_status(&self, slot: Slot) -> Result<(), NotAnnounced> {

@@ -152,7 +152,7 @@ fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
     let is_dropping = |segment: &Segment| segment.hosts[0].core.tenures().contested().any(|a| a == foreign);
     segment.cut(0, false);
     segment.run(Duration::from_secs(8));
-    assert!(segment.owners(foreign).contains(&0));
+    assert_eq!(segment.status(0, foreign), Ok(()));
 
     segment.heal(0);
     for _ in 0..500 {

@@ -57,6 +57,8 @@ pub struct AddressState {
     pub not_announced: Option<Cause>,
     /// A device outside the cluster that answers for it. Only the elected node detects that reliably.
     pub foreign: Option<ForeignDevice>,
+    /// Whether a host outside the cluster has sent an ARP request or a neighbour solicitation for it since the agent started.
+    pub is_requested: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +144,7 @@ impl Inspections {
         let addresses = selected(core, question).map(|address| (address, self.of_address(core, address)));
         State {
             addresses: addresses.collect(),
-            networks: core.networks().collect(),
+            networks: core.segments().networks().collect(),
         }
     }
 
@@ -171,6 +173,7 @@ impl Inspections {
                 text: why.to_string(),
             }),
             foreign,
+            is_requested: core.segments().is_requested(address),
         }
     }
 }

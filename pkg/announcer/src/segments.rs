@@ -115,6 +115,13 @@ impl Segments {
         up.peek().is_none() || up.any(|serving| serving == index)
     }
 
+    /// Whether a client has asked for the address on any link.
+    pub(crate) fn is_requested(&self, address: IpAddr) -> bool {
+        self.segments
+            .values()
+            .any(|segment| segment.requested.contains(&address))
+    }
+
     /// Whether all links with clients of the address are down or lost.
     pub(crate) fn is_cut_off(&self, address: IpAddr, links: &Links) -> bool {
         let serving = self.serving(address, links);
