@@ -57,11 +57,8 @@ impl Worker {
                 let handled = self
                     .handle(&table, found, &request, upload, upgrade, &mut trace)
                     .await;
-                let (status, own) = match &handled {
-                    Ok(response) => (response.status(), false),
-                    Err(answer) => (answer.status, true),
-                };
-                match found.error_backend(&table, status, own) {
+                let status = handled.as_ref().map_or_else(|own| own.status, Response::status);
+                match found.error_backend(&table, status, handled.is_err()) {
                     // Boxed, because few requests need it: keeps the future small.
                     Some(backend) => {
                         let page =
@@ -322,6 +319,14 @@ fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(Selected
         (None, None) => Order::Turn(chosen.backend.turn.fetch_add(1, Ordering::Relaxed)),
     };
     Ok((chosen, order))
+}
+
+fn request_id(request: &Request<'_>, options: &Headers) -> String {
+    match request.header("x-request-id") {
+        Some(id) => id.to_string(),
+        None if options.generates_id => random_id(),
+        None => String::new(),
+    }
 }
 
 /// 32 hexadecimal digits. Formatting a number would be much slower.
