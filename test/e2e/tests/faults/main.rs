@@ -4,6 +4,7 @@
 mod access;
 mod hosts;
 mod objects;
+mod random;
 
 use std::thread;
 

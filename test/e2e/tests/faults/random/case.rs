@@ -1,0 +1,244 @@
+//! Runs one case, and judges `svcnet why` and `svcnet status` by what real connections do.
+
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use rand::SeedableRng as _;
+use serde_json::Value;
+
+use super::Random;
+use super::catalog::compose;
+use super::connection::Connection;
+use super::fault::{Fault, Impact, perform};
+use super::world::World;
+
+/// A connection without an answer by then has probably failed.
+const QUICK_TIMEOUT: Duration = Duration::from_millis(700);
+/// Before a verdict counts as wrong, since the machine may be slow.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(4);
+/// For the agents to apply a change of the API, or to repair a link.
+const PROPAGATION: Duration = Duration::from_millis(400);
+/// Generous: the probes of the nodes take several rounds to change their result.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
+const COMPARISONS_MAX: usize = 10;
+
+/// The result of a case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Grade {
+    WorksConfirmed,
+    WorksUnverified,
+    FailsWithTrueCause,
+    /// The verdict is "unverified", and names the true cause as a suspicion.
+    FailsWithTrueSuspicion,
+    FailsWithOtherCause,
+    FailsUnverified,
+    WrongVerdict,
+}
+
+impl Grade {
+    pub(super) fn has_true_cause(self) -> bool {
+        matches!(self, Self::FailsWithTrueCause | Self::FailsWithTrueSuspicion)
+    }
+}
+
+pub(super) struct Outcome {
+    pub(super) grade: Grade,
+    /// Whether a verdict was wrong at first, and right when the comparison was repeated.
+    pub(super) was_repeated: bool,
+    /// `None` if the faults allow either exit status.
+    pub(super) is_status_right: Option<bool>,
+    pub(super) report: String,
+}
+
+/// A verdict, and the result of the connections before and after it.
+struct Comparison {
+    connection: Result<(), String>,
+    why: Value,
+}
+
+struct Case<'a> {
+    world: &'a World,
+    connection: Connection,
+    /// Those that are in effect.
+    faults: Vec<Fault>,
+    report: String,
+}
+
+pub(super) fn run(world: &World, seed: u64) -> Outcome {
+    let mut random = Random::seed_from_u64(seed);
+    let connection = Connection::random(&mut random);
+    let faults = compose(&mut random, world, &connection);
+    let mut report = format!("case {seed}: {connection}\n");
+    faults.iter().for_each(|fault| _ = writeln!(report, "  {fault}"));
+    let mut case = Case {
+        world,
+        connection,
+        faults,
+        report,
+    };
+
+    case.await_health(false);
+    case.faults.iter().for_each(|fault| perform(world, &fault.inject));
+    std::thread::sleep(PROPAGATION);
+
+    let mut comparison = case.compare(QUICK_TIMEOUT);
+    let is_doubtful = comparison.is_wrong();
+    if is_doubtful {
+        case.note(&comparison);
+        comparison = case.compare(PATIENT_TIMEOUT);
+    }
+    case.note(&comparison);
+    let grade = case.grade(&comparison);
+    let is_status_right = case.check_status(grade);
+
+    case.keep_only(|_| false);
+    case.await_health(true);
+    Outcome {
+        grade,
+        was_repeated: is_doubtful && grade != Grade::WrongVerdict,
+        is_status_right,
+        report: case.report,
+    }
+}
+
+impl Comparison {
+    fn is_wrong(&self) -> bool {
+        self.why["verdict"] == if self.connection.is_ok() { "fails" } else { "works" }
+    }
+
+    /// The cause that the verdict gives, without the steps that lead to it.
+    fn cause(&self) -> String {
+        let mut cause = self.why.clone();
+        for key in ["from", "to", "steps", "checks", "endpoints"] {
+            cause.as_object_mut().unwrap().remove(key);
+        }
+        cause.to_string()
+    }
+}
+
+impl Case<'_> {
+    /// Repeats until the connection has the same result before and after the question: a fault may take effect late.
+    fn compare(&self, timeout: Duration) -> Comparison {
+        let [source, target] = self.connection.question(self.world);
+        let mut before = self.connection.attempt(self.world, timeout);
+        for _ in 0..COMPARISONS_MAX {
+            let (ran, why) = self.world.svcnet(&["why", &source, &target]);
+            assert!(
+                why["verdict"] == "unverified" || ran.ok == (why["verdict"] == "works"),
+                "{ran:?}"
+            );
+
+            let after = self.connection.attempt(self.world, timeout);
+            if after.is_ok() == before.is_ok() {
+                return Comparison {
+                    connection: after,
+                    why,
+                };
+            }
+            before = after;
+        }
+        panic!("the connection keeps changing\n{}", self.report)
+    }
+
+    fn note(&mut self, comparison: &Comparison) {
+        _ = writeln!(self.report, "  connection: {:?}", comparison.connection);
+        for step in comparison.why["checks"].as_array().into_iter().flatten() {
+            let [mark, kind, text] =
+                ["mark", "name", "text"].map(|key| step[key].as_str().unwrap_or_default());
+            _ = writeln!(self.report, "    {mark:6} {kind:9} {text}");
+        }
+        _ = writeln!(self.report, "  why: {}", comparison.cause());
+    }
+
+    fn grade(&mut self, comparison: &Comparison) -> Grade {
+        let is_unverified = comparison.why["verdict"] == "unverified";
+        match comparison.connection {
+            _ if comparison.is_wrong() => Grade::WrongVerdict,
+            Ok(()) if is_unverified => Grade::WorksUnverified,
+            Ok(()) => Grade::WorksConfirmed,
+            Err(_) if self.is_true_cause(&comparison.cause()) => {
+                if is_unverified {
+                    Grade::FailsWithTrueSuspicion
+                } else {
+                    Grade::FailsWithTrueCause
+                }
+            }
+            Err(_) if is_unverified => Grade::FailsUnverified,
+            Err(_) => Grade::FailsWithOtherCause,
+        }
+    }
+
+    /// A cause is true if the connection still fails without the faults that it does not name.
+    fn is_true_cause(&mut self, cause: &str) -> bool {
+        let named = self
+            .faults
+            .iter()
+            .filter(|fault| fault.is_named_in(cause))
+            .count();
+        if named == 0 || named == self.faults.len() {
+            return named > 0;
+        }
+
+        // A link stays down only while its agent is stopped.
+        let needs_agent = self
+            .faults
+            .iter()
+            .any(|fault| fault.class == "link" && fault.is_named_in(cause));
+        self.keep_only(|fault| fault.is_named_in(cause) || (needs_agent && fault.stops_agent()));
+        std::thread::sleep(PROPAGATION * 2);
+        self.connection.attempt(self.world, QUICK_TIMEOUT).is_err()
+    }
+
+    fn keep_only(&mut self, is_kept: impl Fn(&Fault) -> bool) {
+        let reverted = self.faults.extract_if(.., |fault| !is_kept(fault));
+        reverted.for_each(|fault| perform(self.world, &fault.revert));
+    }
+
+    fn check_status(&mut self, grade: Grade) -> Option<bool> {
+        let are_all = |impact| self.faults.iter().all(|fault| fault.impact == impact);
+        if are_all(Impact::Harmless) {
+            let (ran, status) = self.world.svcnet(&["status"]);
+            _ = writeln!(self.report, "  status: {}", status["findings"]);
+            return Some(ran.ok);
+        }
+        if !grade.has_true_cause() || !are_all(Impact::Broken) {
+            return None;
+        }
+
+        let deadline = Instant::now() + STATUS_TIMEOUT;
+        while self.world.svcnet(&["status"]).0.ok {
+            // The agent has repaired it.
+            if self.connection.attempt(self.world, QUICK_TIMEOUT).is_ok() {
+                return None;
+            }
+            if Instant::now() > deadline {
+                _ = writeln!(self.report, "  status succeeds");
+                return Some(false);
+            }
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        Some(true)
+    }
+
+    /// Without faults the connection works, and `status` succeeds.
+    fn await_health(&self, with_status: bool) {
+        let deadline = Instant::now() + STATUS_TIMEOUT * 2;
+        loop {
+            let problem = self
+                .connection
+                .attempt(self.world, PATIENT_TIMEOUT)
+                .err()
+                .or_else(|| {
+                    let (ran, status) = with_status.then(|| self.world.svcnet(&["status"]))?;
+                    (!ran.ok).then(|| status["findings"].to_string())
+                });
+            let Some(problem) = problem else { return };
+            assert!(
+                Instant::now() < deadline,
+                "without faults: {problem}\n{}",
+                self.report
+            );
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+}

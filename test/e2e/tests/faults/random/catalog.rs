@@ -1,0 +1,433 @@
+//! Draws faults. Most are near the connection of the case, but many of those do not break it.
+
+use nix::sys::signal::Signal;
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
+use serde_json::{Value, json};
+
+use super::Random;
+use super::connection::{Connection, Source, Target};
+use super::fault::{Action, Fault, Impact};
+use super::world::{ADVERTISEMENT, NODES, Node, World};
+
+/// An address on the LAN that no host has.
+const ABSENT_GATEWAY: &str = "172.30.0.99";
+
+struct Draw<'a> {
+    random: &'a mut Random,
+    world: &'a World,
+    connection: &'a Connection,
+    /// Distinguishes the tables and policies of a case's faults.
+    index: usize,
+}
+
+/// One to three faults.
+pub(super) fn compose(random: &mut Random, world: &World, connection: &Connection) -> Vec<Fault> {
+    let count = random.random_range(1..=3);
+    let mut faults: Vec<Fault> = Vec::new();
+    while faults.len() < count {
+        let index = faults.len();
+        let drawn = Draw {
+            random,
+            world,
+            connection,
+            index,
+        }
+        .fault();
+        faults.extend(drawn.filter(|new| faults.iter().all(|fault| fault.subject != new.subject)));
+    }
+    faults
+}
+
+fn names(lists: &[&[&str]]) -> Vec<Vec<String>> {
+    lists
+        .iter()
+        .map(|words| words.iter().map(ToString::to_string).collect())
+        .collect()
+}
+
+impl Draw<'_> {
+    /// `None` if the kind does not apply to the connection.
+    fn fault(&mut self) -> Option<Fault> {
+        let uses_service = self.connection.uses_service();
+        let is_on_lan = self.connection.source == Source::Client
+            && matches!(self.connection.target, Target::LoadBalancer | Target::Ingress);
+        match self.random.random_range(0..24) {
+            0..=2 => Some(self.route()),
+            3..=5 => Some(self.rule()),
+            6..=7 => Some(self.sysctl()),
+            8 => Some(self.link()),
+            9..=11 => Some(self.nftables()),
+            12 => Some(self.iptables()),
+            13..=15 => Some(self.policy()),
+            16..=18 => uses_service.then(|| self.service()),
+            19 => (self.connection.target == Target::Ingress).then(|| self.ingress()),
+            20..=21 => is_on_lan.then(|| self.lan()),
+            22 => Some(self.harmless()),
+            _ => Some(self.stopped_agent()),
+        }
+    }
+
+    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+        items.choose(self.random).unwrap().clone()
+    }
+
+    fn node(&mut self) -> Node {
+        if self.random.random_bool(0.8) {
+            self.pick(&self.connection.nodes())
+        } else {
+            self.pick(&NODES)
+        }
+    }
+
+    /// An address at either end, or the lower half of the backend's pod network.
+    fn prefix(&mut self) -> String {
+        let backend = self.world.pod_ips[&self.connection.backend_pod()];
+        let [a, b, c, _] = backend.octets();
+        let mut prefixes = vec![backend.to_string(), format!("{a}.{b}.{c}.0/25")];
+        prefixes.extend(self.connection.source_address(self.world).map(|a| a.to_string()));
+        self.pick(&prefixes)
+    }
+
+    fn on_host(
+        class: &'static str,
+        node: Node,
+        subject: &str,
+        [inject, revert]: [String; 2],
+        words: &[&str],
+    ) -> Fault {
+        let node = node.name();
+        Fault {
+            class,
+            subject: format!("{node} {class} {subject}"),
+            inject: vec![Action::Shell(node.clone(), inject)],
+            revert: vec![Action::Shell(node.clone(), revert)],
+            names: words
+                .iter()
+                .map(|word| vec![node.clone(), word.to_string()])
+                .collect(),
+            impact: Impact::Partial,
+        }
+    }
+
+    fn route(&mut self) -> Fault {
+        let (node, prefix) = (self.node(), self.prefix());
+        let kind = self.pick(&["blackhole", "unreachable", "prohibit", ABSENT_GATEWAY]);
+        let route = match kind {
+            ABSENT_GATEWAY => format!("{prefix} via {kind}"),
+            _ => format!("{kind} {prefix}"),
+        };
+        let scripts = ["add", "delete"].map(|verb| format!("ip route {verb} {route}"));
+        Fault {
+            impact: if prefix.contains('/') {
+                Impact::Broken
+            } else {
+                Impact::Partial
+            },
+            ..Self::on_host("route", node, &prefix, scripts, &[kind])
+        }
+    }
+
+    fn rule(&mut self) -> Fault {
+        let (node, prefix, number) = (self.node(), self.prefix(), 7100 + self.index);
+        let selector = self.pick(&[
+            "to",
+            "to",
+            "from",
+            "iif svcnet0 to",
+            "ipproto tcp dport 80 to",
+            "fwmark 0x77 to",
+        ]);
+        let lookup = format!("lookup {number}");
+        let (action, table) = self.pick(&[
+            ("prohibit", None),
+            ("blackhole", None),
+            (&lookup, None),
+            (&lookup, Some("unreachable default".to_string())),
+            (&lookup, Some(format!("default via {ABSENT_GATEWAY}"))),
+        ]);
+
+        let scripts = ["add", "delete"].map(|verb| {
+            let route = table
+                .iter()
+                .map(|route| format!("ip route {verb} {route} table {number}"));
+            let rule = format!("ip rule {verb} priority {number} {selector} {prefix} {action}");
+            Vec::from_iter(route.chain([rule])).join("\n")
+        });
+        let number = number.to_string();
+        Self::on_host("rule", node, &number, scripts, &[&number])
+    }
+
+    fn sysctl(&mut self) -> Fault {
+        let (key, value, word) = self.pick(&[
+            ("ip_forward", 0, "forward"),
+            ("conf/eth0/forwarding", 0, "forward"),
+            ("conf/svcnet0/forwarding", 0, "forward"),
+            ("conf/all/rp_filter", 1, "rp_filter"),
+        ]);
+        let scripts = [value, 1 - value].map(|value| format!("echo {value} >/proc/sys/net/ipv4/{key}"));
+        Fault {
+            impact: if key == "ip_forward" {
+                Impact::Broken
+            } else {
+                Impact::Partial
+            },
+            ..Self::on_host("sysctl", self.node(), word, scripts, &[word])
+        }
+    }
+
+    /// A running agent repairs these.
+    fn link(&mut self) -> Fault {
+        let link = self.pick(&["svcnet.1", "svcnet0"]);
+        let scripts = ["down", "up"].map(|state| format!("ip link set {link} {state}"));
+        Self::on_host("link", self.node(), link, scripts, &[link])
+    }
+
+    fn nftables(&mut self) -> Fault {
+        let (node, prefix, table) = (self.node(), self.prefix(), format!("guard{}", self.index));
+        let hook = self.pick(&[
+            "prerouting",
+            "input",
+            "forward",
+            "forward",
+            "output",
+            "postrouting",
+        ]);
+        let matches = self.pick(&[
+            format!("ip daddr {prefix}"),
+            format!("ip saddr {prefix}"),
+            format!("ip daddr {prefix} ct state new"),
+            format!("iifname svcnet0 ip saddr {prefix} meta l4proto tcp"),
+            "tcp dport 80".to_string(),
+            "tcp dport { 22, 443, 8000-8999 } tcp dport != 443".to_string(),
+            "tcp sport 80".to_string(),
+            "udp dport 8472".to_string(),
+        ]);
+        let verdict = if hook == "postrouting" {
+            "drop"
+        } else {
+            self.pick(&["drop", "drop", "reject"])
+        };
+        let mut body = self
+            .pick(&[
+                "",
+                "",
+                "ct state established accept;",
+                "ip daddr 10.244.0.0/16 accept;",
+            ])
+            .to_string();
+        let is_closed = hook == "forward" && self.random.random_bool(0.3);
+        body = if is_closed {
+            format!("policy drop; {body}")
+        } else {
+            format!("{body} {matches} {verdict};")
+        };
+
+        let (family, priority) = (self.pick(&["ip", "inet"]), self.pick(&[-300, 0, 0, 200]));
+        let scripts = [
+            format!(
+                "nft 'table {family} {table} {{ chain c {{ type filter hook {hook} priority {priority}; {body} }}; }}'"
+            ),
+            format!("nft delete table {family} {table}"),
+        ];
+        Fault {
+            impact: if is_closed && !body.contains("accept") {
+                Impact::Broken
+            } else {
+                Impact::Partial
+            },
+            ..Self::on_host("nftables", node, &table, scripts, &[&table])
+        }
+    }
+
+    fn iptables(&mut self) -> Fault {
+        let (node, prefix) = (self.node(), self.prefix());
+        let chain = self.pick(&["FORWARD", "FORWARD", "INPUT", "OUTPUT"]);
+        let matches = self.pick(&[
+            format!("-d {prefix}"),
+            format!("-s {prefix}"),
+            "-p tcp --dport 80".to_string(),
+        ]);
+        let target = self.pick(&["DROP", "REJECT"]);
+        let scripts = ["-I", "-D"].map(|verb| format!("iptables {verb} {chain} {matches} -j {target}"));
+        Self::on_host("iptables", node, "", scripts, &[chain])
+    }
+
+    fn policy(&mut self) -> Fault {
+        let name = format!("fence{}", self.index);
+        let (pod, direction, peers) = match self.connection.source {
+            Source::Pod(node) if self.random.random_bool(0.4) => (node.pod(), "Egress", "to"),
+            _ => (self.connection.backend_pod(), "Ingress", "from"),
+        };
+        let rules = self.pick(&[
+            json!([]),
+            json!([{"ports": [{"port": 81}]}]),
+            json!([{"ports": [{"port": 80}]}]),
+            json!([{peers: [{"podSelector": {"matchLabels": {"app": "web"}}}]}]),
+            json!([{peers: [{"ipBlock": {"cidr": "172.30.0.0/24"}}]}]),
+        ]);
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name},
+            "spec": {"podSelector": {"matchLabels": {"pod": pod}}, "policyTypes": [direction], direction.to_lowercase(): rules},
+        });
+        Fault {
+            class: "policy",
+            subject: format!("{pod} {direction}"),
+            inject: vec![Action::Apply(policy.to_string())],
+            revert: vec![Action::Delete(format!("networkpolicy {name}"))],
+            names: names(&[&[&name]]),
+            impact: Impact::Partial,
+        }
+    }
+
+    fn edit(
+        class: &'static str,
+        object: &Value,
+        pointer: &str,
+        value: Value,
+        words: &[&[&str]],
+        impact: Impact,
+    ) -> Fault {
+        let mut edited = object.clone();
+        let (parent, key) = pointer.rsplit_once('/').unwrap();
+        edited.pointer_mut(parent).unwrap()[key] = value;
+        Fault {
+            class,
+            subject: class.to_string(),
+            inject: vec![Action::Apply(edited.to_string())],
+            revert: vec![Action::Apply(object.to_string())],
+            names: names(words),
+            impact,
+        }
+    }
+
+    fn service(&mut self) -> Fault {
+        let service = self.connection.service.manifest();
+        let edit =
+            |pointer, value, words, impact| Self::edit("service", &service, pointer, value, words, impact);
+        match self.random.random_range(0..6) {
+            0 => edit(
+                "/spec/selector",
+                json!({"app": "wbe"}),
+                &[&["wbe"]],
+                Impact::Broken,
+            ),
+            1 => edit(
+                "/spec/ports/0/targetPort",
+                json!(8099),
+                &[&["8099"]],
+                Impact::Partial,
+            ),
+            2 => edit(
+                "/spec/ports/0/targetPort",
+                json!("htpt"),
+                &[&["htpt"]],
+                Impact::Broken,
+            ),
+            3 => edit(
+                "/spec/externalTrafficPolicy",
+                json!("Local"),
+                &[&["externalTrafficPolicy"]],
+                Impact::Partial,
+            ),
+            4 => edit(
+                "/spec/internalTrafficPolicy",
+                json!("Local"),
+                &[&["internalTrafficPolicy"]],
+                Impact::Partial,
+            ),
+            _ => edit(
+                "/spec/loadBalancerSourceRanges",
+                json!(["192.0.2.0/24"]),
+                &[&["loadBalancerSourceRanges"]],
+                Impact::Partial,
+            ),
+        }
+    }
+
+    fn ingress(&mut self) -> Fault {
+        const BACKEND: &str = "/spec/rules/0/http/paths/0/backend/service";
+        let (pointer, value, word) = self.pick(&[
+            (format!("{BACKEND}/name"), json!("shpo"), "shpo"),
+            (format!("{BACKEND}/port/number"), json!(8099), "8099"),
+            ("/spec/ingressClassName".to_string(), json!("ngnix"), "ngnix"),
+        ]);
+        Self::edit(
+            "ingress",
+            &self.connection.service.ingress(),
+            &pointer,
+            value,
+            &[&[word]],
+            Impact::Broken,
+        )
+    }
+
+    fn lan(&mut self) -> Fault {
+        let unadvertised = Fault {
+            class: "advertisement",
+            subject: "advertisement".to_string(),
+            inject: vec![Action::Delete(
+                "l2advertisement lan -n metallb-system".to_string(),
+            )],
+            revert: vec![Action::Apply(ADVERTISEMENT.to_string())],
+            names: names(&[&["L2Advertisement"]]),
+            impact: Impact::Broken,
+        };
+        if self.random.random_bool(0.3) {
+            return unadvertised;
+        }
+
+        // The switch itself plays a device that has the address.
+        let address = self.connection.address(self.world).ip();
+        let [add, delete] = ["add", "delete"].map(|verb| {
+            Action::Shell(
+                "lan".to_string(),
+                format!("ip address {verb} {address}/24 dev lan"),
+            )
+        });
+        let mut inject = vec![add];
+        if self.random.random_bool(0.6) {
+            // Then it had the address first.
+            inject.extend([unadvertised.inject, unadvertised.revert].concat());
+        }
+        Fault {
+            class: "device",
+            subject: unadvertised.subject,
+            inject,
+            revert: vec![delete],
+            names: names(&[&["AddressInUse"]]),
+            impact: Impact::Broken,
+        }
+    }
+
+    /// What other programs add to a host without getting in the way.
+    fn harmless(&mut self) -> Fault {
+        let scripts = self.pick(&[
+            ["ip route add blackhole 192.0.2.0/24", "ip route delete blackhole 192.0.2.0/24"],
+            ["ip rule add priority 5270 lookup 52", "ip rule delete priority 5270"],
+            ["iptables -A INPUT -p tcp --dport 23 -j DROP", "iptables -D INPUT -p tcp --dport 23 -j DROP"],
+            [
+                "nft 'table inet bans { chain c { type filter hook forward priority 0; ip saddr 192.0.2.7 drop; }; }'",
+                "nft delete table inet bans",
+            ],
+        ]);
+        Fault {
+            impact: Impact::Harmless,
+            ..Self::on_host("harmless", self.node(), "", scripts.map(str::to_string), &[])
+        }
+    }
+
+    /// Not the server, without which there is nothing to ask.
+    fn stopped_agent(&mut self) -> Fault {
+        let node = self.pick(&NODES[1..]);
+        let name = node.name();
+        Fault {
+            class: "agent",
+            subject: "agent".to_string(),
+            inject: vec![Action::Signal(node, Signal::SIGSTOP)],
+            revert: vec![Action::Signal(node, Signal::SIGCONT)],
+            names: names(&[&[&name, "agent"], &[&name, "NodeDown"]]),
+            impact: Impact::Broken,
+        }
+    }
+}

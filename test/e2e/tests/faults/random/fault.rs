@@ -1,0 +1,81 @@
+//! A fault: how it starts and ends, and how a diagnosis must name it.
+
+use std::fmt;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::world::{Node, World};
+
+#[derive(Debug, Clone)]
+pub(super) enum Action {
+    /// A script in a member of the lab.
+    Shell(String, String),
+    Apply(String),
+    /// The arguments of `kubectl delete`.
+    Delete(String),
+    Signal(Node, Signal),
+}
+
+/// What `svcnet status` has to make of a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Impact {
+    /// It breaks nothing, so `status` succeeds.
+    Harmless,
+    /// It may be intended, or affect only clients that svcnet does not know.
+    Partial,
+    /// If it breaks the connection, `status` fails.
+    Broken,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Fault {
+    pub(super) class: &'static str,
+    /// What it changes. Two faults of a case never change the same thing.
+    pub(super) subject: String,
+    pub(super) inject: Vec<Action>,
+    pub(super) revert: Vec<Action>,
+    /// A diagnosis names the fault if it contains all words of one of these lists.
+    pub(super) names: Vec<Vec<String>>,
+    pub(super) impact: Impact,
+}
+
+impl Fault {
+    pub(super) fn is_named_in(&self, text: &str) -> bool {
+        let is_named = |words: &Vec<String>| words.iter().all(|word| text.contains(word));
+        self.names.iter().any(is_named)
+    }
+
+    pub(super) fn stops_agent(&self) -> bool {
+        matches!(self.inject[..], [Action::Signal(..)])
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {:?}", self.class, self.inject)
+    }
+}
+
+pub(super) fn perform(world: &World, actions: &[Action]) {
+    let lab = &world.lab;
+    for action in actions {
+        match action {
+            Action::Shell(member, script) => crate::shell(lab, member, script),
+            Action::Apply(manifest) => lab.apply(&format!("---\n{manifest}")),
+            Action::Delete(object) => {
+                let words: Vec<&str> = ["delete", "--wait=false"]
+                    .into_iter()
+                    .chain(object.split(' '))
+                    .collect();
+                lab.kubectl(&words).text();
+            }
+            Action::Signal(node, signal) => {
+                let state = lab.state();
+                let mut members = state["members"].as_array().unwrap().iter();
+                let pid = &members.find(|member| member["name"] == node.name()).unwrap()["pid"];
+                kill(Pid::from_raw(pid.as_i64().unwrap().try_into().unwrap()), *signal).unwrap();
+            }
+        }
+    }
+}

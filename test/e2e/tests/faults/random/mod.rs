@@ -1,0 +1,88 @@
+//! Composes random faults, and compares `svcnet why` and `svcnet status` with real connections. docs/testing.md describes the run.
+
+mod case;
+mod catalog;
+mod connection;
+mod fault;
+mod world;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use self::case::{Grade, Outcome};
+use self::world::World;
+
+type Random = rand::rngs::Xoshiro256PlusPlus;
+
+/// The share of failed connections whose true cause `why` must report.
+const TRUE_CAUSES_PERCENT: usize = 95;
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable}: {text:?} is not a number"))
+    })
+}
+
+#[test]
+fn diagnoses_agree_with_real_connections() {
+    let (first, cases) = (
+        number("SVCNET_DIAGNOSIS_SEED", 1),
+        number("SVCNET_DIAGNOSIS_CASES", 12),
+    );
+    println!("SVCNET_DIAGNOSIS_SEED={first} SVCNET_DIAGNOSIS_CASES={cases}");
+
+    // Each case has its own seed, so that it can be repeated alone.
+    let seeds = Mutex::new(first..first + cases);
+    let next = || seeds.lock().unwrap().next();
+    let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
+        let run = || {
+            let world = World::start();
+            let outcomes = std::iter::from_fn(next).map(|seed| case::run(&world, seed));
+            outcomes.inspect(print).collect::<Vec<_>>()
+        };
+        let labs: Vec<_> = (0..number("SVCNET_DIAGNOSIS_LABS", 1))
+            .map(|_| scope.spawn(run))
+            .collect();
+        labs.into_iter().flat_map(|lab| lab.join().unwrap()).collect()
+    });
+
+    let mut grades: BTreeMap<Grade, usize> = BTreeMap::new();
+    outcomes
+        .iter()
+        .for_each(|outcome| *grades.entry(outcome.grade).or_default() += 1);
+    let repeated = outcomes.iter().filter(|outcome| outcome.was_repeated).count();
+    let [right, wrong] =
+        [true, false].map(|is| outcomes.iter().filter(|o| o.is_status_right == Some(is)).count());
+    println!(
+        "{grades:?}; {repeated} comparisons repeated; status was right {right} times, and wrong {wrong} times"
+    );
+
+    let count = |grade| grades.get(&grade).copied().unwrap_or(0);
+    let named = count(Grade::FailsWithTrueCause) + count(Grade::FailsWithTrueSuspicion);
+    let failures = named + count(Grade::FailsWithOtherCause) + count(Grade::FailsUnverified);
+    assert_eq!(count(Grade::WrongVerdict), 0, "wrong verdicts of why");
+    assert_eq!(wrong, 0, "wrong exit statuses of status");
+    // A short run may have one miss.
+    let misses_max = (failures * (100 - TRUE_CAUSES_PERCENT) / 100).max(1);
+    assert!(
+        failures - named <= misses_max,
+        "{named} true causes of {failures} failures"
+    );
+    // Otherwise "could not be verified" would be a safe answer.
+    assert!(
+        count(Grade::WorksUnverified) <= count(Grade::WorksConfirmed) / 4 + 1,
+        "too few working connections are confirmed"
+    );
+}
+
+fn print(outcome: &Outcome) {
+    let is_ideal = matches!(outcome.grade, Grade::WorksConfirmed | Grade::FailsWithTrueCause);
+    let is_dull = is_ideal && !outcome.was_repeated && outcome.is_status_right != Some(false);
+    let title = outcome.report.lines().next().unwrap_or_default();
+    println!(
+        "{:?} in {}",
+        outcome.grade,
+        if is_dull { title } else { &outcome.report }
+    );
+}

@@ -1,0 +1,159 @@
+//! The healthy lab that each case starts from.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+use svcnet_e2e::{Lab, Ran, binary, until};
+
+/// A node, by its number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Node(pub(super) u8);
+
+pub(super) const NODES: [Node; 3] = [Node(1), Node(2), Node(3)];
+pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 100);
+pub(super) const HOST_PORT: u16 = 8081;
+pub(super) const ADVERTISEMENT: &str = "{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: lan, namespace: metallb-system}}";
+const POOL: &str = "{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system}, \
+                    spec: {addresses: [172.30.0.230-172.30.0.250]}}";
+
+impl Node {
+    pub(super) fn name(self) -> String {
+        format!("n{}", self.0)
+    }
+
+    pub(super) fn address(self) -> Ipv4Addr {
+        Ipv4Addr::new(172, 30, 0, 10 + self.0)
+    }
+
+    /// The pod that its Service selects, which is also a client.
+    pub(super) fn pod(self) -> String {
+        format!("web-n{}", self.0)
+    }
+
+    pub(super) fn host_port_pod(self) -> String {
+        format!("port-n{}", self.0)
+    }
+}
+
+/// A LoadBalancer Service with an Ingress, for the pod of one node or of all nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Service(pub(super) Option<Node>);
+
+impl Service {
+    fn number(self) -> u8 {
+        self.0.map_or(9, |node| node.0)
+    }
+
+    pub(super) fn name(self) -> String {
+        format!("shop{}", self.number())
+    }
+
+    pub(super) fn host(self) -> String {
+        format!("{}.test", self.name())
+    }
+
+    pub(super) fn cluster_ip(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 96, 0, 100 + self.number())
+    }
+
+    pub(super) fn external_ip(self) -> Ipv4Addr {
+        Ipv4Addr::new(172, 30, 0, 240 + self.number())
+    }
+
+    pub(super) fn node_port(self) -> u16 {
+        30010 + u16::from(self.number())
+    }
+
+    pub(super) fn manifest(self) -> Value {
+        let selector = self
+            .0
+            .map_or(json!({"app": "web"}), |node| json!({"pod": node.pod()}));
+        json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.name()},
+            "spec": {
+                "type": "LoadBalancer", "selector": selector, "clusterIP": self.cluster_ip(), "loadBalancerIP": self.external_ip(),
+                "externalTrafficPolicy": "Cluster", "internalTrafficPolicy": "Cluster",
+                "ports": [{"port": 80, "targetPort": 80, "nodePort": self.node_port()}],
+            },
+        })
+    }
+
+    pub(super) fn ingress(self) -> Value {
+        let backend = json!({"service": {"name": self.name(), "port": {"number": 80}}});
+        json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": self.name()},
+            "spec": {
+                "ingressClassName": "nginx",
+                "rules": [{"host": self.host(), "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}],
+            },
+        })
+    }
+}
+
+pub(super) struct World {
+    pub(super) lab: Lab,
+    pub(super) pod_ips: BTreeMap<String, Ipv4Addr>,
+    /// The address that the Ingresses publish.
+    pub(super) ingress_ip: Ipv4Addr,
+}
+
+impl World {
+    pub(super) fn start() -> Self {
+        let lab = Lab::up(&[]);
+        let services = NODES.map(Some).into_iter().chain([None]).map(Service);
+        let mut objects = vec![POOL.to_string(), ADVERTISEMENT.to_string()];
+        objects.extend(services.clone().map(|service| service.manifest().to_string()));
+        objects.extend(services.map(|service| service.ingress().to_string()));
+        for node in NODES {
+            let own = format!("--label=pod={}", node.pod());
+            lab.pod_with(
+                &node.pod(),
+                &node.name(),
+                "app=web",
+                &[&own, "--container-port=80"],
+            );
+            objects.push(host_port_pod(node).to_string());
+        }
+        // With a separator first, kubectl does not take a document for the start of a JSON stream.
+        lab.apply(&format!("---\n{}", objects.join("\n---\n")));
+
+        let pods = NODES
+            .into_iter()
+            .flat_map(|node| [node.pod(), node.host_port_pod()]);
+        let pod_ips = pods
+            .map(|pod| (pod.clone(), lab.pod_ip(&pod).parse().unwrap()))
+            .collect();
+        let ingress_ip = until("the Ingresses have an address from the pool", || {
+            let address: Ipv4Addr = lab
+                .value("ingress/shop1", "{.status.loadBalancer.ingress[0].ip}")?
+                .parse()
+                .ok()?;
+            (address.octets()[3] >= 230).then_some(address)
+        });
+        Self {
+            lab,
+            pod_ips,
+            ingress_ip,
+        }
+    }
+
+    /// Runs a command on the server's node, whose connection to the API no fault affects.
+    pub(super) fn svcnet(&self, arguments: &[&str]) -> (Ran, Value) {
+        let binary = binary().to_string_lossy().into_owned();
+        let ran = self
+            .lab
+            .exec("n1", &[&[binary.as_str()], arguments, &["-o", "json"]].concat());
+        let json = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{arguments:?}: {ran:?}"));
+        (ran, json)
+    }
+}
+
+fn host_port_pod(node: Node) -> Value {
+    let name = node.host_port_pod();
+    let ports = json!([{"containerPort": 80, "hostPort": HOST_PORT}]);
+    json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"pod": name}},
+        "spec": {"nodeName": node.name(), "containers": [{"name": "web", "image": "nginx", "ports": ports}]},
+    })
+}
