@@ -132,6 +132,7 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
         for family in FAMILIES {
             if !ruleset(family).holds(&mut socket, |_| false)? {
                 applied = None;
+                used.clear();
                 break;
             }
             used.extend(read_used(&mut socket, family)?);
@@ -139,7 +140,13 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
     }
 
     apply(&mut socket, &plan(applied, desired), &used)?;
-    used.retain(|(address, _)| desired.awaits_use && desired.announced.contains_key(address));
+    let is_kept = |address| {
+        [applied, Some(desired)]
+            .iter()
+            .flatten()
+            .all(|rules| rules.announced.contains_key(&address))
+    };
+    used.retain(|(address, _)| desired.awaits_use && is_kept(*address));
     Ok(ObservedRules {
         takeovers: desired.takeovers.clone(),
         used,
@@ -222,16 +229,13 @@ fn apply(
                 let (table, key) = element(*address);
                 let element = Element::key(key.as_bytes()).comment(services);
                 batch.add_element(&table, ANNOUNCED, &element);
+                // A client may have arrived just before the address was last removed.
+                forget_use(&mut batch, *address, used);
             }
             Operation::Remove(address) => {
                 let (table, key) = element(*address);
                 batch.delete_element(&table, ANNOUNCED, key.as_bytes(), None);
-                for (_, link) in used
-                    .range((*address, String::new())..)
-                    .take_while(|(a, _)| a == address)
-                {
-                    batch.delete_element(&table, USED, key.link(link).as_bytes(), None);
-                }
+                forget_use(&mut batch, *address, used);
             }
             Operation::BeginTakeover(address) => {
                 let (table, key) = element(*address);
@@ -247,6 +251,14 @@ fn apply(
         Ok(())
     } else {
         socket.commit(batch)
+    }
+}
+
+fn forget_use(batch: &mut Batch, address: IpAddr, used: &BTreeSet<(IpAddr, String)>) {
+    let (table, key) = element(address);
+    let links = used.range((address, String::new())..);
+    for (_, link) in links.take_while(|(a, _)| *a == address) {
+        batch.delete_element(&table, USED, key.link(link).as_bytes(), None);
     }
 }
 
@@ -329,6 +341,38 @@ mod tests {
             text(Some(&[1, 2]), &[2, 3]),
             ["remove 172.30.0.1", "add 172.30.0.3 for default/web"]
         );
+    }
+
+    #[test]
+    fn a_client_of_an_earlier_tenure_is_no_evidence() {
+        let address = IpAddr::from([172, 30, 0, 2]);
+        let arrive = || {
+            let ((table, key), mut batch) = (element(address), Batch::new());
+            batch.add_element(&table, USED, &Element::key(key.link("eth0").as_bytes()));
+            Socket::open().unwrap().commit(batch).unwrap();
+        };
+        let without = announced(&[1]);
+        let with = DesiredRules {
+            awaits_use: true,
+            ..announced(&[1, 2])
+        };
+        let test = || {
+            sync(None, &without).unwrap();
+            // As when a client arrives between the dump of the set and the removal of the address.
+            arrive();
+            assert!(sync(Some(&without), &with).unwrap().used.is_empty());
+            assert!(sync(Some(&with), &with).unwrap().used.is_empty());
+
+            arrive();
+            assert_eq!(
+                sync(Some(&with), &with).unwrap().used,
+                [(address, "eth0".to_string())].into()
+            );
+        };
+        svcnet_netlink::netns::NetNs::unnamed()
+            .unwrap()
+            .run(test)
+            .unwrap();
     }
 
     #[test]
