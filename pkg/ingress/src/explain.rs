@@ -1,5 +1,7 @@
 //! Explains how a request to a URL is handled, step by step: `svcnet why outside https://shop.test/api`.
 
+mod resolution;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -17,6 +19,7 @@ use crate::routing::{Answer, Reason, RouteMatch};
 use crate::table::routes::pick;
 use crate::table::{Backend, Endpoints, Name, Table, Unavailable};
 use crate::view::{ClassName, View};
+pub use resolution::Resolution;
 
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Explanation {
@@ -37,18 +40,29 @@ impl Objects {
         client: Option<IpAddr>,
         denied: &dyn Fn(SocketAddr) -> Option<String>,
     ) -> anyhow::Result<Explanation> {
-        let without = explain(&self.view, url, client, denied)?;
+        Ok(self.resolve(url, client, denied)?.explanation)
+    }
+
+    /// Like [`Self::explain`], with the route and the endpoints as data.
+    pub fn resolve(
+        &self,
+        url: &str,
+        client: Option<IpAddr>,
+        denied: &dyn Fn(SocketAddr) -> Option<String>,
+    ) -> anyhow::Result<Resolution> {
+        let without = resolve(&self.view, url, client, denied)?;
         if self.forbidden_secrets.is_empty() {
             return Ok(without);
         }
         let view = assume_valid(&self.view, &self.forbidden_secrets)?;
-        let mut explanation = explain(&view, url, client, denied)?;
-        if explanation != without {
+        let mut resolution = resolve(&view, url, client, denied)?;
+        if resolution.explanation != without.explanation {
             let unchecked =
                 "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
-            explanation.steps.push(unchecked.to_string());
+            resolution.explanation.steps.push(unchecked.to_string());
+            resolution.assumes_secrets = true;
         }
-        Ok(explanation)
+        Ok(resolution)
     }
 }
 
@@ -60,6 +74,15 @@ pub fn explain(
     client: Option<IpAddr>,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
 ) -> Result<Explanation, InvalidUrl> {
+    Ok(resolve(view, url, client, denied)?.explanation)
+}
+
+fn resolve(
+    view: &View,
+    url: &str,
+    client: Option<IpAddr>,
+    denied: &dyn Fn(SocketAddr) -> Option<String>,
+) -> Result<Resolution, InvalidUrl> {
     let invalid = || InvalidUrl(url.to_string());
     let uri: Uri = url.parse().map_err(|_| invalid())?;
     let scheme = uri.scheme_str().ok_or_else(invalid)?;
@@ -86,7 +109,7 @@ pub fn explain(
     };
     let mut steps = Vec::new();
     let outcome = follow(view, &desired, &request, client.is_some(), &mut steps)
-        .and_then(|backend| admitted(backend, denied, &mut steps));
+        .and_then(|backend| admitted(backend, denied, &mut steps).map(|()| backend));
     if let Err(answer) = &outcome {
         let location = answer
             .location
@@ -101,7 +124,14 @@ pub fn explain(
         certificate.and_then(|certificate| crate::expiry::expired(certificate, jiff::Timestamp::now()));
     let arrives = outcome.is_ok() && expired.is_none();
     steps.extend(expired);
-    Ok(Explanation { steps, arrives })
+    let explanation = Explanation { steps, arrives };
+    Ok(Resolution::new(
+        view,
+        &desired.table,
+        &request,
+        outcome,
+        explanation,
+    ))
 }
 
 /// Several Gateways may have the URL's port: one with a route for the URL, unless the ingress has it too.

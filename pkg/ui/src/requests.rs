@@ -128,10 +128,6 @@ async fn why(client: kube::Client, query: &str) -> Response {
 
 /// As `svcnet why -o json` prints it.
 async fn answer(agents: &Agents, from: &str, to: &str, probe: bool) -> anyhow::Result<serde_json::Value> {
-    let source = from.parse()?;
-    Ok(if svcnet_why::gather::is_url(to) {
-        serde_json::to_value(svcnet_why::gather::answer_url(agents.client(), &source, to).await?)?
-    } else {
-        serde_json::to_value(svcnet_why::gather::answer(agents, &source, &to.parse()?, probe).await?)?
-    })
+    let report = svcnet_why::gather::report(agents, from, to, probe).await?;
+    Ok(serde_json::to_value(report)?)
 }

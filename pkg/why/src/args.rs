@@ -8,7 +8,9 @@ use svcnet_proxy::Protocol;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArgError {
-    #[error("the source is empty: a pod (NAME or NAMESPACE/NAME), a node, an address, or `outside`")]
+    #[error(
+        "the source is empty: a pod (NAME or NAMESPACE/NAME), a workload (deploy/NAME), a node, an address, or `outside`"
+    )]
     NoSource,
     #[error("{0:?} is not NAME:PORT, as in web:80, shop/web:http, 10.96.0.10:53/udp or n2:30080")]
     NoName(String),
@@ -54,6 +56,33 @@ impl fmt::Display for SourceArg {
             Self::Address(address) => address.fmt(f),
             Self::Named { namespace, name } => write_name(f, namespace.as_deref(), name),
         }
+    }
+}
+
+/// Any target of the command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Destination {
+    /// It may also turn out to be the host of an Ingress.
+    Connection(TargetArg),
+    /// With a scheme, or a host and a path.
+    Url(String),
+}
+
+impl FromStr for Destination {
+    type Err = ArgError;
+
+    fn from_str(text: &str) -> Result<Self, ArgError> {
+        let text = text.trim();
+        // The name of a namespace has no dots, and a protocol is not a path.
+        let has_path = split_protocol(text)
+            .0
+            .split_once('/')
+            .is_some_and(|(host, _)| host.contains('.'));
+        if has_path || text.starts_with("http://") || text.starts_with("https://") {
+            return Ok(Self::Url(text.to_string()));
+        }
+        text.parse().map(Self::Connection)
     }
 }
 
@@ -225,6 +254,28 @@ mod tests {
         assert!(wrong("web:70000").contains("\"70000\""));
         assert!(wrong("web:a b").contains("name of a port"));
         assert!("".parse::<SourceArg>().is_err());
+    }
+
+    #[test]
+    fn hosts_with_a_path_are_urls() {
+        let is_url = |text: &str| matches!(text.parse(), Ok(Destination::Url(_)));
+        for text in [
+            "http://web",
+            "https://shop.test/",
+            "shop.test/api",
+            "shop.test:8443/",
+        ] {
+            assert!(is_url(text), "{text}");
+        }
+        for text in [
+            "shop.test",
+            "shop/web:80",
+            "web.shop:53/udp",
+            "10.96.0.10/udp",
+            "gateway/db:5432",
+        ] {
+            assert!(!is_url(text), "{text}");
+        }
     }
 
     #[test]

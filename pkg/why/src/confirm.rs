@@ -1,9 +1,13 @@
 //! Compares the expected path of a connection with the observations. Pure.
 
+mod announcement;
 mod client;
 mod faults;
+mod journeys;
 mod pods;
 mod routes;
+#[cfg(test)]
+mod tests;
 mod wireguard;
 
 use std::net::SocketAddr;
@@ -11,52 +15,75 @@ use std::net::SocketAddr;
 use serde_json::json;
 use svcnet_proxy::Frontend;
 
+use crate::check::{Check, Evidence, Stage};
 use crate::cluster::Cluster;
-use crate::explain::{BrokenEndpoint, Endpoint, Explanation, Mark, Outcome, Step, StepKind};
+use crate::explain::{BrokenEndpoint, Endpoint, Explanation, Outcome};
+use crate::journey::Journeys;
 use crate::observations::{
     AgentState, DnsAnswer, FrontendState, Hop, Observations, Path, ProbeResult, Route,
 };
 use crate::reason::{Reason, count, list, reason};
-use crate::trace::{ConnectionPath, Origin, Trace, TraceResult};
+use crate::report::Report;
+use crate::trace::{ConnectionPath, Origin, Plan, PlanFacts, Trace, TraceResult};
 use client::reply_lost;
+pub(crate) use journeys::journey_checks;
 
 /// Without observations, the result is based on the API only.
 pub fn confirm(cluster: &Cluster, trace: Trace, seen: Option<&Observations>) -> Explanation {
-    let Trace {
-        from,
-        to,
-        origin,
-        steps,
-        dns,
-        end,
-    } = trace;
-    let node = seen.map_or("", |seen| &seen.node);
-    let mut confirmer = Confirmer { cluster, node, steps };
-    let outcome = match (end, seen) {
-        (TraceResult::Stop(reason), _) => Outcome::NotReached(reason),
+    assess(cluster, Plan::of(trace), seen, None).explanation()
+}
+
+/// Like [`confirm`], with the evidence of simulated packets. These decide where they disagree with the API or the agents' probes.
+pub(crate) fn assess(
+    cluster: &Cluster,
+    plan: Plan,
+    seen: Option<&Observations>,
+    journeys: Option<&Journeys>,
+) -> Report {
+    let Plan { trace, checks, facts } = plan;
+    let origin = trace.origin.as_ref();
+    let mut confirmer = Confirmer {
+        cluster,
+        node: seen.map_or("", |seen| &seen.node),
+        checks,
+        facts: &facts,
+        journeys,
+    };
+
+    let mut is_proven = false;
+    let outcome = match (&trace.end, seen) {
+        (TraceResult::Stop(reason), _) => Outcome::NotReached(confirmer.stopped(reason.clone())),
         (TraceResult::Leads(to), seen) => {
+            let outcome = confirmer.leads(to);
             if let Some(ProbeResult::Impossible(why)) = seen.and_then(|seen| seen.probe.as_ref()) {
-                confirmer.steps.push(Step::not_tried(why));
+                confirmer.checks.push(Check::not_tried(why));
             }
-            Outcome::Leads(to)
+            outcome
         }
         (TraceResult::Path(connection), None) => {
             let why = "this host's kernel was not checked";
-            confirmer.steps.push(Step::unseen(StepKind::Kernel, why));
-            reaches(&connection, Vec::new())
+            confirmer.checks.push(Check::unseen(Stage::Kernel, why));
+            reaches(connection, Vec::new())
         }
         (TraceResult::Path(connection), Some(seen)) => {
-            match confirmer.dns(dns.as_ref(), origin.as_ref(), seen) {
+            let outcome = match confirmer.dns(trace.dns.as_ref(), origin, seen) {
                 Err(reason) => Outcome::NotReached(reason),
-                Ok(()) => confirmer.connection(&connection, origin.as_ref(), seen),
-            }
+                Ok(()) => confirmer.announced_connection(connection, origin, seen),
+            };
+            // A probe connects to an address, so it says nothing about the name.
+            let is_resolved = trace.dns.is_none() || seen.dns.is_some();
+            let is_connected = matches!(seen.probe, Some(ProbeResult::Connected { .. }));
+            is_proven = is_connected && is_resolved && connection.endpoints.len() == 1;
+            outcome
         }
     };
-    Explanation {
-        from,
-        to,
-        steps: confirmer.steps,
+    Report {
+        from: trace.from,
+        to: trace.to,
+        checks: confirmer.checks,
         outcome,
+        is_proven,
+        sentences: None,
     }
 }
 
@@ -72,7 +99,7 @@ fn reaches(connection: &ConnectionPath, mut broken: Vec<BrokenEndpoint>) -> Outc
         endpoint: endpoint.clone(),
         reason: reason.clone(),
     }));
-    match broken.first() {
+    match broken.iter().min_by_key(|broken| broken.reason.is_suspected()) {
         Some(first) if endpoints.is_empty() => Outcome::NotReached(first.reason.clone()),
         _ => Outcome::Reaches {
             endpoints,
@@ -86,7 +113,9 @@ struct Confirmer<'a> {
     cluster: &'a Cluster,
     /// The node whose kernel was observed.
     node: &'a str,
-    steps: Vec<Step>,
+    checks: Vec<Check>,
+    facts: &'a PlanFacts,
+    journeys: Option<&'a Journeys>,
 }
 
 impl Confirmer<'_> {
@@ -97,10 +126,29 @@ impl Confirmer<'_> {
         origin: Option<&Origin>,
         seen: &Observations,
     ) -> Result<(), Reason> {
-        let (Some(expected), Some(answer)) = (expected, &seen.dns) else {
+        // Clients outside the cluster do not use its DNS.
+        let (Some(expected), Some(node)) = (expected, origin.and_then(Origin::node)) else {
             return Ok(());
         };
-        let node = origin.and_then(Origin::node).unwrap_or(self.node);
+        // A fault in the client's pod is the cause of whatever became of its query.
+        if Self::client_fault(origin, seen).is_some() && matches!(seen.dns, Some(DnsAnswer::Silent { .. })) {
+            return Ok(());
+        }
+        let Some(answer) = &seen.dns else {
+            if self.journeys.is_some() {
+                let why = seen
+                    .unasked
+                    .get(node)
+                    .map_or("no agent with the role dns answers there", String::as_str);
+                let at = self.checks.iter().rposition(|check| check.stage == Stage::Name);
+                let check = Check::unseen(
+                    Stage::Name,
+                    format!("the DNS server of {node} was not queried: {why}"),
+                );
+                self.checks.insert(at.map_or(0, |at| at + 1), check);
+            }
+            return Ok(());
+        };
         let reason = match answer {
             DnsAnswer::Answered(addresses) if *addresses == expected.addresses => None,
             DnsAnswer::Answered(addresses) => {
@@ -120,21 +168,21 @@ impl Confirmer<'_> {
                     {server, why},
                     "the DNS server {server} of {node} does not answer: {why}"
                 );
-                Some(reason.hint(format!(
-                    "svcnet status --node {node} shows whether the role dns is ready"
-                )))
+                let hint = format!("svcnet status --node {node} shows whether the role dns is ready");
+                Some(self.unanswered_query(reason.hint(hint)))
             }
         };
-        let at = self.steps.iter().rposition(|step| step.step == StepKind::Name);
+        let at = self.checks.iter().rposition(|step| step.stage == Stage::Name);
         let at = at.unwrap_or_default();
-        match (reason, self.steps.get_mut(at)) {
+        match (reason, self.checks.get_mut(at)) {
             (None, Some(step)) => {
                 step.text += &format!("; confirmed by the DNS server of {node}");
+                step.evidence = Evidence::Observed;
                 Ok(())
             }
             (Some(reason), _) => {
-                self.steps.truncate(at + 1);
-                self.steps.push(Step::no(StepKind::Name, &reason));
+                self.checks.truncate(at + 1);
+                self.checks.push(Check::no(Stage::Name, &reason));
                 Err(reason)
             }
             (None, None) => Ok(()),
@@ -148,7 +196,7 @@ impl Confirmer<'_> {
         seen: &Observations,
     ) -> Outcome {
         if let Some(reason) = Self::client_fault(origin, seen) {
-            self.steps.push(Step::no(StepKind::Source, &reason));
+            self.checks.push(Check::no(Stage::Source, &reason));
             return Outcome::NotReached(reason);
         }
         if let Some(why) = seen.unasked.get(self.node) {
@@ -158,9 +206,9 @@ impl Confirmer<'_> {
             let why = format!("only that of {} was read", seen.node);
             return self.without_kernel(connection, origin, seen, &why);
         }
-        if connection.node.is_none() {
-            self.steps.push(Step::unseen(
-                StepKind::Frontend,
+        if connection.node.is_none() && self.facts.announced.is_none() {
+            self.checks.push(Check::unseen(
+                Stage::Frontend,
                 format!(
                     "no node reports that it announces {}; the next steps assume {}",
                     connection.to.ip(),
@@ -169,22 +217,25 @@ impl Confirmer<'_> {
             ));
         }
         if let Err(reason) = self.frontend(connection, seen) {
-            self.steps.push(Step::no(StepKind::Kernel, &reason));
+            self.checks.push(Check::no(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
-        if let Some(reason) = reply_lost(connection, origin, seen) {
-            self.steps.push(Step::no(StepKind::Route, &reason));
+        if let Some(reason) = reply_lost(connection, origin, seen).filter(|_| !self.has_walked(connection)) {
+            self.checks.push(Check::no(Stage::Route, &reason));
             return Outcome::NotReached(reason);
         }
         let bound = match self.affinity(connection, origin, seen) {
             Ok(bound) => bound,
             Err(reason) => {
-                self.steps.push(Step::no(StepKind::Affinity, &reason));
+                self.checks.push(Check::no(Stage::Affinity, &reason));
                 return Outcome::NotReached(reason);
             }
         };
         let outcome = match bound {
-            Some(index) => self.endpoints(&connection.only(index), origin, &seen.only(index)),
+            Some(index) => {
+                let outcome = self.endpoints(&connection.only(index), origin, &seen.only(index));
+                client::blame_affinity(outcome, connection, index, origin, seen)
+            }
             None => self.endpoints(connection, origin, seen),
         };
         self.with_stale_connections(outcome, connection, seen)
@@ -199,16 +250,28 @@ impl Confirmer<'_> {
         why: &str,
     ) -> Outcome {
         let node = connection.node.as_deref().unwrap_or(self.node);
-        if let Some(why) = self.cluster.node_down(node) {
+        if let Some(why) = self.cluster.node_down(node).filter(|_| self.journeys.is_none()) {
             let reason = reason!("NodeDown", {node, why}, "the node {node} is down: {why}");
             let reason = reason.hint(format!("check svcnet agent and the cable on {node}"));
-            self.steps.push(Step::no(StepKind::Kernel, &reason));
+            self.checks.push(Check::no(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
         let text = format!("the kernel of {node} was not checked: {why}");
-        self.steps.push(Step::unseen(StepKind::Kernel, text));
+        let mut doubt = Reason::not_checked(text);
+        let silent = self
+            .journeys
+            .and_then(|all| all.to.values().find_map(|journey| journey.silent_agent()));
+        if let Some(silent) = silent {
+            (doubt.kind, doubt.hint) = (silent.kind, silent.hint.clone());
+        }
+        self.checks.push(Check::doubt(Stage::Kernel, doubt));
+
         let mut broken = self.endpoint_faults(connection, seen);
+        self.round_trips(connection, seen, &mut broken);
         self.closed_ports(connection, seen, &mut broken);
+        if broken.len() == connection.endpoints.len() && self.journeys.is_some() {
+            return reaches(connection, broken);
+        }
         self.told_of_the_source(connection, origin, None);
         match self.probe(connection, seen, &broken) {
             Some(reason) if broken.len() < connection.endpoints.len() => Outcome::NotReached(reason),
@@ -225,12 +288,17 @@ impl Confirmer<'_> {
     ) -> Outcome {
         let mut broken = self.endpoint_faults(connection, seen);
         self.routes(connection, seen, &mut broken);
-        self.unasked_nodes(seen);
+        self.round_trips(connection, seen, &mut broken);
+        if self.journeys.is_none() {
+            self.unasked_nodes(seen);
+        }
         // The result of a real connection counts more than the agent's last probe.
         if seen.obstacle.is_none() {
             let is_connected = matches!(seen.probe, Some(ProbeResult::Connected { .. }));
-            if !is_connected && let Some(reason) = self.service_fault(connection, origin, seen) {
-                self.steps.push(Step::no(StepKind::Probe, &reason));
+            let is_settled =
+                is_connected || self.has_walked(connection) || !broken.is_empty() && self.journeys.is_some();
+            if !is_settled && let Some(reason) = self.service_fault(connection, origin, seen) {
+                self.checks.push(Check::no(Stage::Pings, &reason));
                 return Outcome::NotReached(reason);
             }
             self.silent_nodes(connection, seen, &mut broken);
@@ -246,16 +314,18 @@ impl Confirmer<'_> {
         let is_silent = matches!(seen.probe, Some(ProbeResult::Failed(_)));
         let cause = broken.first().filter(|_| is_silent && seen.obstacle.is_none());
         match failed {
-            Some(reason) => Outcome::NotReached(cause.map_or(reason, |broken| broken.reason.clone())),
+            Some(reason) => {
+                Outcome::NotReached(cause.map_or(reason, |broken| broken.reason.clone().certain()))
+            }
             None => reaches(connection, broken),
         }
     }
 
     fn frontend(&mut self, connection: &ConnectionPath, seen: &Observations) -> Result<(), Reason> {
-        if let AgentState::Runs { not_ready, .. } = &seen.agent {
+        if let (AgentState::Runs { not_ready, .. }, false) = (&seen.agent, self.has_walked(connection)) {
             for (role, why) in not_ready {
                 let text = format!("the role {role} of {} is not ready: {why}", seen.node);
-                self.steps.push(Step::unseen(StepKind::Kernel, text));
+                self.checks.push(Check::unseen(Stage::Kernel, text));
             }
         }
         let Some(frontend) = &connection.frontend else {
@@ -277,7 +347,7 @@ impl Confirmer<'_> {
                     text +=
                         &format!("; svcnet is not running there ({why}), so later changes have no effect");
                 }
-                self.steps.push(Step::ok(StepKind::Kernel, text));
+                self.checks.push(Check::ok(Stage::Kernel, text));
                 Ok(())
             }
             Some(FrontendState::Impossible(mode, why)) => {
@@ -290,12 +360,13 @@ impl Confirmer<'_> {
                 .hint("use the mode nftables (--proxy-mode)"))
             }
             Some(FrontendState::Unknown(why)) => {
-                self.steps
-                    .push(Step::unseen(StepKind::Kernel, format!("not checked: {why}")));
+                self.checks
+                    .push(Check::unseen(Stage::Kernel, format!("not checked: {why}")));
                 Ok(())
             }
             Some(FrontendState::Outdated(endpoints)) => {
-                Err(outdated(&seen.node, frontend, endpoints.as_deref()))
+                // The proxy's former endpoints may still work.
+                Err(outdated(&seen.node, frontend, endpoints.as_deref()).suspected())
             }
             Some(FrontendState::Missing(what)) => {
                 let text = format!("the kernel of {} lacks {what}", seen.node);
@@ -312,7 +383,7 @@ impl Confirmer<'_> {
                 let text =
                     format!("the kernel rules for {frontend} on {node} are out of date ({to_do} missing)");
                 let details = json!({"node": node, "frontend": frontend, "operations": operations});
-                Err(not_programmed("FrontendMissing", text, details, seen))
+                Err(not_programmed("FrontendMissing", text, details, seen).suspected())
             }
         }
     }
@@ -334,11 +405,11 @@ impl Confirmer<'_> {
                 #[expect(clippy::cast_precision_loss, reason = "no probe takes 2^52 microseconds")]
                 let took_ms = *took_us as f64 / 1000.0;
                 let text = format!("connected{to} in {took_ms:.1} ms");
-                self.steps.push(Step::ok(StepKind::Probe, text));
+                self.checks.push(Check::ok(Stage::Probe, text));
                 return None;
             }
             ProbeResult::Impossible(why) => {
-                self.steps.push(Step::not_tried(why));
+                self.checks.push(Check::not_tried(why));
                 return None;
             }
             ProbeResult::Refused => "connection refused",
@@ -362,11 +433,9 @@ impl Confirmer<'_> {
                 )
             }
         };
-        self.steps.push(Step {
-            step: StepKind::Probe,
-            mark: Mark::No,
-            text: why.to_string(),
-        });
+        let check = Check::no(Stage::Probe, &reason);
+        let text = why.to_string();
+        self.checks.push(Check { text, ..check });
         Some(reason)
     }
 }

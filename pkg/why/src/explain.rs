@@ -59,6 +59,16 @@ pub enum Mark {
     Unseen,
 }
 
+impl Mark {
+    pub(crate) const fn sign(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::No => "NO",
+            Self::Unseen => "--",
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Step {
     pub step: StepKind,
@@ -162,31 +172,30 @@ impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "from  {}\nto    {}\n", self.from, self.to)?;
         for step in &self.steps {
-            let mark = match step.mark {
-                Mark::Ok => "ok",
-                Mark::No => "NO",
-                Mark::Unseen => "--",
-            };
-            writeln!(f, "  {mark}  {:8}  {}", step.step.word(), step.text)?;
+            writeln!(f, "  {}  {:8}  {}", step.mark.sign(), step.step.word(), step.text)?;
         }
         writeln!(f)?;
-        match &self.outcome {
-            Outcome::Reaches {
-                endpoints,
-                broken,
-                stale,
-            } => {
-                write_reached(f, endpoints, broken)?;
-                stale.iter().try_for_each(|reason| {
-                    writeln!(f, "but {reason}")?;
-                    write_hint(f, reason)
-                })
-            }
-            Outcome::Leads(to) => writeln!(f, "leads to {to}"),
-            Outcome::NotReached(reason) => {
-                writeln!(f, "not reached: {reason}")?;
+        write_outcome(f, &self.outcome)
+    }
+}
+
+pub(crate) fn write_outcome(f: &mut fmt::Formatter<'_>, outcome: &Outcome) -> fmt::Result {
+    match outcome {
+        Outcome::Reaches {
+            endpoints,
+            broken,
+            stale,
+        } => {
+            write_reached(f, endpoints, broken)?;
+            stale.iter().try_for_each(|reason| {
+                writeln!(f, "but {reason}")?;
                 write_hint(f, reason)
-            }
+            })
+        }
+        Outcome::Leads(to) => writeln!(f, "leads to {to}"),
+        Outcome::NotReached(reason) => {
+            writeln!(f, "not reached: {reason}")?;
+            write_hint(f, reason)
         }
     }
 }
@@ -220,7 +229,7 @@ fn write_reached(
     Ok(())
 }
 
-fn write_hint(f: &mut fmt::Formatter<'_>, reason: &Reason) -> fmt::Result {
+pub(crate) fn write_hint(f: &mut fmt::Formatter<'_>, reason: &Reason) -> fmt::Result {
     match &reason.hint {
         Some(hint) => writeln!(f, "hint: {hint}"),
         None => Ok(()),
@@ -229,7 +238,7 @@ fn write_hint(f: &mut fmt::Formatter<'_>, reason: &Reason) -> fmt::Result {
 
 /// A reason with its texts, for JSON.
 #[derive(Serialize)]
-struct ReasonJson<'a> {
+pub(crate) struct ReasonJson<'a> {
     reason: &'a Reason,
     text: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -237,7 +246,7 @@ struct ReasonJson<'a> {
 }
 
 impl<'a> ReasonJson<'a> {
-    fn of(reason: &'a Reason) -> Self {
+    pub(crate) fn of(reason: &'a Reason) -> Self {
         Self {
             reason,
             text: &reason.text,

@@ -6,7 +6,10 @@
 //! | [`cluster`] | the API's objects, and the settings of a node's proxy |
 //! | [`trace`] | the path that the connection should take: pure |
 //! | [`observations`] | the nodes' state for that path, as plain data |
-//! | [`confirm`] | compares both and gives an [`Explanation`]: pure |
+//! | [`walk`] | simulates a packet on one node, against its kernel's rules and routes |
+//! | `journey` | the round trips of simulated packets across nodes, as plain data |
+//! | [`confirm`] | compares the path with this evidence: pure |
+//! | [`report`] | the result: steps ([`Check`]) and a [`Verdict`] |
 //! | `diagnose` | why a Service has no endpoints: its pods, and what should create them: pure |
 //! | [`findings`] | problems that are visible in the API's objects alone: pure |
 //! | [`gather`] | reads the API and asks the agents, which read the kernel, query DNS and make a real connection |
@@ -16,24 +19,30 @@
 //! This crate depends on the roles, and computes with the same code as the proxy.
 
 pub mod args;
+mod check;
 pub mod cluster;
 pub mod confirm;
 mod diagnose;
 pub mod explain;
 pub mod findings;
 pub mod gather;
+mod journey;
 mod missing_pods;
 mod names;
 pub mod observations;
 mod pod_problem;
 mod reason;
+pub mod report;
 pub mod trace;
+pub mod walk;
 pub mod workload;
 
-pub use args::{SourceArg, TargetArg};
+pub use args::{Destination, SourceArg, TargetArg};
+pub use check::{Check, Evidence, Stage};
 pub use cluster::Cluster;
 pub use explain::{Explanation, Mark, Outcome, Step, StepKind};
 pub use reason::Reason;
+pub use report::{Report, Verdict};
 
 pub use observations::Observations;
 pub use trace::{Trace, trace};

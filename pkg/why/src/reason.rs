@@ -50,6 +50,27 @@ impl Reason {
         self
     }
 
+    /// Marks a fault that is likely, but that the evidence does not prove.
+    pub(crate) fn suspected(mut self) -> Self {
+        self.details["suspected"] = json!(true);
+        self
+    }
+
+    pub(crate) fn certain(mut self) -> Self {
+        self.details
+            .as_object_mut()
+            .map(|details| details.remove("suspected"));
+        self
+    }
+
+    pub fn is_suspected(&self) -> bool {
+        self.details["suspected"] == true
+    }
+
+    pub(crate) fn not_checked(why: impl Into<String>) -> Self {
+        Self::new("NotChecked", why, json!({}))
+    }
+
     /// Puts the subject in front of a text that continues it.
     pub(crate) fn about(mut self, subject: &str) -> Self {
         self.text = format!("{subject} {}", self.text);

@@ -1,23 +1,24 @@
 //! Computes the path that a connection should take, from the API. Pure: no kernel, no clock.
 
 mod endpoints;
+mod host;
 mod policy;
+mod service;
+mod source;
 mod target;
 
 use std::net::{IpAddr, SocketAddr};
 
-use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
-use svcnet_api::read::{node, pod};
-use svcnet_api::types::Pod;
 use svcnet_proxy::{Frontend, Masquerade, Protocol};
 
 use crate::args::{SourceArg, TargetArg};
-use crate::cluster::{self, Cluster};
-use crate::explain::{Endpoint, Step, StepKind};
-use crate::names;
-use crate::pod_problem::pod_problem;
-use crate::reason::{Reason, reason, suggest};
+use crate::check::{Check, Stage};
+use crate::cluster::Cluster;
+use crate::explain::{Endpoint, Step};
+use crate::reason::Reason;
+pub(crate) use policy::denial;
+pub(crate) use service::announcer_down;
 
 const NAMESPACE_DEFAULT: &str = "default";
 
@@ -175,102 +176,130 @@ pub struct Trace {
     pub end: TraceResult,
 }
 
+/// The path according to the API alone.
 pub fn trace(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Trace {
-    let mut tracer = Tracer {
-        cluster,
-        steps: Vec::new(),
-        dns: None,
-    };
-    let mut trace = Trace {
-        from: source.to_string(),
-        to: target.to_string(),
-        origin: None,
-        steps: Vec::new(),
-        dns: None,
-        end: TraceResult::Leads(String::new()),
-    };
-    trace.end = match tracer.origin(source) {
-        Err(reason) => {
-            tracer.steps.push(Step::no(StepKind::Source, &reason));
-            TraceResult::Stop(reason)
+    Tracer::new(cluster, false).plan(source, target).trace
+}
+
+/// The path for a comparison with the nodes. What the API says against an endpoint is only a suspicion then: a node without an
+/// agent still forwards, and a pod that is not ready may still accept connections.
+pub(crate) fn plan(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
+    Tracer::new(cluster, true).plan(source, target)
+}
+
+/// A [`Trace`], and what is needed to verify it.
+#[derive(Debug, Clone)]
+pub(crate) struct Plan {
+    pub(crate) trace: Trace,
+    pub(crate) checks: Vec<Check>,
+    pub(crate) facts: PlanFacts,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PlanFacts {
+    /// Why endpoints are expected to fail.
+    pub(crate) suspicions: Vec<(SocketAddr, Reason)>,
+    /// The client's packet, as far as the trace has determined it.
+    pub(crate) attempt: Option<Attempt>,
+    /// `namespace/name` of the Service.
+    pub(crate) service: Option<String>,
+    /// The LoadBalancer address that a client outside the cluster connects to.
+    pub(crate) announced: Option<IpAddr>,
+    /// Whether the client is a VPN client. Its origin is that of a pod on its relay, which routes and filters it like one.
+    pub(crate) is_vpn: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Attempt {
+    pub(crate) to: SocketAddr,
+    pub(crate) protocol: Protocol,
+    /// The node on which it arrives from outside.
+    pub(crate) node: Option<String>,
+}
+
+impl Plan {
+    pub(crate) fn of(mut trace: Trace) -> Self {
+        Self {
+            checks: std::mem::take(&mut trace.steps)
+                .into_iter()
+                .map(Check::of)
+                .collect(),
+            trace,
+            facts: PlanFacts::default(),
         }
-        Ok(origin) => {
-            trace.from = origin.text();
-            let end = tracer.target(&origin, target);
-            trace.origin = Some(origin);
-            end.unwrap_or_else(|(what, reason)| {
-                tracer.steps.push(Step::no(what, &reason));
-                TraceResult::Stop(reason)
-            })
-        }
-    };
-    trace.steps = tracer.steps;
-    trace.dns = tracer.dns;
-    trace
+    }
 }
 
 /// The step at which the path ends, and why.
-type Stopped = (StepKind, Reason);
+type Stopped = (Stage, Reason);
 
 struct Tracer<'a> {
     cluster: &'a Cluster,
-    steps: Vec<Step>,
+    /// Whether endpoints that the API speaks against stay on the path, with a suspicion.
+    is_lenient: bool,
+    checks: Vec<Check>,
     dns: Option<DnsExpected>,
+    facts: PlanFacts,
 }
 
-impl Tracer<'_> {
-    fn ok(&mut self, what: StepKind, text: impl Into<String>) {
-        self.steps.push(Step::ok(what, text));
+impl<'a> Tracer<'a> {
+    fn new(cluster: &'a Cluster, is_lenient: bool) -> Self {
+        Self {
+            cluster,
+            is_lenient,
+            checks: Vec::new(),
+            dns: None,
+            facts: PlanFacts::default(),
+        }
     }
 
-    fn origin(&self, ask: &SourceArg) -> Result<Origin, Reason> {
-        let cluster = self.cluster;
-        let node = |node: &Node| Origin::Node {
-            name: cluster::name(&node.metadata).to_string(),
-            addresses: node::addresses(node).collect(),
+    fn plan(mut self, source: &SourceArg, target: &TargetArg) -> Plan {
+        let (from, origin, end) = match self.origin(source) {
+            Err(reason) => (source.to_string(), None, Err((Stage::Source, reason))),
+            Ok((origin, from)) => {
+                let end = self.target(&origin, target);
+                (from, Some(origin), end)
+            }
         };
-        match ask {
-            SourceArg::Outside => Ok(Origin::Outside { address: None }),
-            SourceArg::Address(address) => {
-                if let Some(pod) = cluster.pod_at(*address) {
-                    return pod_origin(cluster, pod);
-                }
-                if let Some(found) = cluster.node_at(*address) {
-                    return Ok(node(found));
-                }
-                if cluster.is_of_pods(*address) || cluster.is_of_services(*address) {
-                    let (of_services, of_pods) =
-                        (cluster.is_of_services(*address), cluster.is_of_pods(*address));
-                    return Err(Reason::unknown_address(*address, of_services, of_pods));
-                }
-                Ok(Origin::Outside {
-                    address: Some(*address),
-                })
-            }
-            SourceArg::Named { namespace, name } => {
-                let of_namespace = namespace.as_deref().unwrap_or(NAMESPACE_DEFAULT);
-                if let Some(pod) = cluster.pod(of_namespace, name) {
-                    return pod_origin(cluster, pod);
-                }
-                match cluster.node(name).filter(|_| namespace.is_none()) {
-                    Some(found) => Ok(node(found)),
-                    None => {
-                        let near = names::sources_like(cluster, of_namespace, name);
-                        let name = ask.to_string();
-                        Err(reason!(
-                            "UnknownSource",
-                            {name, near},
-                            "there is no pod and no node {name:?}"
-                        )
-                        .hint(suggest(
-                            &near,
-                            "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, and \
-                                an address for a client outside the cluster",
-                        )))
-                    }
-                }
-            }
+        let end = end.unwrap_or_else(|(stage, reason)| {
+            self.checks.push(Check::no(stage, &reason).inferred());
+            TraceResult::Stop(reason)
+        });
+
+        let trace = Trace {
+            from,
+            to: target.to_string(),
+            origin,
+            steps: self.checks.iter().map(Check::step).collect(),
+            dns: self.dns,
+            end,
+        };
+        Plan {
+            trace,
+            checks: self.checks,
+            facts: self.facts,
         }
+    }
+
+    fn ok(&mut self, stage: Stage, text: impl Into<String>) {
+        self.checks.push(Check::ok(stage, text).inferred());
+    }
+
+    fn attempt(&mut self, to: SocketAddr, protocol: Option<Protocol>, node: Option<&str>) {
+        self.facts.attempt = Some(Attempt {
+            to,
+            protocol: protocol.unwrap_or(Protocol::Tcp),
+            node: node.map(str::to_string),
+        });
+    }
+
+    /// Notes what speaks against an endpoint, and returns it if that removes the endpoint from the path.
+    fn suspect(&mut self, at: SocketAddr, reason: Reason) -> Option<Reason> {
+        if !self.is_lenient {
+            return Some(reason);
+        }
+        self.facts.suspicions.push((at, reason));
+        None
     }
 
     /// The namespace for names without one.
@@ -278,29 +307,6 @@ impl Tracer<'_> {
         match origin {
             Origin::Pod { key, .. } => key.split('/').next().unwrap_or(NAMESPACE_DEFAULT),
             _ => NAMESPACE_DEFAULT,
-        }
-    }
-}
-
-fn pod_origin(cluster: &Cluster, pod: &Pod) -> Result<Origin, Reason> {
-    let key = cluster::key(&pod.metadata);
-    let addresses = pod::addresses(pod);
-    match pod::node_name(pod) {
-        Some(node) if pod::is_on_host_network(pod) => Ok(Origin::Node {
-            name: node.to_string(),
-            addresses,
-        }),
-        Some(node) if !addresses.is_empty() => Ok(Origin::Pod {
-            key,
-            addresses,
-            node: node.to_string(),
-        }),
-        _ => {
-            let mut reason = reason!("SourceWithoutAddress", {pod: key}, "the pod {key} has no address yet");
-            if let Some(problem) = pod_problem(cluster, pod, &format!("the pod {key}")) {
-                (reason.text, reason.hint) = (problem.text, problem.hint);
-            }
-            Err(reason)
         }
     }
 }

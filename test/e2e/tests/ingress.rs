@@ -110,7 +110,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         explained.ok
             && explained
                 .out
-                .starts_with("Ingress default/w: w.test/\nService default/a:80: "),
+                .contains("Ingress default/w: w.test/\n  ok  ingress   inferred   Service default/a:80: "),
         "{explained:?}"
     );
     let unknown = why("http://wa.test/");
@@ -118,7 +118,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         !unknown.ok
             && unknown
                 .out
-                .starts_with("no Ingress has the host wa.test; similar: w.test\n"),
+                .contains("not reached: no Ingress has the host wa.test; similar: w.test; "),
         "{unknown:?}"
     );
 

@@ -13,7 +13,7 @@ def check(cluster: Cluster) -> None:
     question = "svcnet why client-n2 web:80 --probe"
     until("svcnet why finds no fault", lambda: run(question), 30)
     why = run(question)
-    for step in ("ok  kernel    n2 has the frontend", "ok  probe     connected to web-"):
+    for step in ("kernel    observed   n2 has the frontend", "observed   connected to web-"):
         if step not in why or "\n  --  " in why:
             raise AssertionError(f"svcnet why lacks {step!r}, or leaves a step out:\n{why}")
     for node in NODES:

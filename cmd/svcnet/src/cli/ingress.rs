@@ -20,10 +20,9 @@ use svcnet_ingress::{IngressRole, Publisher};
 use svcnet_inspect::NoParameters;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::{Context, connect, ops};
-use svcnet_why::SourceArg;
-use svcnet_why::gather::{answer_url, ask};
+use svcnet_why::gather::ask;
 
-use super::local_agent::{InspectFlags, Output};
+use super::local_agent::InspectFlags;
 use super::single_role::SingleRole;
 use super::{block_on, exit_code, input};
 use crate::flags::{Cluster, address_and_port, namespaced};
@@ -196,25 +195,6 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     let report = objects.report();
     print!("{report}");
     Ok(exit_code(report.is_complete()))
-}
-
-/// Explains what happens to a request for a URL.
-pub(super) fn explain(
-    from: &InspectFlags,
-    source: &SourceArg,
-    url: &str,
-    output: Output,
-) -> anyhow::Result<ExitCode> {
-    from.require_cluster()?;
-    let kubeconfig = from.kubeconfig(Path::new(DEFAULT_DATA_DIR));
-    let explanation = block_on(ask(&kubeconfig, async {
-        answer_url(&connect::client(&kubeconfig).await?, source, url).await
-    }))?;
-    match output {
-        Output::Text => print!("{explanation}"),
-        Output::Json => println!("{}", serde_json::to_string_pretty(&explanation)?),
-    }
-    Ok(exit_code(explanation.arrives))
 }
 
 /// Reads a file, standard input, or all YAML and JSON files below a directory.

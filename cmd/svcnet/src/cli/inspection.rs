@@ -7,7 +7,8 @@ use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};
 use svcnet_ui::{REQUESTS, RequestCounts};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
-use svcnet_why::gather::{LocalNode, Question};
+use svcnet_why::gather::{FETCH, Fetch, LocalNode, Question};
+use svcnet_why::walk::{Leg, WALK};
 
 use crate::process::Process;
 
@@ -49,6 +50,10 @@ pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>,
     routes.add(OBSERVE, move |question: Question| {
         Ok(this.observer(&this.here()).observe(&question))
     });
+    let data_dir = ctx.data_dir.clone();
+    routes.add(WALK, move |leg: Leg| Ok(leg.walk(&data_dir)));
+    let data_dir = ctx.data_dir.clone();
+    routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
     routes.add(WATCH, move |question: Question| {
         node.observer(&node.here()).watch(&question)
     });

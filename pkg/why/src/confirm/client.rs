@@ -7,8 +7,9 @@ use serde_json::json;
 use svcnet_proxy::Protocol;
 
 use super::{Confirmer, hop_of, not_programmed};
+use crate::check::{Check, Stage};
 use crate::cluster::key;
-use crate::explain::{Outcome, Step, StepKind};
+use crate::explain::Outcome;
 use crate::observations::Observations;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, count, reason};
@@ -37,7 +38,7 @@ impl Confirmer<'_> {
         if let Some(index) = connection.endpoints.iter().position(|endpoint| endpoint.at == at) {
             let endpoint = &connection.endpoints[index];
             let text = format!("{client} keeps using {endpoint} until {seconds} s after its last connection");
-            self.steps.push(Step::ok(StepKind::Affinity, text));
+            self.checks.push(Check::ok(Stage::Affinity, text));
             return Ok(Some(index));
         }
         if let Some((endpoint, why)) = connection.dead.iter().find(|(endpoint, _)| endpoint.at == at) {
@@ -72,7 +73,7 @@ impl Confirmer<'_> {
             return outcome;
         };
         for reason in self.stale_connections(connection, seen) {
-            self.steps.push(Step::no(StepKind::Now, &reason));
+            self.checks.push(Check::no(Stage::Now, &reason));
             stale.push(reason);
         }
         Outcome::Reaches {
@@ -151,6 +152,10 @@ impl Confirmer<'_> {
         let (Some(origin), Some(first)) = (origin, connection.endpoints.first()) else {
             return;
         };
+        if let Some(text) = self.simulated_source(connection) {
+            self.checks.push(Check::ok(Stage::Seen, text));
+            return;
+        }
         let v6 = connection.to.is_ipv6();
         let own = seen.and_then(|seen| seen.own_source);
         let as_pod = own.is_some_and(|ip| self.cluster.is_of_pods(ip));
@@ -202,7 +207,7 @@ impl Confirmer<'_> {
                 listed.join(" or ")
             ),
         };
-        self.steps.push(Step::ok(StepKind::Seen, text));
+        self.checks.push(Check::ok(Stage::Seen, text).inferred());
     }
 
     pub(super) fn connections(&mut self, seen: &Observations) {
@@ -223,8 +228,39 @@ impl Confirmer<'_> {
         if seen.connections.len() > CONNECTIONS_MAX {
             text += ", …";
         }
-        self.steps.push(Step::ok(StepKind::Now, text));
+        self.checks.push(Check::ok(Stage::Now, text));
     }
+}
+
+/// Explains why a client fails although the Service has other endpoints than the one with this index.
+pub(super) fn blame_affinity(
+    outcome: Outcome,
+    connection: &ConnectionPath,
+    index: usize,
+    origin: Option<&Origin>,
+    seen: &Observations,
+) -> Outcome {
+    let (Outcome::NotReached(why), Some(frontend), 2..) =
+        (&outcome, &connection.frontend, connection.endpoints.len())
+    else {
+        return outcome;
+    };
+    let (endpoint, seconds) = (&connection.endpoints[index], frontend.affinity_seconds);
+    let client = seen
+        .own_source
+        .or_else(|| origin?.address(connection.to.is_ipv6()));
+    let client = client.map_or_else(|| "the client".to_string(), |ip| ip.to_string());
+    let mut reason = reason!(
+        "AffinityToBrokenEndpoint",
+        {client, endpoint: endpoint.at, seconds, why: why.text},
+        "session affinity keeps {client} on {endpoint}: {why}"
+    );
+    reason.hint.clone_from(&why.hint);
+    Outcome::NotReached(if why.is_suspected() {
+        reason.suspected()
+    } else {
+        reason
+    })
 }
 
 /// Why replies do not reach a client behind a router: they leave through another link than the one on which requests arrive, and

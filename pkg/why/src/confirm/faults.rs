@@ -4,7 +4,8 @@ use serde_json::json;
 use svcnet_probe::{Fault, ProbeTarget};
 
 use super::Confirmer;
-use crate::explain::{BrokenEndpoint, Step, StepKind};
+use crate::check::{Check, Stage};
+use crate::explain::{BrokenEndpoint, Endpoint};
 use crate::observations::{Observations, ProbeResult};
 use crate::reason::{Reason, list, reason};
 use crate::trace::{ConnectionPath, Origin};
@@ -50,8 +51,16 @@ impl Confirmer<'_> {
             let Some(fault) = fault.filter(|_| !broken.iter().any(|b| b.endpoint == *endpoint)) else {
                 continue;
             };
+            // A fault whose cause is a rule or route of this node does not apply to a packet that has passed them.
+            if fault.cause.is_some()
+                && self
+                    .journey(endpoint)
+                    .is_some_and(|journey| journey.end.is_none())
+            {
+                continue;
+            }
             let reason = pod_network(fault);
-            self.steps.push(Step::no(StepKind::Probe, &reason));
+            self.checks.push(Check::no(Stage::Pings, &reason));
             broken.push(BrokenEndpoint {
                 endpoint: endpoint.clone(),
                 reason,
@@ -75,21 +84,8 @@ impl Confirmer<'_> {
             if broken.iter().any(|broken| broken.endpoint == *endpoint) {
                 continue;
             }
-            let (port, protocol) = (at.port(), connection.protocol.to_string());
-            let reason = reason!(
-                "PortClosed",
-                {endpoint: at, port, protocol, open},
-                "no process in the pod {endpoint} listens on port {port}/{protocol}; its open ports: {}",
-                list(open)
-            );
-            let hint = match &open[..] {
-                [only] => {
-                    format!("set targetPort of the Service to {only}, or let the process listen on {port}")
-                }
-                _ => format!("correct targetPort of the Service, or let the process listen on {port}"),
-            };
-            let reason = reason.hint(hint);
-            self.steps.push(Step::no(StepKind::Endpoint, &reason));
+            let reason = port_closed(endpoint, connection, open);
+            self.checks.push(Check::no(Stage::Endpoint, &reason));
             broken.push(BrokenEndpoint {
                 endpoint: endpoint.clone(),
                 reason,
@@ -98,6 +94,24 @@ impl Confirmer<'_> {
     }
 }
 
+/// Only a suspicion: the probes use other addresses and protocols, and run every ten seconds.
 fn pod_network(fault: &Fault) -> Reason {
-    Reason::new("PodNetwork", fault.to_string(), json!({"fault": fault}))
+    Reason::new("PodNetwork", fault.to_string(), json!({"fault": fault})).suspected()
+}
+
+pub(super) fn port_closed(endpoint: &Endpoint, connection: &ConnectionPath, open: &[u16]) -> Reason {
+    let (port, protocol) = (endpoint.at.port(), connection.protocol.to_string());
+    let reason = reason!(
+        "PortClosed",
+        {endpoint: endpoint.at, port, protocol, open},
+        "no process in the pod {endpoint} listens on port {port}/{protocol}; its open ports: {}",
+        list(open)
+    );
+    reason.hint(match (open, &connection.frontend) {
+        (_, None) => format!("connect to another port, or let the process listen on {port}"),
+        ([only], _) => {
+            format!("set targetPort of the Service to {only}, or let the process listen on {port}")
+        }
+        _ => format!("correct targetPort of the Service, or let the process listen on {port}"),
+    })
 }

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use serde_json::json;
 
 use super::Confirmer;
-use crate::explain::{BrokenEndpoint, Step, StepKind};
+use crate::check::{Check, Stage};
+use crate::explain::BrokenEndpoint;
 use crate::observations::{Observations, PodFault, ProbeResult};
 use crate::reason::{Reason, list};
 use crate::trace::{ConnectionPath, Origin};
@@ -38,7 +39,7 @@ impl Confirmer<'_> {
                 found.filter(|(_, fault)| !is_disproved(fault, seen, Some(endpoint.at)))
             {
                 let reason = reason(pod, fault);
-                self.steps.push(Step::no(StepKind::Endpoint, &reason));
+                self.checks.push(Check::no(Stage::Endpoint, &reason));
                 let endpoint = endpoint.clone();
                 broken.push(BrokenEndpoint { endpoint, reason });
             }
@@ -54,7 +55,7 @@ impl Confirmer<'_> {
         }
         for (why, nodes) in by_reason {
             let text = format!("the pods on {} were not checked: {why}", list(&nodes));
-            self.steps.push(Step::unseen(StepKind::Endpoint, text));
+            self.checks.push(Check::unseen(Stage::Endpoint, text));
         }
     }
 }

@@ -8,7 +8,8 @@ use svcnet_netlink::link::mac_text;
 use svcnet_netlink::neigh::Resolution;
 
 use super::{Confirmer, not_programmed, wireguard};
-use crate::explain::{BrokenEndpoint, Endpoint, Step, StepKind};
+use crate::check::{Check, Stage};
+use crate::explain::{BrokenEndpoint, Endpoint};
 use crate::observations::{Hop, Observations, Path, Route};
 use crate::reason::{OVERLAY_HINT, Reason, reason};
 use crate::trace::ConnectionPath;
@@ -26,19 +27,25 @@ impl Confirmer<'_> {
     ) {
         let mut told = 0;
         for (endpoint, path) in connection.endpoints.iter().zip(&seen.paths) {
-            if broken.iter().any(|broken| broken.endpoint == *endpoint) {
+            // The path to a socket of a node is not one of the pod network.
+            let is_host = self.journeys.is_some() && self.cluster.node_at(endpoint.at.ip()).is_some();
+            if is_host || broken.iter().any(|broken| broken.endpoint == *endpoint) {
                 continue;
             }
-            match self.path(endpoint, path, seen) {
+            let checked = self.path(endpoint, path, seen);
+            let Some(checked) = self.reconcile(endpoint, checked) else {
+                continue;
+            };
+            match checked {
                 Ok(step) => {
                     told += 1;
                     // Many endpoints share few routes.
                     if told <= ROUTES_MAX {
-                        self.steps.push(step);
+                        self.checks.push(step);
                     }
                 }
                 Err(reason) => {
-                    self.steps.push(Step::no(StepKind::Route, &reason));
+                    self.checks.push(Check::no(Stage::Route, &reason));
                     broken.push(BrokenEndpoint {
                         endpoint: endpoint.clone(),
                         reason,
@@ -48,11 +55,41 @@ impl Confirmer<'_> {
         }
         if told > ROUTES_MAX {
             let text = format!("and to {} others in the same way", told - ROUTES_MAX);
-            self.steps.push(Step::ok(StepKind::Route, text));
+            self.checks.push(Check::ok(Stage::Route, text));
         }
     }
 
-    fn path(&self, endpoint: &Endpoint, path: &Path, seen: &Observations) -> Result<Step, Reason> {
+    /// Compares the route of the forwarding node with the simulated packet, which has the actual source, ports and mark. None leaves
+    /// the endpoint to that packet.
+    fn reconcile(
+        &self,
+        endpoint: &Endpoint,
+        checked: Result<Check, Reason>,
+    ) -> Option<Result<Check, Reason>> {
+        let (Some(journey), Err(reason)) = (self.journey(endpoint), &checked) else {
+            let is_lost = self
+                .journey(endpoint)
+                .is_some_and(|journey| journey.loss().is_some());
+            return Some(checked).filter(|_| !is_lost);
+        };
+        let is_suspect = self.suspicion(endpoint).is_some();
+        match (reason.kind, &journey.end) {
+            // Packets are not followed through the encryption.
+            ("NoWireguardPath", _) => Some(checked),
+            (_, None) => None,
+            (_, Some(_)) if is_suspect => None,
+            (_, Some(end)) if !end.is_lost => Some(checked.map_err(Reason::suspected)),
+            // These say what svcnet expects, too.
+            (kind, Some(end)) if kind == end.reason.kind && kind == "RouteMissing" => Some(checked),
+            (
+                "LinkMissing" | "LinkDown" | "NeighbourMissing" | "ForwardingMissing" | "ForwardingAstray",
+                _,
+            ) => Some(checked),
+            _ => None,
+        }
+    }
+
+    fn path(&self, endpoint: &Endpoint, path: &Path, seen: &Observations) -> Result<Check, Reason> {
         let to = endpoint.at.ip();
         wireguard::check(endpoint, seen)?;
         // A direct route to the endpoint's node needs no link of ours (overlay modes direct and auto).
@@ -77,14 +114,14 @@ impl Confirmer<'_> {
         }
         let wanted = path.wanted.as_ref().map(|wanted| wanted.name.clone());
         match &path.route {
-            Route::Here => Ok(Step::ok(
-                StepKind::Route,
+            Route::Here => Ok(Check::ok(
+                Stage::Route,
                 format!("{endpoint} is {} itself", self.node),
             )),
             Route::NoRoute => Err(Reason::route_missing(self.node, to, wanted.as_deref())),
             Route::Refused => Err(Reason::route_refuses(self.node, to)),
-            Route::Unknown(why) => Ok(Step::unseen(
-                StepKind::Route,
+            Route::Unknown(why) => Ok(Check::unseen(
+                Stage::Route,
                 format!("to {endpoint}: unknown: {why}"),
             )),
             Route::Along(hop) => {
@@ -103,7 +140,7 @@ impl Confirmer<'_> {
                 if let Some(mtu) = endpoint.node.as_ref().and_then(|node| seen.path_mtus.get(node)) {
                     text += &format!("; the path MTU is only {mtu}, and the route is limited accordingly");
                 }
-                Ok(Step::ok(StepKind::Route, text))
+                Ok(Check::ok(Stage::Route, text))
             }
         }
     }

@@ -1,22 +1,26 @@
 //! Asks the agents along the path of a connection, so that the answer does not depend on where the command runs.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_firewall::Obstacle;
 use svcnet_inspect::{Agents, AskError};
-use svcnet_runtime::Status;
+use svcnet_proxy::Protocol;
 
+use super::inquiry::Inquiry;
 use super::observer::{OBSERVE, Observer, WATCH};
+use super::query::default_settings;
 use super::question::Question;
-use super::{LocalNode, Settings, cluster, domain, not_tried};
+use super::{LocalNode, cluster, dns, domain, not_tried, probe};
 use crate::cluster::{Cluster, name};
-use crate::confirm::confirm;
+use crate::confirm::assess;
 use crate::explain::Explanation;
-use crate::observations::{AgentState, Observations, ProbeResult};
-use crate::trace::{Origin, Trace, TraceResult, trace};
+use crate::journey::{Announcers, Journeys};
+use crate::observations::{AgentState, DnsAnswer, Observations, ProbeResult};
+use crate::report::Report;
+use crate::trace::{Attempt, Origin, Plan, Trace, TraceResult, plan};
 use crate::{SourceArg, TargetArg};
 
 /// Nodes that are asked for the proxy's settings, until one answers.
@@ -31,11 +35,7 @@ pub async fn answer(
     target: &TargetArg,
     probe: bool,
 ) -> anyhow::Result<Explanation> {
-    let settings = Settings {
-        proxy: svcnet_proxy::Config::default(),
-        domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
-    };
-    let cluster = cluster(agents.client(), settings).await?;
+    let cluster = cluster(agents.client(), default_settings()).await?;
     Ok(ObservationSources { agents, here: None }
         .explain(cluster, source, target, probe)
         .await)
@@ -58,44 +58,97 @@ impl ObservationSources<'_> {
         target: &TargetArg,
         probe: bool,
     ) -> Explanation {
+        let inquiry = Inquiry::new(self, &cluster, None);
+        let answer = inquiry.connection(&mut cluster, source, target, probe).await;
+        answer.report.explanation()
+    }
+}
+
+/// A report, with the evidence that the ingress's part of a URL builds on.
+pub(super) struct Answer {
+    pub(super) report: Report,
+    pub(super) plan: Plan,
+    pub(super) journeys: Journeys,
+}
+
+impl Inquiry<'_> {
+    pub(super) async fn connection(
+        &self,
+        cluster: &mut Cluster,
+        source: &SourceArg,
+        target: &TargetArg,
+        probe: bool,
+    ) -> Answer {
         let living = cluster.nodes.iter().map(|node| name(&node.metadata).to_string());
         let living: Vec<String> = living.filter(|node| cluster.node_down(node).is_none()).collect();
-        let first = forwarding_node(&trace(&cluster, source, target)).filter(|node| living.contains(node));
+        let draft = plan(cluster, source, target);
+        let first = forwarding_node(&draft.trace).filter(|node| living.contains(node));
         for node in first.iter().chain(&living).take(SETTINGS_ATTEMPTS) {
-            if self.adopt_settings(&mut cluster, node).await {
+            if self.adopt_settings(cluster, node).await {
                 break;
             }
         }
-        let trace = trace(&cluster, source, target);
+        let announcers = self.adopt_announcer(cluster, &draft).await;
+
+        let (cluster, plan) = (&*cluster, plan(cluster, source, target));
         let any_node = living.first().map_or("", String::as_str);
-        let seen = match &trace.end {
-            TraceResult::Path(connection) => {
-                let question = Question::of(&trace, connection, any_node, probe);
-                self.observations(&cluster, &question).await
+        let observations = async {
+            match &plan.trace.end {
+                TraceResult::Path(connection) => {
+                    let question = Question::of(&plan.trace, connection, any_node, probe);
+                    self.observations(cluster, &question).await
+                }
+                TraceResult::Stop(_) | TraceResult::Leads(_) => not_tried(any_node, probe),
             }
-            TraceResult::Stop(_) | TraceResult::Leads(_) => not_tried(any_node, probe),
         };
-        confirm(&cluster, trace, Some(&seen))
+        let (seen, mut journeys) = tokio::join!(observations, self.journeys(cluster, &plan, announcers));
+        if let Some(DnsAnswer::Silent { server, .. }) = seen.dns {
+            let query = Attempt {
+                to: SocketAddr::new(server, dns::PORT),
+                protocol: Protocol::Udp,
+                node: None,
+            };
+            if let Some(itinerary) = self.itinerary(&plan, &query, None) {
+                journeys.dns = Some(self.follow(cluster, itinerary).await.0);
+            }
+        }
+
+        let report = assess(cluster, plan.clone(), Some(&seen), Some(&journeys));
+        Answer {
+            report,
+            plan,
+            journeys,
+        }
     }
 
-    async fn adopt_settings(self, cluster: &mut Cluster, node: &str) -> bool {
-        let Ok(status) = self.agents.get::<Status>(node, "/status").await else {
+    async fn adopt_settings(&self, cluster: &mut Cluster, node: &str) -> bool {
+        let Ok(status) = self.status(node).await else {
             return false;
         };
-        if let Some(domain) = domain(&status) {
+        if let Some(domain) = domain(status) {
             cluster.domain = domain;
         }
-        let facts = LocalNode::of_agent(status);
+        let facts = LocalNode::of_agent(status.clone());
         facts.map(|(_, facts)| cluster.proxy = facts.config).is_some()
     }
 
+    /// Replaces the announcing node of the API, which may be out of date, by the one that answers.
+    async fn adopt_announcer(&self, cluster: &mut Cluster, draft: &Plan) -> Option<Announcers> {
+        let (address, service) = (draft.facts.announced?, draft.facts.service.as_ref()?);
+        let announcers = self.announcers(address, cluster.announcers.get(service)).await;
+        if let Some((node, _)) = announcers.holders(address).next() {
+            cluster.announcers.insert(service.clone(), node.clone());
+        }
+        Some(announcers)
+    }
+
     async fn observe(
-        self,
+        &self,
         cluster: &Cluster,
         node: &str,
         question: &Question,
     ) -> Result<Observations, AskError> {
-        let answer = self.agents.post(node, OBSERVE, question).await;
+        let answer = self.post(node, OBSERVE, question).await;
         answer.or_else(|error| {
             let observer = Observer {
                 here: self.here.filter(|here| here.node == node).ok_or(error)?,
@@ -106,10 +159,17 @@ impl ObservationSources<'_> {
         })
     }
 
-    async fn observations(self, cluster: &Cluster, question: &Question) -> Observations {
+    async fn observations(&self, cluster: &Cluster, question: &Question) -> Observations {
         let nodes = question.nodes();
         let answers = join_all(nodes.iter().map(|node| self.observe(cluster, node, question))).await;
         let mut seen = merge(question, nodes.into_iter().zip(answers).collect());
+        if let Some(client) = self.client.clone().filter(|_| question.probe) {
+            let (to, protocol) = (question.to, question.protocol);
+            let tried = tokio::task::spawn_blocking(move || probe::connect_in(&client.netns, to, protocol));
+            seen.probe = tried.await.ok();
+            return seen;
+        }
+
         let has_failed = matches!(seen.probe, Some(ProbeResult::Failed(_) | ProbeResult::Refused));
         let is_explained =
             seen.obstacle.is_some() || !seen.pod_faults.is_empty() || !seen.closed_ports.is_empty();
@@ -120,7 +180,7 @@ impl ObservationSources<'_> {
     }
 
     /// Tries the connection again while the other nodes on its path trace its packets.
-    async fn obstacle_elsewhere(self, cluster: &Cluster, question: &Question) -> Option<(String, Obstacle)> {
+    async fn obstacle_elsewhere(&self, cluster: &Cluster, question: &Question) -> Option<(String, Obstacle)> {
         let first = question.first_node();
         let mut others = question.nodes();
         others.remove(first);
@@ -128,7 +188,7 @@ impl ObservationSources<'_> {
             return None;
         }
         let watches = others.iter().map(|node| async move {
-            let obstacle: Option<Obstacle> = self.agents.post(node, WATCH, question).await.ok()?;
+            let obstacle: Option<Obstacle> = self.post(node, WATCH, question).await.ok()?;
             Some((node.to_string(), obstacle?))
         });
         let again = async {

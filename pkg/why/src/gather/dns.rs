@@ -10,7 +10,7 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use crate::observations::DnsAnswer;
 use crate::trace::DnsExpected;
 
-const PORT: u16 = 53;
+pub(super) const PORT: u16 = 53;
 /// A server on this node answers in less than a millisecond.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 2;

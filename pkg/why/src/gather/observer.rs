@@ -5,8 +5,9 @@ use svcnet_firewall::Obstacle;
 use svcnet_proxy::inspect::Inspector;
 
 use super::question::Question;
-use super::{LocalNode, dns, kernel, pods, probe};
-use crate::observations::Observations;
+use super::{LocalNode, dns, kernel, pod_namespace, pods, probe};
+use crate::observations::{DnsAnswer, Observations};
+use crate::trace::Origin;
 
 /// Where an agent answers with [`Observer::observe`].
 pub const OBSERVE: &str = "/inspect/why/observe";
@@ -30,8 +31,8 @@ impl Observer<'_> {
         seen.faults = here.faults();
         seen.path_mtus = here.path_mtus();
         let is_first = question.first_node() == here.node;
-        if let (true, Some(expected), Some(server)) = (is_first, &question.dns, here.dns.first()) {
-            seen.dns = Some(dns::ask(*server, expected));
+        if is_first {
+            seen.dns = self.resolve(question);
         }
         if question.node == here.node {
             kernel::look(here, self.proxy, question, &mut seen);
@@ -42,6 +43,22 @@ impl Observer<'_> {
             (seen.probe, seen.obstacle) = (Some(tried), obstacle);
         }
         seen
+    }
+
+    /// Queries the DNS server as the client would, from its own network namespace.
+    fn resolve(&self, question: &Question) -> Option<DnsAnswer> {
+        let (expected, origin) = (question.dns.as_ref()?, question.origin.as_ref()?);
+        let servers = self.here.dns.iter();
+        let server = *servers.min_by_key(|server| origin.address(server.is_ipv6()).is_none())?;
+        let ask = || dns::ask(server, expected);
+        match origin {
+            Origin::Pod { key, .. } => match pod_namespace(&self.here.data_dir, key) {
+                Ok(netns) => netns.run(ask).ok(),
+                Err(_) => Some(ask()),
+            },
+            Origin::Node { .. } => Some(ask()),
+            Origin::Outside { .. } => None,
+        }
     }
 
     /// What drops packets of the connection on this node during the next seconds, while another node tries it.

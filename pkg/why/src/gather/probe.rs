@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use svcnet_api::types::is_remote_unicast;
 use svcnet_firewall::{Flow, Obstacle, Trace};
 use svcnet_netlink::conntrack;
+use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Family, Socket};
 use svcnet_proxy::Protocol;
 
@@ -19,7 +20,7 @@ use crate::trace::Origin;
 /// Limit of endpoints whose replies are traced.
 const ENDPOINTS_MAX: usize = 16;
 /// Includes two retransmissions.
-const TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long other nodes trace: a second for the client to start, and its first retransmission.
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
@@ -89,16 +90,31 @@ fn flows(cluster_cidrs: &[IpNet], origin: Option<&Origin>, connection: &Question
         .collect()
 }
 
-fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Question) -> ProbeResult {
-    if connection.protocol != Protocol::Tcp {
-        return ProbeResult::Impossible(format!(
-            "only TCP connections can be tried, and this is {}",
-            connection.protocol
+/// Why a connection is not tried.
+pub(super) fn refusal(to: SocketAddr, protocol: Protocol) -> Option<String> {
+    let ip = to.ip().to_canonical();
+    if protocol != Protocol::Tcp {
+        return Some(format!(
+            "only TCP connections can be tried, and this is {protocol}"
         ));
     }
-    let ip = connection.to.ip().to_canonical();
-    if !is_remote_unicast(ip) {
-        return ProbeResult::Impossible(format!("{ip} is no address of the cluster"));
+    (!is_remote_unicast(ip)).then(|| format!("{ip} is no address of the cluster"))
+}
+
+/// Connects from a host outside the cluster.
+pub(super) fn connect_in(netns: &NetNs, to: SocketAddr, protocol: Protocol) -> ProbeResult {
+    if let Some(why) = refusal(to, protocol) {
+        return ProbeResult::Impossible(why);
+    }
+    match netns.run(|| attempt(to)) {
+        Ok(tried) => result(tried, |_| None),
+        Err(error) => ProbeResult::Impossible(error.to_string()),
+    }
+}
+
+fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Question) -> ProbeResult {
+    if let Some(why) = refusal(connection.to, connection.protocol) {
+        return ProbeResult::Impossible(why);
     }
     let tried = match origin {
         Some(Origin::Node { name, .. }) if *name == here.node => attempt(connection.to),
@@ -117,10 +133,17 @@ fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Questi
             return ProbeResult::Impossible("the client is outside the cluster".to_string());
         }
     };
+    result(tried, |from| endpoint_of(from, connection))
+}
+
+fn result(
+    tried: io::Result<(Duration, SocketAddr)>,
+    endpoint_of: impl FnOnce(SocketAddr) -> Option<SocketAddr>,
+) -> ProbeResult {
     match tried {
         Ok((took, from)) => ProbeResult::Connected {
             took_us: took.as_micros(),
-            endpoint: endpoint_of(from, connection),
+            endpoint: endpoint_of(from),
         },
         Err(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused => ProbeResult::Refused,

@@ -28,24 +28,41 @@ pub async fn answer_url(client: &kube::Client, source: &SourceArg, url: &str) ->
         SourceArg::Address(address) => Some(*address),
         SourceArg::Named { .. } => anyhow::bail!("with a URL, the source is `outside` or an address"),
     };
-    let mut objects = Objects::default();
-    objects.read_ingresses(client).await?;
-    objects.read_backends(client).await?;
+    let objects = read_objects(client).await?;
     let policies = read_policies(client.clone()).await?;
     let denied = |endpoint| policies.as_ref()?.denied(endpoint);
     objects.explain(url, address, &denied)
 }
 
+pub(super) async fn read_objects(client: &kube::Client) -> anyhow::Result<Objects> {
+    let mut objects = Objects::default();
+    objects.read_ingresses(client).await?;
+    objects.read_backends(client).await?;
+    Ok(objects)
+}
+
 /// NetworkPolicies, and the Pod of an ingress as their client.
-struct Policies {
+pub(super) struct Policies {
     view: svcnet_policy::view::View,
     pod: ObjectKey,
     address: IpAddr,
 }
 
 impl Policies {
+    /// `None` without an ingress. Those of all nodes have the same labels.
+    pub(super) fn of(namespaces: &[Namespace], pods: &[Pod], policies: &[NetworkPolicy]) -> Option<Self> {
+        let (pod, address) = pods.iter().find_map(|pod| {
+            let is_ingress = pod.metadata.namespace.as_deref() == Some(NAMESPACE)
+                && pod.metadata.name.as_deref()?.starts_with(CONTROLLER);
+            let address = *pod::addresses(pod).first()?;
+            is_ingress.then(|| (ObjectKey::of(&pod.metadata), address))
+        })?;
+        let view = svcnet_policy::view::View::of(namespaces, pods, policies);
+        Some(Self { view, pod, address })
+    }
+
     /// Why the ingress may not connect to an endpoint.
-    fn denied(&self, endpoint: SocketAddr) -> Option<String> {
+    pub(super) fn denied(&self, endpoint: SocketAddr) -> Option<String> {
         let from = ConnectionEnd {
             address: self.address,
             pod: self.view.pods.get_key_value(&self.pod),
@@ -70,16 +87,5 @@ async fn read_policies(client: kube::Client) -> anyhow::Result<Option<Policies>>
     let (Ok(namespaces), Ok(policies)) = (namespaces, policies) else {
         return Ok(None);
     };
-    // Those of all nodes have the same labels.
-    let mut addresses = pods.iter().filter_map(|pod| {
-        let is_ingress = pod.metadata.namespace.as_deref() == Some(NAMESPACE)
-            && pod.metadata.name.as_deref()?.starts_with(CONTROLLER);
-        let address = *pod::addresses(pod).first()?;
-        is_ingress.then(|| (ObjectKey::of(&pod.metadata), address))
-    });
-    Ok(addresses.next().map(|(pod, address)| Policies {
-        view: svcnet_policy::view::View::of(&namespaces.items, &pods, &policies.items),
-        pod,
-        address,
-    }))
+    Ok(Policies::of(&namespaces.items, &pods, &policies.items))
 }

@@ -4,16 +4,20 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
+use svcnet_api::forwarded_port::APP_PROTOCOL;
 use svcnet_api::read::endpoint_slice::{self, Target};
+use svcnet_api::read::pod;
 use svcnet_api::read::service::{self, ServicePort};
+use svcnet_ingress::gateway_view::LABEL_GATEWAY;
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
 
-use super::target::{TargetAddress, asked, port_of};
+use super::service::{TargetAddress, asked, port_of};
 use super::{ConnectionPath, DnsExpected, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
+use crate::check::Stage;
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::diagnose;
-use crate::explain::{Endpoint, StepKind};
+use crate::explain::Endpoint;
 use crate::reason::{Reason, count, list, reason};
 
 /// Limit of endpoints and pods listed one by one.
@@ -32,11 +36,12 @@ impl Tracer<'_> {
         let shown = key(&service.metadata);
         let (protocol, number) = (port.protocol, port.number);
         let (wanted, to) = (place.key(protocol, number), place.socket(number));
+        self.attempt(to, Some(protocol), node.as_deref());
         if let TargetAddress::Address(ip) = place
             && cluster.proxy.node_local.contains(&ip)
         {
             self.ok(
-                StepKind::Frontend,
+                Stage::Frontend,
                 format!("{ip} is the cluster DNS, which runs on every node"),
             );
             return Ok(TraceResult::Leads(
@@ -58,7 +63,7 @@ impl Tracer<'_> {
                     "{shown} requests {wanted}, which {} already has",
                     other.name
                 );
-                return Err((StepKind::Frontend, reason));
+                return Err((Stage::Frontend, reason));
             }
             None => {
                 let reason = reason!(
@@ -70,7 +75,7 @@ impl Tracer<'_> {
                     "--external-ip-range sets the allowed external addresses, --nodeport-addresses the \
                         addresses for node ports",
                 );
-                return Err((StepKind::Frontend, reason));
+                return Err((Stage::Frontend, reason));
             }
         };
         self.tell_frontend(service, port, &frontend, to, node.as_deref());
@@ -91,9 +96,23 @@ impl Tracer<'_> {
             dead: Vec::new(),
             frontend: Some(frontend),
         };
+        self.path(origin, connection)
+    }
+
+    /// Applies the state of nodes and NetworkPolicies to the endpoints.
+    pub(super) fn path(
+        &mut self,
+        origin: &Origin,
+        connection: ConnectionPath,
+    ) -> Result<TraceResult, Stopped> {
+        self.attempt(
+            connection.to,
+            Some(connection.protocol),
+            connection.node.as_deref(),
+        );
         let connection = self.living(connection)?;
-        self.permitted(origin, connection)
-            .map(|connection| TraceResult::Path(Box::new(connection)))
+        let connection = self.permitted(origin, connection)?;
+        Ok(TraceResult::Path(Box::new(connection)))
     }
 
     fn tell_frontend(
@@ -107,6 +126,9 @@ impl Tracer<'_> {
         let protocol = frontend.key.protocol();
         let mut text = format!("{to}/{protocol}");
         match frontend.key {
+            FrontendKey::NodePort { port: number, .. } if port.node_port != Some(number) => {
+                text += &format!(", forwarded by the node to {}", key(&service.metadata));
+            }
             FrontendKey::NodePort { .. } => {
                 text += &format!(", node port of {}", key(&service.metadata));
             }
@@ -126,7 +148,7 @@ impl Tracer<'_> {
         if let Some(node) = node {
             text += &format!("; translated on {node}");
         }
-        self.ok(StepKind::Frontend, text);
+        self.ok(Stage::Frontend, text);
     }
 
     fn policy(
@@ -165,13 +187,13 @@ impl Tracer<'_> {
                         "the Service {service} allows only clients in {allowed}, not {source}"
                     )
                     .hint(format!("add {source} to spec.loadBalancerSourceRanges"));
-                    return Err((StepKind::Policy, reason));
+                    return Err((Stage::Balance, reason));
                 }
                 Some(_) => text += &format!("; allowed by loadBalancerSourceRanges {}", ranges.join(", ")),
                 None => text += &format!("; only clients in {} are allowed", ranges.join(", ")),
             }
         }
-        self.ok(StepKind::Policy, text);
+        self.ok(Stage::Balance, text);
         Ok(())
     }
 
@@ -191,15 +213,35 @@ impl Tracer<'_> {
         match action {
             Action::Balance(endpoints) => {
                 let usable = endpoints.iter().filter(|endpoint| endpoint.weight > 0);
-                let shown = by_name(service, usable.map(|endpoint| endpoint.at), &targets);
+                let shown = by_name(
+                    self.cluster,
+                    service,
+                    usable.map(|endpoint| endpoint.at),
+                    &targets,
+                );
                 self.tell_endpoints(service, &shown);
                 Ok(shown)
+            }
+            Action::Reject if is_of_gateway(service) && port.app_protocol == Some(APP_PROTOCOL) => {
+                let (service, listener) = (
+                    key(&service.metadata),
+                    format!("{}/{}", port.number, port.protocol),
+                );
+                let reason = reason!(
+                    "ListenerWithoutBackend",
+                    {service, listener},
+                    "the Gateway behind the Service {service} has no route with a ready endpoint for its listener {listener}"
+                );
+                Err((
+                    Stage::Endpoint,
+                    reason.hint("kubectl describe tcproutes,udproutes -A shows the routes' conditions"),
+                ))
             }
             Action::Reject => {
                 let v6 = frontend.key.family() == svcnet_netlink::nft::Family::Ip6;
                 let reason = diagnose::no_endpoints(self.cluster, service, Some(port), v6);
                 let shown = format!("the Service {}", key(&service.metadata));
-                Err((StepKind::Endpoint, reason.about(&shown)))
+                Err((Stage::Endpoint, reason.about(&shown)))
             }
             Action::Drop => {
                 let nodes = targets.values().filter_map(|target| target.node);
@@ -222,7 +264,7 @@ impl Tracer<'_> {
                 .hint(format!(
                     "connect to {elsewhere}, run a pod on {node}, or set {policy} to Cluster"
                 ));
-                Err((StepKind::Endpoint, reason))
+                Err((Stage::Endpoint, reason))
             }
         }
     }
@@ -251,17 +293,18 @@ impl Tracer<'_> {
         if !idle.is_empty() {
             text += &format!("; not used: {}", idle.join(", "));
         }
-        self.ok(StepKind::Endpoint, text);
+        self.ok(Stage::Endpoint, text);
     }
 
     /// Moves endpoints on nodes that are down or cut off to `dead`.
-    pub(super) fn living(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
+    fn living(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
         let mut living = Vec::new();
         for endpoint in std::mem::take(&mut connection.endpoints) {
             match endpoint
                 .node
                 .as_ref()
                 .and_then(|node| self.unreachable(node, &connection))
+                .and_then(|reason| self.suspect(endpoint.at, reason))
             {
                 Some(reason) => connection.dead.push((endpoint, reason)),
                 None => living.push(endpoint),
@@ -269,7 +312,7 @@ impl Tracer<'_> {
         }
         connection.endpoints = living;
         match connection.dead.first() {
-            Some((_, reason)) if connection.endpoints.is_empty() => Err((StepKind::Endpoint, reason.clone())),
+            Some((_, reason)) if connection.endpoints.is_empty() => Err((Stage::Endpoint, reason.clone())),
             _ => Ok(connection),
         }
     }
@@ -312,7 +355,7 @@ impl Tracer<'_> {
         addresses.sort();
         addresses.dedup();
         self.ok(
-            StepKind::Name,
+            Stage::Name,
             format!(
                 "the Service {shown} is headless: {dns} is {}",
                 match addresses.len() {
@@ -327,12 +370,12 @@ impl Tracer<'_> {
         });
         if origin.node().is_none() {
             let reason = Reason::only_inside(&format!("the Service {shown}"), "each pod's address");
-            return Err((StepKind::Endpoint, reason));
+            return Err((Stage::Endpoint, reason));
         }
         let Some(first) = addresses.first() else {
             let port = port_of(service, ask).ok();
             let reason = diagnose::no_endpoints(self.cluster, service, port, false);
-            return Err((StepKind::Endpoint, reason.about(&format!("the Service {shown}"))));
+            return Err((Stage::Endpoint, reason.about(&format!("the Service {shown}"))));
         };
         let v6 = if addresses.iter().any(|ip| origin.address(ip.is_ipv6()).is_some()) {
             origin.address(false).is_none()
@@ -370,7 +413,7 @@ impl Tracer<'_> {
             };
             endpoints.extend(number.map(|number| SocketAddr::new(*ip, number)));
         }
-        let endpoints = by_name(service, endpoints.into_iter(), &targets);
+        let endpoints = by_name(self.cluster, service, endpoints.into_iter(), &targets);
         if endpoints.is_empty() {
             let mut ports: Vec<String> = found
                 .iter()
@@ -382,7 +425,7 @@ impl Tracer<'_> {
             ports.sort();
             ports.dedup();
             let reason = Reason::no_such_port(&key(&service.metadata), &asked(ask), &ports);
-            return Err((StepKind::Endpoint, reason));
+            return Err((Stage::Endpoint, reason));
         }
         Ok(endpoints)
     }
@@ -404,21 +447,30 @@ type OwnPort<'a> = (&'a str, Protocol, u16);
 
 /// Adds pods and nodes, and sorts by pod name.
 fn by_name(
+    cluster: &Cluster,
     service: &Service,
     addresses: impl Iterator<Item = SocketAddr>,
     targets: &HashMap<IpAddr, Target<'_>>,
 ) -> Vec<Endpoint> {
     let named = addresses.map(|at| {
         let Target { pod, node } = targets.get(&at.ip()).copied().unwrap_or_default();
+        // The slices of Gateways have pods of other namespaces.
+        let found = cluster.pod_at(at.ip()).filter(|_| is_of_gateway(service));
+        let pod = pod.map(|pod| format!("{}/{pod}", namespace(&service.metadata)));
         Endpoint {
             at,
-            pod: pod.map(|pod| format!("{}/{pod}", namespace(&service.metadata))),
-            node: node.map(str::to_string),
+            pod: found.map(|pod| key(&pod.metadata)).or(pod),
+            node: node.or_else(|| pod::node_name(found?)).map(str::to_string),
         }
     });
     let mut endpoints: Vec<Endpoint> = named.collect();
     endpoints.sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
     endpoints
+}
+
+fn is_of_gateway(service: &Service) -> bool {
+    let labels = service.metadata.labels.as_ref();
+    labels.is_some_and(|labels| labels.contains_key(LABEL_GATEWAY))
 }
 
 fn is_of(frontend: &Frontend, service: &str) -> bool {

@@ -1,14 +1,16 @@
 //! Applies NetworkPolicies.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use svcnet_api::read::node;
-use svcnet_policy::verdict::{ConnectionEnd, Target, Verdict};
+use svcnet_policy::verdict::{ConnectionEnd, Denied, Target, Verdict};
 use svcnet_policy::view::View;
 
 use super::{ClientAddress, ConnectionPath, Origin, Stopped, Tracer};
-use crate::explain::{Endpoint, StepKind};
-use crate::reason::{count, list, reason};
+use crate::check::Stage;
+use crate::cluster::Cluster;
+use crate::explain::Endpoint;
+use crate::reason::{Reason, count, list, reason};
 
 impl Tracer<'_> {
     /// Moves endpoints that a NetworkPolicy blocks to `dead`.
@@ -35,20 +37,10 @@ impl Tracer<'_> {
             match verdict {
                 Verdict::Denied(why) => {
                     denied += 1;
-                    let policies: Vec<String> = why.policies.iter().map(ToString::to_string).collect();
-                    let (pod, direction) = (why.pod.to_string(), why.direction.to_string());
-                    let mut reason = reason!(
-                        "DeniedByNetworkPolicy",
-                        {pod, direction, policies},
-                        "denied by NetworkPolicy {}, which isolates {pod} for {direction} and does not allow \
-                         it",
-                        list(&policies)
-                    );
-                    let first = policies.first().and_then(|policy| policy.split_once('/'));
-                    reason.hint = first.map(|(namespace, name)| {
-                        format!("kubectl -n {namespace} describe networkpolicy {name}; policies are additive")
-                    });
-                    connection.dead.push((endpoint, reason));
+                    match self.suspect(endpoint.at, describe(&why)) {
+                        Some(reason) => connection.dead.push((endpoint, reason)),
+                        None => reached.push(endpoint),
+                    }
                 }
                 Verdict::Open | Verdict::Allowed(_) => reached.push(endpoint),
             }
@@ -57,16 +49,16 @@ impl Tracer<'_> {
         if connection.endpoints.is_empty()
             && let Some((_, reason)) = connection.dead.last().filter(|_| denied > 0)
         {
-            return Err((StepKind::Policy, reason.clone()));
+            return Err((Stage::Policy, reason.clone()));
         }
-        if judged > 0 {
+        if judged > 0 && !(self.is_lenient && denied > 0) {
             let all = connection.endpoints.len() + denied;
             let text = format!(
                 "NetworkPolicies allow it to {} of {}",
                 all - denied,
                 count(all, "endpoint")
             );
-            self.ok(StepKind::Policy, text);
+            self.ok(Stage::Policy, text);
         }
         Ok(connection)
     }
@@ -101,4 +93,33 @@ impl Tracer<'_> {
         let end = |address| -> ConnectionEnd<'_> { view.end(address) };
         Some(view.evaluate(end(from), end(to), target))
     }
+}
+
+/// The policies that deny a connection, given the addresses that the kernel filters it by.
+pub(crate) fn denial(cluster: &Cluster, from: IpAddr, to: SocketAddr, protocol: u8) -> Option<Reason> {
+    let view = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
+    let target = Target {
+        protocol: svcnet_policy::model::Protocol::from_number(protocol),
+        port: to.port(),
+    };
+    match view.evaluate(view.end(from), view.end(to.ip()), target) {
+        Verdict::Denied(why) => Some(describe(&why)),
+        Verdict::Open | Verdict::Allowed(_) => None,
+    }
+}
+
+fn describe(why: &Denied) -> Reason {
+    let policies: Vec<String> = why.policies.iter().map(ToString::to_string).collect();
+    let (pod, direction) = (why.pod.to_string(), why.direction.to_string());
+    let mut reason = reason!(
+        "DeniedByNetworkPolicy",
+        {pod, direction, policies},
+        "denied by NetworkPolicy {}, which isolates {pod} for {direction} and does not allow it",
+        list(&policies)
+    );
+    let first = policies.first().and_then(|policy| policy.split_once('/'));
+    reason.hint = first.map(|(namespace, name)| {
+        format!("kubectl -n {namespace} describe networkpolicy {name}; policies are additive")
+    });
+    reason
 }

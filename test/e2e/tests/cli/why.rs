@@ -44,7 +44,7 @@ fn why(lab: &Lab, node: &str, source: &str, target: &str) -> Ran {
     on(lab, node, &["why", source, target])
 }
 
-/// The last lines of the output: the verdict.
+/// The last lines of the output, from the verdict on.
 fn end(ran: &Ran) -> &str {
     ran.out
         .split_once("\n\n")
@@ -75,7 +75,7 @@ fn reaches(lab: &Lab, node: &str, source: &str, target: &str, wanted: &str) -> S
     let mut last = String::new();
     until(&format!("{source} reaches {target}: {wanted}"), || {
         let ran = why(lab, node, source, target);
-        if ran.ok && end(&ran) == format!("{wanted}\n") {
+        if ran.ok && end(&ran) == format!("verdict: works\n{wanted}\n") {
             return Some(ran.out);
         }
         if ran.out != last {
@@ -102,7 +102,7 @@ fn a_working_connection_is_explained() {
     let both = "reaches web1 on n2 or web2 on n3 (one of 2)";
     let text = reaches(&lab, "n3", "visitor", "web:80", both);
     assert!(
-        text.contains("ok  kernel    n3 has the frontend and 2 endpoints\n"),
+        text.contains("ok  kernel    observed   n3 has the frontend and 2 endpoints\n"),
         "{text}"
     );
     assert!(text.contains("confirmed by the DNS server of n3\n"), "{text}");
@@ -123,6 +123,23 @@ fn a_working_connection_is_explained() {
     reaches(&lab, "n2", "outside", "n2:30080", both);
     reaches(&lab, "n3", "visitor", "web1:80", "reaches web1 on n2");
     reaches(&lab, "n1", "outside", "n2:30081", "reaches web1 on n2");
+
+    reaches(&lab, "n1", "client", "n3:30080", both);
+    // A program on the host: the agent's health port.
+    reaches(
+        &lab,
+        "n1",
+        "visitor",
+        "n2:10256",
+        "reaches 172.30.0.12:10256 on n2",
+    );
+    fails(
+        &lab,
+        "n1",
+        "visitor",
+        "n2:9100",
+        "no process on n2 listens on port 9100/tcp",
+    );
 
     let balanced = until("bal has an address", || {
         lab.value("svc/bal", "{.status.loadBalancer.ingress[0].ip}")
@@ -148,13 +165,13 @@ fn a_working_connection_is_explained() {
     }
     let probed = on(&lab, "n3", &["why", "visitor", "web:80", "--probe"]);
     assert!(
-        probed.ok && probed.out.contains("ok  probe     connected to web"),
+        probed.ok && probed.out.contains("ok  probe     observed   connected to web"),
         "{probed:?}"
     );
 
     let elsewhere = reaches(&lab, "n1", "visitor", "web:80", both);
     assert!(
-        elsewhere.contains("ok  kernel    n3 has the frontend"),
+        elsewhere.contains("ok  kernel    observed   n3 has the frontend"),
         "{elsewhere}"
     );
 }
@@ -324,9 +341,9 @@ fn fails_or_goes_without(lab: &Lab) {
             && ran
                 .out
                 .contains("not used: default/web1 (it is on the node n2, which is down");
-        (without && end(&ran) == "reaches web2 on n3\n").then_some(())
+        (without && end(&ran).ends_with("\nreaches web2 on n3\n")).then_some(())
     });
-    fails(lab, "n3", "visitor", "web1:80", "not reached: ");
+    fails(lab, "n3", "visitor", "web1:80", "n2, which is down");
 }
 
 /// It sorts after the others and names no pod.

@@ -57,11 +57,13 @@ pub(crate) fn only_some_may_ask(lab: &Lab) {
     };
     let right = "asking agents needs the right to pods/portforward in the namespace svcnet-system";
     let why = as_viewer(&["why", "visitor", "web:80", "--probe"]);
-    let unchecked = format!("--  kernel    the kernel of n3 was not checked: {right}");
+    let unchecked = format!("--  kernel    unchecked  the kernel of n3 was not checked: {right}");
     assert!(
-        why.ok && why.out.contains(&unchecked) && why.out.contains("--  probe     not tried"),
+        why.ok && why.out.contains(&unchecked) && why.out.contains("--  probe     unchecked  not tried"),
         "{why:?}"
     );
+    assert!(why.out.contains("\nverdict: unverified, "), "{why:?}");
+    assert!(!as_viewer(&["why", "visitor", "web:80", "--strict"]).ok);
     let status = as_viewer(&["status"]);
     assert!(
         status.ok

@@ -74,8 +74,8 @@ fn on_nodes(lab: &Lab, askers: &Askers<'_>) {
             format!("n3 has no route to {web}"),
         ),
         (
-            format!("route # {web} via 172.30.0.11"),
-            format!("the route of n3 to {web} uses the wrong interface"),
+            format!("route # {web} via 172.30.0.99"),
+            format!("n3 sends packets for {web} along the route `{web} via 172.30.0.99 dev eth0`"),
         ),
         (
             format!("rule # to {web} prohibit"),
@@ -86,7 +86,14 @@ fn on_nodes(lab: &Lab, askers: &Askers<'_>) {
         let [stage, undo] = ["add", "del"].map(|verb| format!("ip {}", command.replace('#', verb)));
         staged(askers, "n3", [&stage, &undo], "visitor web:80", &cause);
     }
-    // The agents' own probes use other ports, so only a real connection finds these rules.
+    let visitor = lab.pod_ip("visitor");
+    let [stage, undo] = ["add", "del"].map(|verb| format!("ip rule {verb} pref 100 to {visitor} blackhole"));
+    let cause = format!(
+        "at the step reply\nnot reached: a route on n2 rejects packets to {visitor}: the rule `pref 100 "
+    );
+    staged(askers, "n2", [&stage, &undo], "visitor web:80", &cause);
+
+    // The agents' own probes use other ports, and do not find these rules.
     let rule = format!(
         "nft 'add table ip other; add chain ip other guard {{ type filter hook forward priority 0; }}; \
          add rule ip other guard ip daddr {web} tcp dport 80 drop'"
@@ -100,7 +107,7 @@ fn on_nodes(lab: &Lab, askers: &Askers<'_>) {
             askers,
             node,
             [&rule, "nft delete table ip other"],
-            "visitor web:80 --probe",
+            "visitor web:80",
             &cause,
         );
     }

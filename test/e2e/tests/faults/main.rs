@@ -92,7 +92,11 @@ impl<'a> Askers<'a> {
 fn lasting(ran: &Ran) -> Vec<&str> {
     let lines = ran.out.lines().chain(ran.err.lines());
     lines
-        .filter(|line| !line.starts_with("  ok  now") && !line.starts_with("  ok  probe"))
+        .filter(|line| {
+            !["  ok  now", "  ok  probe", "  ok  traffic"]
+                .iter()
+                .any(|step| line.starts_with(step))
+        })
         .collect()
 }
 

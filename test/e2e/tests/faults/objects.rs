@@ -143,6 +143,11 @@ fn faults_in_objects_are_named_everywhere() {
     let askers = Askers::of(&lab);
     askers.reach("visitor web:80 --probe");
     askers.reach("outside http://shop.test/api");
+    askers.agree(
+        "why visitor shop.test/api --probe --via n2",
+        "status 200",
+        |ran| ran.out.contains("at 172.30.0.12:80: status 200") && ran.out.contains("verdict: works"),
+    );
     for (question, cause) in FAULTS {
         askers.name(question, cause);
     }

@@ -75,9 +75,9 @@ fn an_http_route_is_served_and_reported() {
         why.ok
             && why
                 .out
-                .starts_with(
-                    "Gateway default/web, HTTPRoute default/w: w.test/\n  \
-                     listener https: certificateRefs: Secret default/cert: it does not exist\nService default/a:80: "
+                .contains(
+                    "Gateway default/web, HTTPRoute default/w: w.test/\n  ok  ingress   inferred   \
+                     listener https: certificateRefs: Secret default/cert: it does not exist\n  ok  ingress   inferred   Service default/a:80: "
                 ),
         "{why:?}"
     );

@@ -71,7 +71,7 @@ fn policy_audit_shows_the_effect_of_a_policy() {
         why.ok
             && why
                 .out
-                .contains("ok  policy    NetworkPolicies allow it to 1 of 1 endpoint\n"),
+                .contains("ok  policy    inferred   NetworkPolicies allow it to 1 of 1 endpoint\n"),
         "{why:?}"
     );
     let refused = lab.try_apply(&POLICY.replace("port: 80", "port: 0"));

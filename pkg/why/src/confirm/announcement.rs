@@ -1,0 +1,166 @@
+//! Whether a node answers for the LoadBalancer address that a client outside the cluster connects to.
+
+use std::net::IpAddr;
+
+use svcnet_announcer::inspect::{AddressState, Cause};
+
+use super::Confirmer;
+use crate::check::{Check, Stage};
+use crate::explain::Outcome;
+use crate::journey::Announcers;
+use crate::observations::Observations;
+use crate::reason::{Reason, list, reason};
+use crate::trace::{ConnectionPath, Origin, announcer_down};
+
+/// Causes of the announcer that mean that the address is left to another implementation, or to BGP.
+const NOT_OURS: [&str; 2] = ["other_class", "no_pool"];
+/// Those that pass within seconds.
+const TRANSIENT: [&str; 2] = ["settling", "probing"];
+
+impl<'a> Confirmer<'a> {
+    fn announcers(&self) -> Option<(IpAddr, &'a Announcers)> {
+        Some((self.facts.announced?, self.journeys?.announcers.as_ref()?))
+    }
+
+    pub(super) fn announced_connection(
+        &mut self,
+        connection: &ConnectionPath,
+        origin: Option<&Origin>,
+        seen: &Observations,
+    ) -> Outcome {
+        let Some((address, announcers)) = self.announcers() else {
+            return self.connection(connection, origin, seen);
+        };
+        let at = self
+            .checks
+            .iter()
+            .rposition(|check| check.stage == Stage::Frontend);
+        let at = at.map_or(self.checks.len(), |at| at + 1);
+        if let Some(reason) = self.unannounced() {
+            self.checks.truncate(at);
+            self.checks.push(Check::no(Stage::Announce, &reason));
+            return Outcome::NotReached(reason);
+        }
+
+        // Whether clients get the node's answer or that of the other device is a race.
+        let conflict = address_in_use(address, announcers).map(Reason::suspected);
+        let unrouted = outside_networks(address, announcers);
+        let holders = announcers.holders(address);
+        let holders: Vec<String> = holders
+            .map(|(node, links)| format!("{node} ({})", list(links)))
+            .collect();
+        let check = match (&conflict, &unrouted, announcers.unasked.values().next()) {
+            (Some(conflict), ..) => Check::no(Stage::Announce, conflict),
+            (_, Some(unrouted), _) => Check::doubt(Stage::Announce, unrouted.clone()),
+            _ if !holders.is_empty() => Check::ok(
+                Stage::Announce,
+                format!("{address} is answered by {}", list(&holders)),
+            ),
+            (.., Some(unasked)) => Check::doubt(Stage::Announce, unasked.clone()),
+            _ => Check::unseen(
+                Stage::Announce,
+                format!("another program than svcnet has to attract traffic for {address}"),
+            ),
+        };
+        self.checks.insert(at, check);
+
+        match (self.connection(connection, origin, seen), conflict, unrouted) {
+            (Outcome::NotReached(reason), _, Some(unrouted))
+                if reason.details["to"] == address.to_string() =>
+            {
+                Outcome::NotReached(Reason {
+                    text: format!("{reason}: {unrouted}"),
+                    ..unrouted
+                })
+            }
+            (Outcome::NotReached(reason), ..) if !reason.is_suspected() => Outcome::NotReached(reason),
+            (_, Some(conflict), _) => Outcome::NotReached(conflict),
+            (outcome, None, _) => outcome,
+        }
+    }
+
+    /// Why no node answers for the address, if that is svcnet's job.
+    pub(super) fn unannounced(&self) -> Option<Reason> {
+        let (address, announcers) = self.announcers()?;
+        if announcers.holders(address).next().is_some() {
+            return None;
+        }
+        if let Some(reason) = address_in_use(address, announcers) {
+            return Some(reason);
+        }
+
+        let service = self.facts.service.as_deref().unwrap_or_default();
+        let last = self.cluster.announcers.get(service);
+        if let Some(why) = last.and_then(|node| self.cluster.node_down(node)) {
+            return Some(announcer_down(service, address, last.cloned(), &why).suspected());
+        }
+        let causes = states(address, announcers)
+            .filter_map(|(node, state)| Some((node, state.not_announced.as_ref()?)));
+        let causes: Vec<(&String, &Cause)> = causes.collect();
+        if causes.iter().all(|(_, cause)| NOT_OURS.contains(&&*cause.name)) {
+            return None;
+        }
+        // A node that cannot be asked may be the one that answers.
+        if let Some(unasked) = announcers.unasked.values().next() {
+            let is_silent = unasked.kind == "AgentSilent";
+            let reason = unasked.clone().about(&format!(
+                "none of the nodes that were asked answers for {address}, and"
+            ));
+            return is_silent.then(|| reason.suspected());
+        }
+
+        let why: Vec<String> = causes
+            .iter()
+            .take(4)
+            .map(|(node, cause)| format!("{node}: {}", cause.text))
+            .collect();
+        let why = why.join("; ");
+        let reason = reason!("NotAnnounced", {service, address, why}, "no node announces {address} of the Service {service} ({why})");
+        let reason =
+            reason.hint("svcnet status; kubectl get events --field-selector involvedObject.kind=Service -A");
+        let is_transient = causes.iter().any(|(_, cause)| TRANSIENT.contains(&&*cause.name));
+        Some(if is_transient { reason.suspected() } else { reason })
+    }
+}
+
+fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&String, &AddressState)> {
+    let all = announcers.states.iter();
+    all.filter_map(move |(node, state)| Some((node, state.addresses.get(&address)?)))
+}
+
+fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
+    let (node, device) =
+        states(address, announcers).find_map(|(node, state)| Some((node, state.foreign.as_ref()?)))?;
+    let (mac, link) = (&device.mac, &device.link);
+    let reason = reason!(
+        "AddressInUse",
+        {address, mac, node, link},
+        "another device has the address {address}: {mac} answers for it on {link} of {node}"
+    );
+    Some(reason.hint(format!(
+        "give that device another address, or remove {address} from the IPAddressPool"
+    )))
+}
+
+fn outside_networks(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
+    let (node, _) = announcers.holders(address).next()?;
+    let networks = &announcers.states.get(node)?.networks;
+    // A host that has asked for the address has a route to that link.
+    let is_routed = states(address, announcers).any(|(_, state)| state.is_requested);
+    if is_routed || networks.iter().any(|network| network.contains(&address)) {
+        return None;
+    }
+    let networks: Vec<String> = networks
+        .iter()
+        .map(|network| network.trunc().to_string())
+        .collect();
+    let reason = reason!(
+        "AddressOutsideNetworks",
+        {address, node, networks},
+        "{address} is not in a network of {node} ({}), so clients reach it only through a route to that link",
+        list(&networks)
+    );
+    Some(reason.hint(
+        "use free addresses of the nodes' network in the IPAddressPool, or route the pool to that network",
+    ))
+}

@@ -1,0 +1,283 @@
+//! Verdicts for a cluster of two nodes, whose Service `web` has one pod on n2, and for given journeys of its packets.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use svcnet_announcer::inspect::State;
+
+use super::assess;
+use crate::journey::{Announcers, Interruption, Journey, Journeys};
+use crate::observations::{AgentState, FrontendState, Observations};
+use crate::reason::Reason;
+use crate::trace::{TraceResult, plan};
+use crate::{Cluster, Report, Verdict};
+
+const ENDPOINT: &str = "10.244.2.2:80";
+const BALANCED: &str = "192.0.2.240:80";
+
+fn object<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+fn cluster() -> Cluster {
+    let node = |number: u8| {
+        let vpn = json!([{"name": "anna", "key": format!("{}=", "A".repeat(43)), "addresses": [format!("10.244.255.{number}")]}]);
+        object(json!({
+            "metadata": {"name": format!("n{number}"), "annotations": {
+                "svcnet.io/vpn-clients": vpn.to_string(), "svcnet.io/ingress-ports": "80,5432/TCP=default/svcnet-gateway-db"}},
+            "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]},
+        }))
+    };
+    let pod = json!({
+        "metadata": {"namespace": "default", "name": "web-5d-x", "labels": {"pod-template-hash": "5d"},
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d", "uid": "1", "controller": true}]},
+        "spec": {"nodeName": "n2", "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 9100}]}]},
+        "status": {"phase": "Running", "podIP": "10.244.2.2", "conditions": [{"type": "Ready", "status": "True"}]},
+    });
+    let service = |name: &str, address: &str, port: u16, status: Value| {
+        Arc::new(object(json!({
+            "metadata": {"namespace": "default", "name": name},
+            "spec": {"type": "LoadBalancer", "clusterIP": address, "clusterIPs": [address], "ports": [{"port": port}]},
+            "status": {"loadBalancer": {"ingress": status}},
+        })))
+    };
+    let slice = |name: &str| {
+        Arc::new(object(json!({
+            "metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": name}},
+            "addressType": "IPv4", "ports": [{"name": "", "port": 80}], "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2"}],
+        })))
+    };
+    Cluster {
+        nodes: vec![node(1), node(2)],
+        pods: vec![object(pod)],
+        services: vec![
+            service("web", "10.96.0.80", 80, json!([{"ip": "192.0.2.240"}])),
+            service("svcnet-gateway-db", "10.96.0.81", 5432, json!([])),
+        ],
+        slices: vec![slice("web"), slice("svcnet-gateway-db")],
+        announcers: [("default/web".to_string(), "n1".to_string())].into(),
+        proxy: svcnet_proxy::Config {
+            cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+            service_cidrs: vec!["10.96.0.0/12".parse().unwrap()],
+            ..svcnet_proxy::Config::default()
+        },
+        ..Cluster::default()
+    }
+}
+
+fn journey(end: Option<(&'static str, bool)>) -> Journey {
+    let end = end.map(|(kind, is_lost)| Interruption {
+        is_in_reply: true,
+        is_lost,
+        reason: Reason::new(kind, kind, json!({})),
+        packet: None,
+    });
+    Journey {
+        end,
+        ..Journey::default()
+    }
+}
+
+fn report(
+    cluster: &Cluster,
+    source: &str,
+    target: &str,
+    journey: Journey,
+    announcer: Option<Value>,
+) -> Report {
+    let agent = AgentState::Runs {
+        roles: Vec::new(),
+        not_ready: Vec::new(),
+    };
+    let mut seen = Observations::on("n1", agent);
+    seen.frontend = Some(FrontendState::Held(None));
+    let journeys = Journeys {
+        to: [(ENDPOINT.parse().unwrap(), journey.clone())].into(),
+        attempt: Some(journey),
+        announcers: announcer.map(|state| Announcers {
+            states: [("n1".to_string(), object::<State>(state))].into(),
+            ..Announcers::default()
+        }),
+        dns: None,
+    };
+    let plan = plan(cluster, &source.parse().unwrap(), &target.parse().unwrap());
+    assess(cluster, plan, Some(&seen), Some(&journeys))
+}
+
+/// The verdict, its cause, and whether the command exits with status 1.
+fn result(report: &Report) -> (Verdict, &'static str, bool) {
+    (
+        report.verdict(),
+        report.cause().map_or("", |cause| cause.kind),
+        report.has_fault(),
+    )
+}
+
+#[test]
+fn the_return_path_decides_too() {
+    let ask = |end| report(&cluster(), "n1", "10.96.0.80:80", journey(end), None);
+    assert_eq!(result(&ask(None)), (Verdict::Works, "", false));
+    assert_eq!(
+        result(&ask(Some(("AgentSilent", false)))),
+        (Verdict::Unverified, "AgentSilent", false)
+    );
+
+    let lost = ask(Some(("RouteRefuses", true)));
+    assert_eq!(result(&lost), (Verdict::Fails, "RouteRefuses", true));
+    let text = lost.to_string();
+    let end = "  NO  reply     observed   RouteRefuses\n\nverdict: fails at the step reply\nnot reached: RouteRefuses\n";
+    assert!(text.ends_with(end), "{text}");
+}
+
+#[test]
+fn json_keeps_its_fields_beside_the_verdict() {
+    let report = report(
+        &cluster(),
+        "n1",
+        "10.96.0.80:80",
+        journey(Some(("AgentSilent", false))),
+        None,
+    );
+    let json = serde_json::to_value(&report).unwrap();
+    assert_eq!(
+        (&json["verdict"], &json["reached"]),
+        (&json!("unverified"), &json!(true))
+    );
+    assert_eq!(json["unverified"][0]["reason"]["kind"], "AgentSilent");
+
+    let steps = json["steps"].as_array().unwrap().iter();
+    let steps: Vec<String> = steps
+        .map(|step| {
+            ["name", "step", "evidence"]
+                .map(|key| step[key].as_str().unwrap())
+                .join(" ")
+        })
+        .collect();
+    for step in [
+        "balance policy inferred",
+        "kernel kernel observed",
+        "reply route unchecked",
+    ] {
+        assert!(steps.contains(&step.to_string()), "{steps:?}");
+    }
+}
+
+#[test]
+fn a_node_without_an_agent_may_still_forward() {
+    let mut cluster = cluster();
+    cluster.nodes[1].status.as_mut().unwrap().conditions =
+        Some(object(json!([{"type": "Ready", "status": "Unknown"}])));
+    let ask = |end| result(&report(&cluster, "n1", "10.96.0.80:80", journey(end), None));
+    assert_eq!(ask(None), (Verdict::Works, "", false));
+    assert_eq!(
+        ask(Some(("AgentSilent", false))),
+        (Verdict::Unverified, "NodeDown", true)
+    );
+    assert_eq!(
+        ask(Some(("NeighbourFailed", true))),
+        (Verdict::Fails, "NodeDown", true)
+    );
+}
+
+#[test]
+fn a_fault_in_the_api_needs_an_agent_that_has_applied_it() {
+    let mut cluster = cluster();
+    cluster.slices.clear();
+    let ask = |end| report(&cluster, "n1", "10.96.0.80:80", journey(end), None).verdict();
+    assert_eq!(ask(Some(("DroppedBySvcnet", true))), Verdict::Fails);
+    assert_eq!(ask(Some(("AgentSilent", false))), Verdict::Unverified);
+    assert_eq!(ask(None), Verdict::Unverified);
+}
+
+#[test]
+fn the_announcer_is_asked() {
+    let ask = |network: &str, state: Value| {
+        let state = json!({"networks": [network], "addresses": {"192.0.2.240": state}});
+        result(&report(
+            &cluster(),
+            "192.0.2.100",
+            BALANCED,
+            journey(None),
+            Some(state),
+        ))
+    };
+    let (lan, printer) = (
+        "192.0.2.0/24",
+        json!({"mac": "02:00:00:00:00:01", "link": "eth0"}),
+    );
+    assert_eq!(ask(lan, json!({"links": ["eth0"]})), (Verdict::Works, "", false));
+    assert_eq!(
+        ask(lan, json!({"foreign": printer})),
+        (Verdict::Fails, "AddressInUse", true)
+    );
+    assert_eq!(
+        ask(lan, json!({"links": ["eth0"], "foreign": printer})),
+        (Verdict::Unverified, "AddressInUse", true)
+    );
+    assert_eq!(
+        ask(lan, json!({"notAnnounced": {"name": "no_link", "text": ""}})),
+        (Verdict::Fails, "NotAnnounced", true)
+    );
+    assert_eq!(
+        ask(lan, json!({"notAnnounced": {"name": "other_class", "text": ""}})),
+        (Verdict::Unverified, "NotChecked", false)
+    );
+    assert_eq!(
+        ask("172.30.0.0/24", json!({"links": ["eth0"]})),
+        (Verdict::Unverified, "AddressOutsideNetworks", false)
+    );
+}
+
+#[test]
+fn workloads_and_vpn_clients_are_sources() {
+    let from = |source: &str| {
+        let trace = plan(&cluster(), &source.parse().unwrap(), &"web:80".parse().unwrap()).trace;
+        match trace.end {
+            TraceResult::Stop(reason) => reason.kind.to_string(),
+            _ => trace.from,
+        }
+    };
+    for source in [
+        "deploy/web",
+        "deployments/web",
+        "default/deployment/web",
+        "rs/web-5d",
+    ] {
+        assert_eq!(from(source), "the pod default/web-5d-x (10.244.2.2) on n2");
+    }
+    for source in ["deploy/we", "sts/web", "shop/deploy/web", "deploy/web-5d"] {
+        assert_eq!(from(source), "WorkloadWithoutPods");
+    }
+    for source in ["vpn/anna", "anna", "10.244.255.1"] {
+        assert_eq!(from(source), "the VPN client anna (10.244.255.1) at n1");
+    }
+    assert_eq!(from("vpn/ben"), "UnknownSource");
+}
+
+#[test]
+fn ports_of_nodes_and_gateways_are_targets() {
+    let server = |target: &str| -> Option<SocketAddr> {
+        match plan(&cluster(), &"outside".parse().unwrap(), &target.parse().unwrap())
+            .trace
+            .end
+        {
+            TraceResult::Path(connection) => Some(connection.endpoints[0].at),
+            _ => None,
+        }
+    };
+    for target in [
+        "192.0.2.2:9100",
+        "n2:9100",
+        "n1:5432",
+        "gateway/db:5432",
+        "default/gateway/db:5432",
+    ] {
+        assert_eq!(server(target), ENDPOINT.parse().ok(), "{target}");
+    }
+    // The host's own programs.
+    assert_eq!(server("n1:9100"), "192.0.2.1:9100".parse().ok());
+    assert_eq!(server("n2:9100/udp"), "192.0.2.2:9100".parse().ok());
+    assert_eq!(server("gateway/web:80"), None);
+}

@@ -1,0 +1,119 @@
+//! Sends one real HTTP request for `--probe` with a URL. Only the status of the response is returned.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, bail};
+use http::Uri;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, StreamOwned};
+use serde::{Deserialize, Serialize};
+use svcnet_netlink::netns::NetNs;
+use svcnet_proxy::Protocol;
+use svcnet_runtime::any_certificate;
+
+use super::pod_namespace;
+use super::probe::{TIMEOUT, refusal};
+
+/// The path of the agent's handler for [`Fetch::send`]. It speaks in the name of any pod, so it is for administrators.
+pub const FETCH: &str = "/inspect/why/fetch";
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Fetch {
+    /// `namespace/name` of the client. None for the node.
+    pub(super) pod: Option<String>,
+    pub(super) to: SocketAddr,
+    pub(super) url: String,
+}
+
+/// The status code, or why there is none.
+type Response = Result<u16, String>;
+
+impl Fetch {
+    /// Fails if the request cannot be tried. Blocks for up to several seconds.
+    pub fn send(&self, data_dir: &Path) -> anyhow::Result<Response> {
+        match &self.pod {
+            Some(pod) => self.send_in(&pod_namespace(data_dir, pod).map_err(anyhow::Error::msg)?),
+            None => self.send_here(),
+        }
+    }
+
+    pub(super) fn send_in(&self, netns: &NetNs) -> anyhow::Result<Response> {
+        netns.run(|| self.send_here())?
+    }
+
+    fn send_here(&self) -> anyhow::Result<Response> {
+        if let Some(why) = refusal(self.to, Protocol::Tcp) {
+            bail!(why);
+        }
+        // The parser rejects whitespace and control characters, so the URL cannot add lines to the request.
+        let uri: Uri = self.url.parse()?;
+        let authority = uri.authority().context("the URL has no host")?;
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: svcnet-why\r\nConnection: close\r\n\r\n"
+        );
+        let tls = match uri.scheme_str() {
+            Some("https") => {
+                let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_string())?;
+                Some(ClientConnection::new(
+                    Arc::new(any_certificate::client_config()?),
+                    name,
+                )?)
+            }
+            _ => None,
+        };
+
+        let deadline = Instant::now() + 2 * TIMEOUT;
+        let response = TcpStream::connect_timeout(&self.to, TIMEOUT).and_then(|stream| {
+            let stream = Bounded { stream, deadline };
+            match tls {
+                Some(tls) => exchange(StreamOwned::new(tls, stream), &request),
+                None => exchange(stream, &request),
+            }
+        });
+        Ok(response.map_err(|error| match error.kind() {
+            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "no response in time".to_string(),
+            _ => error.to_string(),
+        }))
+    }
+}
+
+fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<u16> {
+    stream.write_all(request.as_bytes())?;
+    let mut line = [0; "HTTP/1.1 200".len()];
+    stream.read_exact(&mut line)?;
+    let status = line
+        .strip_prefix(b"HTTP/1.")
+        .and_then(|rest| str::from_utf8(rest.get(2..)?).ok()?.parse().ok());
+    status.ok_or_else(|| io::Error::other("the response is not HTTP"))
+}
+
+/// A stream whose reads share one deadline, so that a server cannot hold the thread by sending slowly.
+struct Bounded {
+    stream: TcpStream,
+    deadline: Instant,
+}
+
+impl Read for Bounded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.checked_duration_since(Instant::now());
+        self.stream
+            .set_read_timeout(Some(left.ok_or(io::ErrorKind::TimedOut)?))?;
+        self.stream.read(buffer)
+    }
+}
+
+impl Write for Bounded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.set_write_timeout(Some(TIMEOUT))?;
+        self.stream.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.stream.flush()
+    }
+}

@@ -1,0 +1,325 @@
+//! Answers for a URL: the connection to the ingress, its routing, and its connections to the backend.
+
+mod backends;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use http::Uri;
+use svcnet_api::read::service;
+use svcnet_ingress::explain::Resolution;
+use svcnet_ingress::routing::Reason as Refusal;
+use svcnet_ingress::table::Unavailable;
+use svcnet_ingress::view::PortRef;
+use svcnet_proxy::Protocol;
+
+use super::agents::Answer;
+use super::fetch::{FETCH, Fetch};
+use super::inquiry::Inquiry;
+use super::query::Query;
+use super::url::{Policies, is_url, read_objects};
+use crate::args::{Host, PortArg, SourceArg, TargetArg};
+use crate::check::{Check, Stage};
+use crate::cluster::{Cluster, name};
+use crate::diagnose;
+use crate::explain::Outcome;
+use crate::reason::{Reason, reason};
+use crate::report::Report;
+use crate::trace::{Origin, Plan, TraceResult, plan};
+
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Inquiry<'_> {
+    /// The target as a URL without a scheme, if it is no name in the cluster but the host of an Ingress or a route.
+    pub(super) async fn as_url(
+        &self,
+        cluster: &Cluster,
+        source: &SourceArg,
+        target: &TargetArg,
+    ) -> Option<String> {
+        let Host::Named {
+            namespace: None,
+            name,
+        } = &target.host
+        else {
+            return None;
+        };
+        let draft = plan(cluster, source, target);
+        let is_unknown = match &draft.trace.end {
+            TraceResult::Stop(reason) => matches!(reason.kind, "UnknownName" | "NotInZone"),
+            TraceResult::Leads(_) => draft.facts.service.is_none(),
+            TraceResult::Path(_) => false,
+        };
+        let host = match (&target.port, target.protocol) {
+            (None, None) if is_unknown => name.clone(),
+            (Some(PortArg::Number(port)), None | Some(Protocol::Tcp)) if is_unknown => {
+                format!("{name}:{port}")
+            }
+            _ => return None,
+        };
+        let (_, resolution) = self.resolve(cluster, &host, None).await.ok()?;
+        resolution.knows_host.then_some(host)
+    }
+
+    /// Without a scheme, HTTPS is assumed for port 443 and for routes that HTTP does not reach.
+    async fn resolve(
+        &self,
+        cluster: &Cluster,
+        url: &str,
+        client: Option<IpAddr>,
+    ) -> anyhow::Result<(Uri, Resolution)> {
+        let objects = tokio::time::timeout(API_TIMEOUT, read_objects(self.agents.client())).await;
+        let objects = objects.context("the API server is not responding")??;
+        let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
+        let resolve = |url: &str| -> anyhow::Result<(Uri, Resolution)> {
+            let resolution = objects.resolve(url, client, &|endpoint| policies.as_ref()?.denied(endpoint))?;
+            Ok((url.parse()?, resolution))
+        };
+        if is_url(url) {
+            return resolve(url);
+        }
+
+        let (plain, secure) = (
+            resolve(&format!("http://{url}"))?,
+            resolve(&format!("https://{url}"))?,
+        );
+        let prefers_tls = match (plain.0.port_u16(), &plain.1.refusal) {
+            (Some(443), _) | (None, Some(Refusal::HttpsRedirect)) => true,
+            (port, _) => port != Some(80) && !plain.1.knows_host && secure.1.knows_host,
+        };
+        Ok(if prefers_tls { secure } else { plain })
+    }
+
+    pub(super) async fn url(
+        &self,
+        cluster: &mut Cluster,
+        query: &Query,
+        url: &str,
+    ) -> anyhow::Result<Report> {
+        let (mut uri, mut resolution) = self.resolve(cluster, url, None).await?;
+        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") {
+            443
+        } else {
+            80
+        });
+        let host = uri
+            .host()
+            .unwrap_or_default()
+            .trim_matches(['[', ']'])
+            .to_string();
+
+        // A URL may also name a Service or a pod, which no ingress is in front of.
+        let direct = target(&host, port);
+        let is_direct = query.via.is_none()
+            && !resolution.knows_host
+            && bypasses_ingress(&plan(cluster, &query.source, &direct), &resolution);
+        let entry = if is_direct {
+            direct
+        } else {
+            entry(cluster, query, &host, port, &resolution)
+        };
+        let Answer {
+            mut report,
+            plan,
+            journeys,
+        } = self.connection(cluster, &query.source, &entry, false).await;
+        report.to = uri.to_string();
+        let Some(origin) = &plan.trace.origin else {
+            report.sentences = Some(report.checks.iter().map(|check| check.text.clone()).collect());
+            return Ok(report);
+        };
+
+        if !is_direct {
+            // Source ranges apply to the address that the ingress sees.
+            let seen = journeys.to.values().find_map(|journey| Some(journey.sources?.1));
+            let own = origin.address(false).or_else(|| origin.address(true));
+            if let Some(client) = own.map(|own| seen.unwrap_or(own)) {
+                (uri, resolution) = self.resolve(cluster, &uri.to_string(), Some(client)).await?;
+            }
+            report.checks.retain(|check| {
+                !matches!(check.stage, Stage::Balance | Stage::Now) || check.mark != crate::Mark::Ok
+            });
+            match routing(cluster, &resolution, &mut report.checks) {
+                Some(refusal) => report.outcome = Outcome::NotReached(refusal),
+                None => self.backends(cluster, &resolution, &mut report).await,
+            }
+        }
+        report.sentences = Some(if is_direct {
+            report.checks.iter().map(|check| check.text.clone()).collect()
+        } else {
+            resolution.explanation.steps
+        });
+        if query.probe {
+            self.fetch(&plan, &uri, &mut report).await;
+        }
+        Ok(report)
+    }
+
+    /// Sends a real request from the client, or for one outside the cluster from the node that it connects to.
+    async fn fetch(&self, plan: &Plan, uri: &Uri, report: &mut Report) {
+        let (Some(attempt), Some(origin)) = (&plan.facts.attempt, &plan.trace.origin) else {
+            return report.checks.push(Check::not_tried("the URL has no address"));
+        };
+        let pod = match origin {
+            Origin::Pod { key, .. } if !plan.facts.is_vpn => Some(key.clone()),
+            _ => None,
+        };
+        let is_client = pod.is_some() || self.client.is_some() || matches!(origin, Origin::Node { .. });
+        let node = origin.node().or(attempt.node.as_deref());
+        let (to, url) = (attempt.to, uri.to_string());
+        let fetch = Fetch { pod, to, url };
+
+        let response = match (self.client.clone(), node) {
+            (Some(client), _) => {
+                let sent = tokio::task::spawn_blocking(move || fetch.send_in(&client.netns)).await;
+                sent.map_err(anyhow::Error::from).and_then(|response| response)
+            }
+            (None, Some(node)) => self.post(node, FETCH, &fetch).await.map_err(Into::into),
+            (None, None) => Err(anyhow::anyhow!(
+                "the client is outside the cluster, and no node receives its requests"
+            )),
+        };
+        let stand_in = node
+            .filter(|_| !is_client)
+            .map(|node| format!(", from {node} in place of the client"));
+        let request = format!("GET {uri} at {to}{}", stand_in.unwrap_or_default());
+
+        let why = match response {
+            Err(error) => return report.checks.push(Check::not_tried(&format!("{error:#}"))),
+            Ok(Ok(status)) if !matches!(status, 502..=504) => {
+                report
+                    .checks
+                    .push(Check::ok(Stage::Probe, format!("{request}: status {status}")));
+                let has_one_path =
+                    matches!(&report.outcome, Outcome::Reaches { endpoints, .. } if endpoints.len() == 1);
+                report.is_proven = is_client && has_one_path && status < 500;
+                return;
+            }
+            Ok(Ok(status)) => format!("status {status}"),
+            Ok(Err(why)) => why,
+        };
+        let reason = reason!("ProbeFailed", {to, why}, "{request}: {why}")
+            .hint("svcnet ingress log; kubectl logs of the backend");
+        let reason = if is_client { reason } else { reason.suspected() };
+        report.checks.push(Check::no(Stage::Probe, &reason));
+        match &mut report.outcome {
+            Outcome::NotReached(found) if is_client => *found = found.clone().certain(),
+            outcome if outcome.is_well() => *outcome = Outcome::NotReached(reason),
+            _ => {}
+        }
+    }
+}
+
+fn target(host: &str, port: u16) -> TargetArg {
+    let named = || Host::Named {
+        namespace: None,
+        name: host.to_string(),
+    };
+    TargetArg {
+        host: host.parse().map_or_else(|_| named(), Host::Address),
+        port: Some(PortArg::Number(port)),
+        protocol: Some(Protocol::Tcp),
+    }
+}
+
+/// Whether the host of a URL is another Service than the ingress's, a pod, or a host port.
+fn bypasses_ingress(plan: &Plan, resolution: &Resolution) -> bool {
+    match (&plan.facts.service, &plan.trace.end) {
+        (Some(service), _) => *service != resolution.entry.to_string(),
+        (None, TraceResult::Path(connection)) => {
+            connection.endpoints.iter().any(|endpoint| endpoint.pod.is_some())
+        }
+        (None, _) => false,
+    }
+}
+
+/// Where the client connects. Names outside the cluster are assumed to resolve to the address of the ingress.
+fn entry(cluster: &Cluster, query: &Query, host: &str, port: u16, resolution: &Resolution) -> TargetArg {
+    let is_explicit = host.parse::<IpAddr>().is_ok() || cluster.node(host).is_some();
+    if let Some(given) = query.via.as_deref().or(is_explicit.then_some(host)) {
+        return target(given, port);
+    }
+
+    let is_ipv6 = matches!(query.source, SourceArg::Address(IpAddr::V6(_)));
+    let service = cluster.service(&resolution.entry.namespace, &resolution.entry.name);
+    let addresses = service.into_iter().flat_map(service::load_balancer_ips);
+    let addresses = addresses.chain(resolution.addresses.iter().copied());
+    if let Some(address) = addresses.min_by_key(|address| address.is_ipv6() != is_ipv6) {
+        return target(&address.to_string(), port);
+    }
+    let nodes = cluster.nodes.iter().map(|node| name(&node.metadata));
+    let node = nodes.min_by_key(|node| cluster.node_down(node).is_some());
+    let address = node.and_then(|node| svcnet_api::read::node::addresses(cluster.node(node)?).next());
+    target(
+        &address.map_or_else(|| host.to_string(), |address| address.to_string()),
+        port,
+    )
+}
+
+/// Adds the ingress's steps, and returns why the request gets no further.
+fn routing(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) -> Option<Reason> {
+    let mut sentences: Vec<&str> = resolution
+        .explanation
+        .steps
+        .iter()
+        .map(|step| step.trim())
+        .collect();
+    let assumption = sentences.pop_if(|_| resolution.assumes_secrets);
+    let refusal = (!resolution.explanation.arrives).then(|| refusal(cluster, resolution, &mut sentences));
+
+    checks.extend(
+        sentences
+            .into_iter()
+            .map(|text| Check::ok(Stage::Ingress, text).inferred()),
+    );
+    checks.extend(assumption.map(|text| Check::unseen(Stage::Ingress, text)));
+    checks.extend(
+        refusal
+            .iter()
+            .map(|reason| Check::no(Stage::Ingress, reason).inferred()),
+    );
+    refusal
+}
+
+/// Takes the sentences that explain the ingress's own response from the end of `sentences`.
+fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>) -> Reason {
+    let (kind, earlier) = match &resolution.refusal {
+        None => ("CertificateExpired", 0),
+        Some(Refusal::UnknownHost) => ("IngressUnknownHost", 1),
+        Some(Refusal::UnknownPath) => ("IngressUnknownPath", 1),
+        Some(Refusal::Unavailable(Unavailable::Denied)) => {
+            ("DeniedByNetworkPolicy", resolution.endpoints.len())
+        }
+        Some(Refusal::Unavailable(_)) => ("IngressBackendUnavailable", 0),
+        Some(Refusal::HttpsRedirect | Refusal::WwwRedirect | Refusal::Redirect | Refusal::AppRoot) => {
+            ("IngressRedirects", 0)
+        }
+        Some(_) => ("IngressResponds", 0),
+    };
+    let response = sentences.iter().rposition(|text| text.starts_with("responds "));
+    let first = response
+        .unwrap_or(sentences.len().saturating_sub(1))
+        .saturating_sub(earlier);
+    let text = sentences.split_off(first).join("; ");
+    let route = resolution.route.as_ref().map(|(route, ..)| route.to_string());
+    let mut reason = Reason::new(kind, text, serde_json::json!({"route": route}));
+
+    if let ("IngressBackendUnavailable", Some((key, port))) = (kind, &resolution.backend) {
+        let (port, is_wanted): (String, &dyn Fn(&service::ServicePort<'_>) -> bool) = match port {
+            PortRef::Name(name) => (name.clone(), &move |port| port.name == name),
+            PortRef::Number(number) => (number.to_string(), &move |port| i32::from(port.number) == *number),
+        };
+        reason.text += &format!(" (backend {key}:{port})");
+        let service = cluster.service(&key.namespace, &key.name);
+        if let Some(service) =
+            service.filter(|_| resolution.refusal == Some(Refusal::Unavailable(Unavailable::NoEndpoint)))
+        {
+            let cause =
+                diagnose::no_endpoints(cluster, service, service::ports(service).find(is_wanted), false);
+            reason.text += &format!(": it {cause}");
+            (reason.kind, reason.hint) = (cause.kind, cause.hint);
+        }
+    }
+    reason
+}

@@ -1,0 +1,137 @@
+//! Sends the requests of one question to the agents. An agent that hangs costs one bounded wait, however often it is needed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use svcnet_announcer::inspect::{self, STATE, State};
+use svcnet_inspect::{Agents, AskError};
+use svcnet_runtime::Status;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+
+use super::query::ClientHost;
+use super::{LocalNode, ObservationSources};
+use crate::cluster::{Cluster, name};
+use crate::journey::Announcers;
+use crate::reason::{Reason, reason};
+
+/// For an agent's status, which it has at hand.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
+/// For other requests. The longest one opens a connection and waits for neighbours.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limit of announcers that are asked if the one that the API names does not answer for an address.
+const ANNOUNCERS_MAX: usize = 64;
+
+pub(super) struct Inquiry<'a> {
+    pub(super) agents: &'a Agents,
+    pub(super) here: Option<&'a LocalNode>,
+    pub(super) client: Option<Arc<ClientHost>>,
+    statuses: BTreeMap<String, OnceCell<Result<Status, AskError>>>,
+}
+
+impl<'a> Inquiry<'a> {
+    pub(super) fn new(
+        sources: ObservationSources<'a>,
+        cluster: &Cluster,
+        client: Option<Arc<ClientHost>>,
+    ) -> Self {
+        let nodes = cluster.nodes.iter().map(|node| name(&node.metadata).to_string());
+        Self {
+            agents: sources.agents,
+            here: sources.here,
+            client,
+            statuses: nodes.map(|node| (node, OnceCell::new())).collect(),
+        }
+    }
+
+    pub(super) async fn status(&self, node: &str) -> Result<&Status, AskError> {
+        let Some(status) = self.statuses.get(node) else {
+            return Err(AskError::NoAgent {
+                node: node.to_string(),
+            });
+        };
+        let ask = || within(STATUS_TIMEOUT, node, self.agents.get(node, "/status"));
+        status.get_or_init(ask).await.as_ref().map_err(Clone::clone)
+    }
+
+    pub(super) async fn post<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        path: &str,
+        parameters: &impl Serialize,
+    ) -> Result<T, AskError> {
+        self.status(node).await?;
+        within(REQUEST_TIMEOUT, node, self.agents.post(node, path, parameters)).await
+    }
+
+    /// Asks the node that announces the address according to the API, and the others unless that is confirmed.
+    pub(super) async fn announcers(
+        &self,
+        address: std::net::IpAddr,
+        expected: Option<&String>,
+    ) -> Announcers {
+        let question = inspect::Question {
+            addresses: vec![address],
+        };
+        let others = self.statuses.keys().filter(|node| Some(*node) != expected);
+        let mut announcers = Announcers::default();
+        for nodes in [Vec::from_iter(expected), others.take(ANNOUNCERS_MAX).collect()] {
+            let answers = join_all(
+                nodes
+                    .iter()
+                    .map(|node| self.post::<State>(node, STATE, &question)),
+            )
+            .await;
+            for (node, answer) in nodes.into_iter().cloned().zip(answers) {
+                let has_role = self
+                    .status(&node)
+                    .await
+                    .map(|roles| roles.contains_key("announcer"));
+                match answer {
+                    Ok(state) => _ = announcers.states.insert(node, state),
+                    Err(_) if has_role == Ok(false) => {}
+                    Err(error) => _ = announcers.unasked.insert(node.clone(), unasked(&node, &error)),
+                }
+            }
+            if announcers.holders(address).next().is_some() {
+                return announcers;
+            }
+        }
+
+        if self.statuses.len() > ANNOUNCERS_MAX {
+            let reason = Reason::not_checked(format!(
+                "only {ANNOUNCERS_MAX} nodes were asked who announces {address}"
+            ));
+            announcers.unasked.insert(String::new(), reason);
+        }
+        announcers
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    node: &str,
+    request: impl Future<Output = Result<T, AskError>>,
+) -> Result<T, AskError> {
+    timeout(limit, request).await.unwrap_or_else(|_| {
+        Err(AskError::Silent {
+            node: node.to_string(),
+            why: format!("no answer in {} s", limit.as_secs()),
+        })
+    })
+}
+
+/// Why a node's part of the path is unchecked.
+pub(super) fn unasked(node: &str, error: &AskError) -> Reason {
+    match error {
+        AskError::Silent { .. } | AskError::NoAgent { .. } => reason!("AgentSilent", {node}, "{error}").hint(format!(
+            "check svcnet agent on {node}. Without it the node keeps forwarding, but follows no changes and serves neither DNS, \
+             the ingress nor LoadBalancer addresses"
+        )),
+        _ => reason!("NotChecked", {node}, "{node} was not checked: {error}"),
+    }
+}

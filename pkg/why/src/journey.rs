@@ -1,0 +1,87 @@
+//! What became of simulated connections and of the announcement of their address, as plain data: [`crate::gather`] collects it,
+//! [`crate::confirm`] evaluates it.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use svcnet_announcer::inspect::State;
+
+use crate::reason::Reason;
+use crate::walk::Packet;
+
+/// The first packet of a connection and its reply, followed from node to node.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Journey {
+    pub(crate) request: Trip,
+    /// Empty unless the request arrives.
+    pub(crate) reply: Trip,
+    /// Where the packets stop, if they do not complete the round trip.
+    pub(crate) end: Option<Interruption>,
+    /// The source address as the client sends it, and as the server sees it.
+    pub(crate) sources: Option<(IpAddr, IpAddr)>,
+    /// The node on which the request arrives.
+    pub(crate) server_node: Option<String>,
+}
+
+/// One direction.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Trip {
+    /// Hosts and links, in order.
+    pub(crate) hops: Vec<String>,
+    /// Whether it crosses a network or host that nothing was read from.
+    pub(crate) is_inferred: bool,
+    /// What may stop the packet although the trip continues.
+    pub(crate) doubts: Vec<Reason>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Interruption {
+    pub(crate) is_in_reply: bool,
+    /// Whether the packet is lost, possibly only by suspicion. Otherwise it could not be followed further.
+    pub(crate) is_lost: bool,
+    pub(crate) reason: Reason,
+    /// The packet as a rule dropped it.
+    pub(crate) packet: Option<Packet>,
+}
+
+impl Journey {
+    pub(crate) fn loss(&self) -> Option<&Reason> {
+        self.end.as_ref().filter(|end| end.is_lost).map(|end| &end.reason)
+    }
+
+    /// Why an agent on the path could not be asked, if it should be running.
+    pub(crate) fn silent_agent(&self) -> Option<&Reason> {
+        let reason = &self.end.as_ref()?.reason;
+        (reason.kind == "AgentSilent").then_some(reason)
+    }
+}
+
+/// What the announcers report about a LoadBalancer address.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Announcers {
+    pub(crate) states: BTreeMap<String, State>,
+    /// Nodes that could not be asked.
+    pub(crate) unasked: BTreeMap<String, Reason>,
+}
+
+impl Announcers {
+    /// The nodes that answer for the address, with their links.
+    pub(crate) fn holders(&self, address: IpAddr) -> impl Iterator<Item = (&String, &Vec<String>)> {
+        let states = self.states.iter();
+        let links =
+            states.filter_map(move |(node, state)| Some((node, &state.addresses.get(&address)?.links)));
+        links.filter(|(_, links)| !links.is_empty())
+    }
+}
+
+/// All evidence about a connection besides the [`crate::Observations`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Journeys {
+    /// By endpoint.
+    pub(crate) to: BTreeMap<SocketAddr, Journey>,
+    /// To whatever the kernel chooses, if the API has no endpoint for the connection.
+    pub(crate) attempt: Option<Journey>,
+    /// Of a DNS query that got no answer.
+    pub(crate) dns: Option<Journey>,
+    pub(crate) announcers: Option<Announcers>,
+}

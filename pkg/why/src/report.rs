@@ -1,0 +1,191 @@
+//! The answer of `svcnet why` for every kind of target: the steps with their evidence, and one of three verdicts.
+
+use std::fmt;
+
+use serde::ser::Error as _;
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
+
+use crate::check::{Check, Stage};
+use crate::explain::{Explanation, Mark, Outcome, ReasonJson, write_hint, write_outcome};
+use crate::reason::Reason;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// Every step was checked and passes.
+    Works,
+    /// At least some new connections fail.
+    Fails,
+    Unverified,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    pub from: String,
+    pub to: String,
+    pub checks: Vec<Check>,
+    /// What the checks have found. Unchecked steps do not affect it, and its reasons may be suspicions.
+    pub outcome: Outcome,
+    /// Whether a real connection has covered the only path, and with it the unchecked steps.
+    pub(crate) is_proven: bool,
+    /// For a URL, the ingress's own account of the request.
+    pub(crate) sentences: Option<Vec<String>>,
+}
+
+impl Report {
+    pub fn verdict(&self) -> Verdict {
+        if self.faults().any(|fault| !fault.is_suspected()) {
+            Verdict::Fails
+        } else if self.has_fault() || self.doubts().next().is_some() {
+            Verdict::Unverified
+        } else {
+            Verdict::Works
+        }
+    }
+
+    /// Whether a fault was found or is suspected.
+    pub fn has_fault(&self) -> bool {
+        !self.outcome.is_well()
+    }
+
+    /// The first certain fault, or else the first suspected one, or else the first reason for an unchecked step.
+    pub fn cause(&self) -> Option<&Reason> {
+        let stale = match &self.outcome {
+            Outcome::Reaches { stale, .. } => stale.first(),
+            _ => None,
+        };
+        let fault = self.faults().min_by_key(|fault| fault.is_suspected());
+        fault.or(stale).or_else(|| self.doubts().next())
+    }
+
+    /// Without evidence and verdict.
+    pub fn explanation(&self) -> Explanation {
+        Explanation {
+            from: self.from.clone(),
+            to: self.to.clone(),
+            steps: self.checks.iter().map(Check::step).collect(),
+            outcome: self.outcome.clone(),
+        }
+    }
+
+    /// The faults that affect new connections.
+    fn faults(&self) -> impl Iterator<Item = &Reason> {
+        let (only, broken) = match &self.outcome {
+            Outcome::NotReached(reason) => (Some(reason), &[][..]),
+            Outcome::Reaches { broken, .. } => (None, &broken[..]),
+            Outcome::Leads(_) => (None, &[][..]),
+        };
+        only.into_iter().chain(broken.iter().map(|broken| &broken.reason))
+    }
+
+    fn doubts(&self) -> impl Iterator<Item = &Reason> {
+        let unchecked = self.checks.iter().filter(|_| !self.is_proven);
+        unchecked.filter_map(|check| check.doubt.as_ref())
+    }
+
+    fn is_partial(&self) -> bool {
+        matches!(&self.outcome, Outcome::Reaches { broken, .. } if !broken.is_empty())
+    }
+
+    /// The step at which the cause was found.
+    fn stage(&self) -> Option<Stage> {
+        let cause = self.cause()?;
+        let mut open = self.checks.iter().filter(|check| check.mark != Mark::Ok);
+        let found = open.clone().find(|check| check.text == cause.text);
+        let found = found.or_else(|| open.clone().rfind(|check| check.mark == Mark::No));
+        found.or_else(|| open.next()).map(|check| check.stage)
+    }
+
+    fn headline(&self) -> String {
+        let stage = self.stage().map_or("", Stage::name);
+        let some = if self.is_partial() {
+            " for some endpoints"
+        } else {
+            ""
+        };
+        match self.verdict() {
+            Verdict::Works => "works".to_string(),
+            Verdict::Fails => format!("fails{some} at the step {stage}"),
+            Verdict::Unverified if self.has_fault() => {
+                format!("unverified, may fail{some} at the step {stage}")
+            }
+            Verdict::Unverified => format!("unverified, the step {stage} could not be checked"),
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "from  {}\nto    {}\n", self.from, self.to)?;
+        for Check {
+            stage,
+            mark,
+            evidence,
+            text,
+            ..
+        } in &self.checks
+        {
+            writeln!(
+                f,
+                "  {}  {:8}  {:9}  {text}",
+                mark.sign(),
+                stage.name(),
+                evidence.word()
+            )?;
+        }
+
+        writeln!(f, "\nverdict: {}", self.headline())?;
+        match (&self.outcome, self.verdict(), self.cause()) {
+            (Outcome::NotReached(reason), Verdict::Unverified, _) => {
+                writeln!(f, "suspected: {reason}")?;
+                write_hint(f, reason)
+            }
+            (outcome, Verdict::Unverified, Some(doubt)) if outcome.is_well() => {
+                writeln!(f, "unchecked: {doubt}")?;
+                write_hint(f, doubt)?;
+                match outcome {
+                    Outcome::Leads(to) => writeln!(f, "leads to {to}"),
+                    _ => Ok(()),
+                }
+            }
+            (outcome, ..) => write_outcome(f, outcome),
+        }
+    }
+}
+
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Ok(Value::Object(mut fields)) = serde_json::to_value(self.explanation()) else {
+            return Err(S::Error::custom("an explanation is not an object"));
+        };
+        let mut set = |name: &str, value: Value| fields.insert(name.to_string(), value);
+        set("verdict", json!(self.verdict()));
+        set("checks", json!(self.checks));
+        set(
+            "unverified",
+            self.doubts().map(|doubt| json!(ReasonJson::of(doubt))).collect(),
+        );
+        match self.cause() {
+            Some(cause) => {
+                set("cause", json!(cause.kind));
+                set("summary", json!(format!("{}: {cause}", self.headline())))
+            }
+            None => set("summary", json!(self.headline())),
+        };
+        if self.is_partial() {
+            set("partial", json!(true));
+        }
+
+        // Programs that read the answer for a URL expect sentences as its steps.
+        match &self.sentences {
+            Some(sentences) => {
+                set("arrives", json!(!matches!(self.outcome, Outcome::NotReached(_))));
+                set("steps", json!(sentences))
+            }
+            None => set("steps", json!(self.checks)),
+        };
+        fields.serialize(serializer)
+    }
+}

@@ -1,0 +1,206 @@
+//! Connections to the address of a node or a pod: node ports, ports of Gateways, host ports, and the host's own sockets.
+
+use std::net::{IpAddr, SocketAddr};
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::read::service::{self, ServicePort};
+use svcnet_api::read::{node, pod};
+use svcnet_api::types::Pod;
+use svcnet_proxy::Protocol;
+
+use super::service::{TargetAddress, asked};
+use super::{ConnectionPath, Origin, Stopped, TraceResult, Tracer};
+use crate::args::{PortArg, TargetArg};
+use crate::check::Stage;
+use crate::cluster::{Cluster, key, name};
+use crate::explain::Endpoint;
+use crate::pod_problem::pod_problem;
+use crate::reason::{Reason, list, reason};
+
+/// Kubernetes' default range.
+const USUAL_NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+
+impl Tracer<'_> {
+    /// A port of a node, in the order in which the node's kernel considers its uses.
+    pub(super) fn node_port(
+        &mut self,
+        origin: &Origin,
+        ask: &TargetArg,
+        node: &Node,
+        address: Option<IpAddr>,
+    ) -> Result<TraceResult, Stopped> {
+        let (cluster, called) = (self.cluster, name(&node.metadata));
+        let of_family = || node::addresses(node).find(|ip| origin.address(ip.is_ipv6()).is_some());
+        let address = address
+            .or_else(of_family)
+            .or_else(|| node::addresses(node).next());
+        let (Some(address), Some(PortArg::Number(number))) = (address, &ask.port) else {
+            return Err((Stage::Frontend, no_such_node_port(cluster, ask)));
+        };
+        let to = SocketAddr::new(address, *number);
+
+        if let Some((service, port)) = service_at(cluster, node, *number, ask.protocol) {
+            self.facts.service = Some(key(&service.metadata));
+            let place = TargetAddress::NodePort {
+                node: address,
+                port: *number,
+            };
+            return self.frontend(origin, service, port, place, Some(called.to_string()));
+        }
+
+        let protocol = ask.protocol.unwrap_or(Protocol::Tcp);
+        let endpoint = match host_port(cluster, called, to, protocol) {
+            Some(endpoint) => {
+                let text = format!("{to}/{protocol}, host port of {endpoint} ({})", endpoint.at);
+                self.ok(Stage::Frontend, text);
+                endpoint
+            }
+            None => {
+                if USUAL_NODE_PORTS.contains(number)
+                    && let Some(reason) = self.suspect(to, no_such_node_port(cluster, ask))
+                {
+                    return Err((Stage::Frontend, reason));
+                }
+                let text = format!("port {number} of the host {called}, which is not a node port");
+                if !self.is_lenient {
+                    return Ok(TraceResult::Leads(text));
+                }
+                self.ok(Stage::Frontend, text);
+                Endpoint {
+                    at: to,
+                    pod: None,
+                    node: Some(called.to_string()),
+                }
+            }
+        };
+        let connection = ConnectionPath {
+            node: Some(called.to_string()),
+            arrives: origin.node() != Some(called),
+            frontend: None,
+            to,
+            protocol,
+            endpoints: vec![endpoint],
+            dead: Vec::new(),
+        };
+        self.path(origin, connection)
+    }
+
+    pub(super) fn pod(
+        &mut self,
+        origin: &Origin,
+        ask: &TargetArg,
+        pod: &Pod,
+        address: Option<IpAddr>,
+    ) -> Result<TraceResult, Stopped> {
+        let shown = key(&pod.metadata);
+        let problem = pod_problem(self.cluster, pod, &format!("the pod {shown}"));
+        let Some(address) = address.filter(|_| problem.is_none() || self.is_lenient) else {
+            return Err((Stage::Endpoint, not_ready(&shown, problem)));
+        };
+        if origin.node().is_none() {
+            let reason = Reason::only_inside(&format!("the pod {shown}"), &address.to_string());
+            return Err((Stage::Endpoint, reason));
+        }
+        let Some(PortArg::Number(port)) = ask.port else {
+            let ports = ["only numeric ports, because it is a pod".to_string()];
+            let reason = Reason::no_such_port(&shown, &asked(ask), &ports);
+            return Err((Stage::Frontend, reason));
+        };
+        let endpoint = Endpoint {
+            at: SocketAddr::new(address, port),
+            pod: Some(shown.clone()),
+            node: pod::node_name(pod).map(str::to_string),
+        };
+        let state = if problem.is_some() { "not ready" } else { "ready" };
+        self.ok(Stage::Endpoint, format!("{endpoint}, {state}"));
+        if problem.is_some() {
+            self.suspect(endpoint.at, not_ready(&shown, problem));
+        }
+        self.straight(origin, endpoint.at, ask.protocol, vec![endpoint])
+    }
+
+    /// A path without a frontend.
+    pub(super) fn straight(
+        &mut self,
+        origin: &Origin,
+        to: SocketAddr,
+        protocol: Option<Protocol>,
+        endpoints: Vec<Endpoint>,
+    ) -> Result<TraceResult, Stopped> {
+        let connection = ConnectionPath {
+            node: origin.node().map(str::to_string),
+            arrives: false,
+            frontend: None,
+            to,
+            protocol: protocol.unwrap_or(Protocol::Tcp),
+            endpoints,
+            dead: Vec::new(),
+        };
+        self.path(origin, connection)
+    }
+}
+
+fn not_ready(pod: &str, problem: Option<Reason>) -> Reason {
+    let (why, hint) = problem.map_or((None, None), |problem| (Some(problem.text), problem.hint));
+    let why = why.unwrap_or_else(|| format!("the pod {pod} has no address"));
+    let mut reason = reason!("PodNotReady", {pod, why}, "{why}");
+    reason.hint = hint;
+    reason
+}
+
+/// The Service behind a node port, or behind a port that the node forwards for a Gateway's listener.
+fn service_at<'a>(
+    cluster: &'a Cluster,
+    node: &Node,
+    number: u16,
+    protocol: Option<Protocol>,
+) -> Option<(&'a Service, ServicePort<'a>)> {
+    let forwarded: Vec<ForwardedPort> = ForwardedPort::of(node)
+        .filter(|port| port.port == number)
+        .collect();
+    let services = cluster.services.iter().map(AsRef::as_ref);
+    let ports =
+        services.flat_map(|service: &Service| service::ports(service).map(move |port| (service, port)));
+    let fitting = ports.filter(|(service, port)| {
+        let is_forwarded = forwarded.iter().any(|to| {
+            (to.port, to.protocol) == (port.number, port.protocol)
+                && to.service.to_string() == key(&service.metadata)
+        });
+        (port.node_port == Some(number) || is_forwarded)
+            && protocol.is_none_or(|asked| asked == port.protocol)
+    });
+    fitting.min_by_key(|(_, port)| port.protocol)
+}
+
+/// The pod that has a host port. Pods on the host network listen there themselves.
+fn host_port(cluster: &Cluster, node: &str, to: SocketAddr, protocol: Protocol) -> Option<Endpoint> {
+    let is_here = |pod: &&Pod| {
+        pod::node_name(pod) == Some(node) && !pod::is_on_host_network(pod) && !pod::has_finished(pod)
+    };
+    cluster.pods.iter().filter(is_here).find_map(|pod| {
+        let (.., port) = pod::host_ports(pod).find(|(address, number, port)| {
+            (*number, port.protocol) == (to.port(), protocol)
+                && address.is_none_or(|address| address == to.ip())
+        })?;
+        let address = pod::addresses(pod)
+            .into_iter()
+            .find(|ip| ip.is_ipv6() == to.is_ipv6())?;
+        Some(Endpoint {
+            at: SocketAddr::new(address, port.number),
+            pod: Some(key(&pod.metadata)),
+            node: Some(node.to_string()),
+        })
+    })
+}
+
+fn no_such_node_port(cluster: &Cluster, ask: &TargetArg) -> Reason {
+    let mut taken: Vec<String> = Vec::new();
+    for service in &cluster.services {
+        let numbers = service::ports(service).filter_map(|port| port.node_port);
+        taken.extend(numbers.map(|number| format!("{number} ({})", key(&service.metadata))));
+    }
+    let port = asked(ask);
+    reason!("NoSuchNodePort", {port, ports: taken}, "no Service has the node port {port}")
+        .hint(format!("node ports in use: {}", list(&taken)))
+}

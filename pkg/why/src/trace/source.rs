@@ -1,0 +1,220 @@
+//! Resolves the source that the user entered: a pod, a workload, a node, a VPN client or an address.
+
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Node;
+use svcnet_api::read::{node, pod};
+use svcnet_api::types::Pod;
+use svcnet_api::wireguard::VpnClient;
+
+use super::{NAMESPACE_DEFAULT, Origin, Tracer};
+use crate::args::SourceArg;
+use crate::check::Stage;
+use crate::cluster::{self, Cluster};
+use crate::names;
+use crate::pod_problem::pod_problem;
+use crate::reason::{Reason, count, reason, suggest};
+use crate::workload::Controller;
+
+/// Kinds that create pods, with the short names that kubectl has for them.
+const WORKLOADS: [(&str, &str); 7] = [
+    ("Deployment", "deploy"),
+    ("StatefulSet", "sts"),
+    ("DaemonSet", "ds"),
+    ("ReplicaSet", "rs"),
+    ("ReplicationController", "rc"),
+    ("Job", "job"),
+    ("CronJob", "cj"),
+];
+
+/// An origin and its description.
+type Found = Result<(Origin, String), Reason>;
+
+impl Tracer<'_> {
+    pub(super) fn origin(&mut self, ask: &SourceArg) -> Found {
+        match ask {
+            SourceArg::Outside => described(Origin::Outside { address: None }),
+            SourceArg::Address(address) => self.origin_at(*address),
+            SourceArg::Named { namespace, name } => self.named_origin(ask, namespace.as_deref(), name),
+        }
+    }
+
+    fn origin_at(&mut self, address: IpAddr) -> Found {
+        let cluster = self.cluster;
+        if let Some(pod) = cluster.pod_at(address) {
+            return pod_origin(cluster, pod);
+        }
+        if let Some(node) = cluster.node_at(address) {
+            return node_origin(node);
+        }
+        if let Some(found) = self.vpn_client(|client| client.addresses.contains(&address)) {
+            return Ok(found);
+        }
+
+        let (of_services, of_pods) = (cluster.is_of_services(address), cluster.is_of_pods(address));
+        if of_services || of_pods {
+            return Err(Reason::unknown_address(address, of_services, of_pods));
+        }
+        described(Origin::Outside {
+            address: Some(address),
+        })
+    }
+
+    /// A pod takes precedence, so a namespace may be called `deploy`.
+    fn named_origin(&mut self, ask: &SourceArg, first: Option<&str>, rest: &str) -> Found {
+        let cluster = self.cluster;
+        if let Some(pod) = cluster.pod(first.unwrap_or(NAMESPACE_DEFAULT), rest) {
+            return pod_origin(cluster, pod);
+        }
+        if let Some(node) = cluster
+            .node(rest)
+            .filter(|_| matches!(first, None | Some("node")))
+        {
+            return node_origin(node);
+        }
+        if matches!(first, None | Some("vpn"))
+            && let Some(found) = self.vpn_client(|client| client.name == rest)
+        {
+            return Ok(found);
+        }
+        let (namespace, kind, name) = match rest.split_once('/') {
+            Some((kind, name)) => (first, kind, name),
+            None => (None, first.unwrap_or_default(), rest),
+        };
+        let namespace = namespace.unwrap_or(NAMESPACE_DEFAULT);
+        if let Some(kind) = workload_kind(kind) {
+            return self.workload_origin(namespace, kind, name);
+        }
+
+        let near = names::sources_like(cluster, first.unwrap_or(NAMESPACE_DEFAULT), rest);
+        let (name, what, otherwise) = match first {
+            Some("vpn") => (rest.to_string(), "no VPN client", "svcnet vpn list"),
+            _ => (
+                ask.to_string(),
+                "no pod and no node",
+                "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, deploy/NAME for a workload, \
+                 and an address for a client outside the cluster",
+            ),
+        };
+        let reason = reason!("UnknownSource", {name, near}, "there is {what} {name:?}");
+        Err(reason.hint(suggest(&near, otherwise)))
+    }
+
+    /// One pod stands for the workload: a ready one if there is any, as for `kubectl exec`.
+    fn workload_origin(&mut self, namespace: &str, kind: &str, name: &str) -> Found {
+        let pods = self.cluster.pods.iter();
+        let pods =
+            pods.filter(|pod| cluster::namespace(&pod.metadata) == namespace && !pod::has_finished(pod));
+        let pods: Vec<&Pod> = pods.filter(|pod| belongs_to(pod, kind, name)).collect();
+        let best = pods.iter().min_by_key(|pod| {
+            let is_leaving = pod.metadata.deletion_timestamp.is_some();
+            (
+                is_leaving,
+                !pod::is_ready(pod),
+                pod::addresses(pod).is_empty(),
+                cluster::name(&pod.metadata),
+            )
+        });
+
+        let Some(pod) = best else {
+            let reason = reason!(
+                "WorkloadWithoutPods",
+                {workload: kind, namespace, name},
+                "no running pod in the namespace {namespace} belongs to a {kind} {name:?}"
+            );
+            let word = kind.to_lowercase();
+            return Err(reason.hint(format!(
+                "kubectl -n {namespace} describe {word} {name}; write NAMESPACE/{word}/NAME for another namespace"
+            )));
+        };
+        let (all, chosen) = (count(pods.len(), "pod"), cluster::name(&pod.metadata));
+        let text = format!("the {kind} {namespace}/{name} has {all}; the answer is for {chosen}");
+        self.ok(Stage::Source, text);
+        pod_origin(self.cluster, pod)
+    }
+
+    fn vpn_client(&mut self, is_wanted: impl Fn(&VpnClient) -> bool) -> Option<(Origin, String)> {
+        let (relay, client) = self.cluster.nodes.iter().find_map(|node| {
+            let client = VpnClient::all_of(node).ok()?.into_iter().find(&is_wanted)?;
+            Some((cluster::name(&node.metadata), client))
+        })?;
+        let text = format!(
+            "the VPN client {} ({}) at {relay}",
+            client.name,
+            client.addresses.first()?
+        );
+        self.facts.is_vpn = true;
+        self.ok(
+            Stage::Source,
+            format!("{relay} relays the client, whose tunnel is assumed to be up"),
+        );
+
+        let origin = Origin::Pod {
+            // No pod has a colon in its name.
+            key: format!("{NAMESPACE_DEFAULT}/vpn:{}", client.name),
+            addresses: client.addresses,
+            node: relay.to_string(),
+        };
+        Some((origin, text))
+    }
+}
+
+fn workload_kind(word: &str) -> Option<&'static str> {
+    let singular = word.strip_suffix('s').unwrap_or(word);
+    let mut kinds = WORKLOADS.into_iter();
+    let found = kinds.find(|(kind, short)| *short == word || kind.eq_ignore_ascii_case(singular));
+    found.map(|(kind, _)| kind)
+}
+
+/// Deployments and CronJobs own pods through objects that they name after themselves, with a hash or a time as suffix.
+fn belongs_to(pod: &Pod, kind: &str, name: &str) -> bool {
+    let Some(owner) = Controller::of(&pod.metadata) else {
+        return false;
+    };
+    let suffix = owner
+        .name
+        .strip_prefix(name)
+        .and_then(|rest| rest.strip_prefix('-'));
+    let labels = pod.metadata.labels.as_ref();
+    let hash = labels.and_then(|labels| labels.get("pod-template-hash"));
+    match (kind, &*owner.kind) {
+        ("Deployment", "ReplicaSet") => suffix.is_some() && suffix == hash.map(String::as_str),
+        ("CronJob", "Job") => suffix.is_some_and(|minutes| minutes.parse::<u64>().is_ok()),
+        (kind, of_owner) => kind == of_owner && owner.name == name,
+    }
+}
+
+fn described(origin: Origin) -> Found {
+    let text = origin.text();
+    Ok((origin, text))
+}
+
+fn node_origin(node: &Node) -> Found {
+    described(Origin::Node {
+        name: cluster::name(&node.metadata).to_string(),
+        addresses: node::addresses(node).collect(),
+    })
+}
+
+fn pod_origin(cluster: &Cluster, pod: &Pod) -> Found {
+    let key = cluster::key(&pod.metadata);
+    let addresses = pod::addresses(pod);
+    match pod::node_name(pod) {
+        Some(node) if pod::is_on_host_network(pod) => described(Origin::Node {
+            name: node.to_string(),
+            addresses,
+        }),
+        Some(node) if !addresses.is_empty() => described(Origin::Pod {
+            key,
+            addresses,
+            node: node.to_string(),
+        }),
+        _ => {
+            let mut reason = reason!("SourceWithoutAddress", {pod: key}, "the pod {key} has no address yet");
+            if let Some(problem) = pod_problem(cluster, pod, &format!("the pod {key}")) {
+                (reason.text, reason.hint) = (problem.text, problem.hint);
+            }
+            Err(reason)
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Simulates one packet on one node, against the kernel's actual configuration. Nothing is sent but neighbour solicitations.
+//!
+//! The packet passes every nftables chain of every program (`machine`), with connection tracking and NAT (`hooks`). Routing
+//! decisions come from the kernel, for the packet's addresses, ports, mark and input link at that point (`routing`). `host` puts
+//! these in the kernel's order for one network namespace, and this module follows the packet between a node and its pods.
+//!
+//! A [`Leg`] ends where the packet is delivered, is lost, or leaves the node. The command then continues on the next node
+//! (`gather::journey`). Agents keep no state: what a request leaves behind for its reply travels in [`Memory`].
+//!
+//! Not simulated: tc and XDP programs, IPsec policies, IPVS, and legacy iptables, whose presence is reported as a doubt.
+
+mod hooks;
+mod host;
+mod loss;
+mod machine;
+mod routing;
+#[cfg(test)]
+mod tests;
+mod xtables;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use serde::{Deserialize, Serialize};
+use svcnet_api::wellknown::BRIDGE_NAME;
+use svcnet_cni::ipam::Lease;
+use svcnet_netlink::link::Mac;
+use svcnet_netlink::netns::NetNs;
+
+pub(crate) use self::host::unspecified;
+use self::host::{Exit, Host};
+pub(crate) use self::loss::{Detour, Loss};
+
+/// The path of the agent's handler for [`Leg::walk`].
+pub const WALK: &str = "/inspect/why/walk";
+/// The source port of simulated connections: within the ephemeral ranges of Linux and of IANA.
+pub(crate) const CLIENT_PORT: u16 = 54_321;
+/// Limit of namespaces that a packet passes on one node.
+const NAMESPACES_MAX: usize = 8;
+
+/// The first packet of a connection, or the first reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Packet {
+    /// With an unspecified address, the sender's kernel selects one.
+    pub(crate) from: SocketAddr,
+    pub(crate) to: SocketAddr,
+    pub(crate) protocol: u8,
+    pub(crate) is_reply: bool,
+}
+
+impl Packet {
+    pub(crate) fn reversed(self) -> Self {
+        Self {
+            from: self.to,
+            to: self.from,
+            is_reply: !self.is_reply,
+            ..self
+        }
+    }
+}
+
+impl fmt::Display for Packet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {}", self.from.ip(), self.to.ip())
+    }
+}
+
+/// A node's part of a packet's path.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Leg {
+    pub(crate) start: Start,
+    pub(crate) packet: Packet,
+    pub(crate) options: Options,
+    /// By namespace: the address of a pod, or empty for the node.
+    pub(crate) memory: BTreeMap<String, Memory>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Options {
+    /// The endpoint that svcnet's proxy is assumed to choose.
+    pub(crate) endpoint: Option<SocketAddr>,
+    /// A client that may not exist, so that its link-layer address is not resolved.
+    pub(crate) assumed_client: Option<IpAddr>,
+    /// The sender evaluates NetworkPolicies itself, as the ingress and the relays of the proxy do.
+    pub(crate) is_relayed: bool,
+    /// The packet belongs to a TCP connection that is open already.
+    pub(crate) is_established: bool,
+    /// The destination is not a socket but a virtual service of IPVS.
+    pub(crate) without_socket: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Start {
+    /// A socket of the pod with this address sends the packet.
+    Pod(IpAddr),
+    /// A socket of the node sends it.
+    Host,
+    Wire(Arrival),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Arrival {
+    /// The link, if known. Otherwise the one with `mac`, or the one that the addresses suggest.
+    pub(crate) link: Option<String>,
+    pub(crate) mac: Option<Mac>,
+    /// The links on which the node answers for the destination, if that is a LoadBalancer address.
+    pub(crate) candidates: Vec<String>,
+    /// What the packet carries, if it is VXLAN.
+    pub(crate) inner: Option<(Packet, Mac)>,
+}
+
+/// The state that simulated packets have created in a namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Memory {
+    connections: Vec<hooks::Tracked>,
+    /// Table and set, key, and whether the element was added or deleted. The latest entry counts.
+    elements: Vec<(String, Vec<u8>, bool)>,
+}
+
+/// The result of a [`Leg`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Walked {
+    pub(crate) end: End,
+    pub(crate) notes: Notes,
+    pub(crate) memory: BTreeMap<String, Memory>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Notes {
+    /// The packet as its socket sent it.
+    pub(crate) sent: Option<Packet>,
+    pub(crate) arrived_on: Option<String>,
+    /// Further links on which it might arrive.
+    pub(crate) other_links: Vec<String>,
+    /// The packet was addressed to this link-layer address, which the node does not have.
+    pub(crate) foreign_mac: Option<Mac>,
+    /// Rules that may drop the packet. The walk assumes that they do not.
+    pub(crate) doubts: Vec<String>,
+    pub(crate) detours: Vec<Detour>,
+    /// The tables of other programs that the packet has passed.
+    pub(crate) foreign_tables: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum End {
+    /// To a socket of the pod with this address, or of the node.
+    Delivered {
+        pod: Option<IpAddr>,
+        packet: Packet,
+    },
+    Left(Departure),
+    /// In the pod with this name, or on the node.
+    Lost {
+        pod: Option<String>,
+        loss: Loss,
+    },
+    Unknown(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Departure {
+    pub(crate) link: String,
+    pub(crate) packet: Packet,
+    pub(crate) inner: Option<(Packet, Mac)>,
+    pub(crate) gateway: Option<IpAddr>,
+    pub(crate) mac: Option<Mac>,
+    /// Whether the destination is in a network of the link.
+    pub(crate) is_on_link: bool,
+    /// Whether the link has no neighbours, as that of a VPN.
+    pub(crate) is_tunnel: bool,
+}
+
+/// Where the packet is, between two namespaces.
+enum Position<'a> {
+    Node(Start),
+    /// It arrives on the node's end of a pod's veth pair.
+    FromPod(u32),
+    Pod {
+        lease: &'a Lease,
+        sends: bool,
+    },
+}
+
+impl Leg {
+    /// Walks through the network namespace of the calling thread, and through the pods that `data_dir` has leases for. Blocks for
+    /// up to a few seconds if a neighbour does not answer.
+    pub fn walk(mut self, data_dir: &Path) -> Walked {
+        let mut notes = Notes::default();
+        let end = self.follow(&svcnet_cni::ipam::leases_of(data_dir), &mut notes);
+        Walked {
+            end: end.unwrap_or_else(|error| End::Unknown(format!("{error:#}"))),
+            notes,
+            memory: self.memory,
+        }
+    }
+
+    /// Walks through a host outside the cluster.
+    pub(crate) fn walk_in(mut self, netns: &NetNs) -> Walked {
+        let mut notes = Notes::default();
+        let end = netns.run(|| self.follow(&[], &mut notes));
+        let end = end.map_err(anyhow::Error::from).and_then(|end| end);
+        Walked {
+            end: end.unwrap_or_else(|error| End::Unknown(format!("{error:#}"))),
+            notes,
+            memory: self.memory,
+        }
+    }
+
+    fn follow(&mut self, leases: &[Lease], notes: &mut Notes) -> anyhow::Result<End> {
+        let mut packet = self.packet;
+        ensure!(
+            packet.from.is_ipv6() == packet.to.is_ipv6(),
+            "the addresses of {packet} have different families"
+        );
+        let lease_of = |address: IpAddr| leases.iter().find(|lease| lease.addresses.contains(&address));
+        let mut position = match &self.start {
+            Start::Pod(address) => {
+                let lease = lease_of(*address);
+                let lease = lease
+                    .with_context(|| format!("svcnet has not set up the network of the pod {address}"))?;
+                Position::Pod { lease, sends: true }
+            }
+            start => Position::Node(start.clone()),
+        };
+
+        for _ in 0..NAMESPACES_MAX {
+            let lease = match position {
+                Position::Pod { lease, .. } => Some(lease),
+                _ => None,
+            };
+            let exit = self.pass(&position, packet, leases, notes)?;
+            let pod = lease.and_then(|lease| lease.addresses.first().copied());
+            (position, packet) = match exit {
+                Exit::Socket(packet) => return Ok(End::Delivered { pod, packet }),
+                Exit::Lost(loss) => {
+                    let pod = lease.map(pod_name);
+                    return Ok(End::Lost { pod, loss });
+                }
+                Exit::Link { departure, peer } => match (lease, peer) {
+                    (Some(_), Some(peer)) => (Position::FromPod(peer), departure.packet),
+                    (Some(lease), None) => {
+                        bail!(
+                            "the pod {} sends it through its own link {}",
+                            pod_name(lease),
+                            departure.link
+                        )
+                    }
+                    (None, _) => {
+                        let next = departure.gateway.unwrap_or(departure.packet.to.ip());
+                        match lease_of(next).filter(|_| departure.link == BRIDGE_NAME) {
+                            Some(lease) => (Position::Pod { lease, sends: false }, departure.packet),
+                            None => return Ok(End::Left(departure)),
+                        }
+                    }
+                },
+            };
+        }
+        let loss = Loss::Loop { packet };
+        Ok(End::Lost { pod: None, loss })
+    }
+
+    /// Passes the packet through one namespace.
+    fn pass(
+        &mut self,
+        position: &Position<'_>,
+        packet: Packet,
+        leases: &[Lease],
+        notes: &mut Notes,
+    ) -> anyhow::Result<Exit> {
+        let options = &self.options;
+        let Position::Pod { lease, sends } = position else {
+            let memory = self.memory.entry(String::new()).or_default();
+            let pods = leases
+                .iter()
+                .flat_map(|lease| &lease.addresses)
+                .copied()
+                .collect();
+            let mut host = Host::open(options, memory, notes, Some(pods))?;
+            return match position {
+                Position::Node(Start::Wire(arrival)) => host.receive_from_wire(packet, arrival),
+                Position::FromPod(port) => host.receive_from_pod(packet, *port),
+                _ => host.send(packet),
+            };
+        };
+
+        let key = lease.addresses.first().map(ToString::to_string);
+        let memory = self.memory.entry(key.unwrap_or_default()).or_default();
+        NetNs::open_path(&lease.netns)?.run(|| {
+            let mut host = Host::open(options, memory, notes, None)?;
+            if *sends {
+                host.send(packet)
+            } else {
+                host.receive_from_node(packet)
+            }
+        })?
+    }
+}
+
+fn pod_name(lease: &Lease) -> String {
+    match &lease.pod {
+        Some(pod) => format!("{}/{}", pod.namespace, pod.name),
+        None => lease.netns.display().to_string(),
+    }
+}

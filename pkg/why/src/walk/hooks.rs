@@ -1,0 +1,414 @@
+//! Netfilter's hooks: the base chains of all tables in the order of their priority, with connection tracking and NAT between them.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+
+use anyhow::anyhow;
+use serde::{Deserialize, Serialize};
+use svcnet_firewall::{DroppedAt, Flow, Owner};
+use svcnet_netlink::link::Link;
+use svcnet_netlink::nft::{
+    self, ActiveTable, BaseChain, Decision, NfFamily, ObservedRule, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Socket,
+    Table,
+};
+
+use super::host::Stop;
+use super::machine::{Machine, Outcome};
+use super::routing::Routing;
+use super::{Loss, Memory, Notes, Options, Packet};
+
+/// `NF_IP_PRI_CONNTRACK`
+const PRIORITY_CONNTRACK: i32 = -200;
+/// Limit of paths through one base chain that rules with unknown results may open.
+const BRANCHES_MAX: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hook {
+    /// The hooks of the bridge family that a frame passes on its way up to the bridge.
+    BridgeIn,
+    Ingress,
+    Prerouting,
+    Input,
+    Forward,
+    Output,
+    Postrouting,
+    Egress,
+    BridgeOut,
+}
+
+/// A connection as conntrack has it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Tracked {
+    pub(super) original: Packet,
+    pub(super) reply: Packet,
+    pub(super) mark: u32,
+    /// Whether it was open before the simulated packet.
+    pub(super) is_established: bool,
+    /// Whether the NAT chains have decided, for the destination and for the source.
+    decided: [bool; 2],
+}
+
+impl Tracked {
+    pub(super) fn has_dnat(&self) -> bool {
+        self.original.to != self.reply.from
+    }
+
+    pub(super) fn has_snat(&self) -> bool {
+        self.original.from != self.reply.to
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tracking {
+    /// Before conntrack's hook, or a reply that no connection expects.
+    Invalid,
+    Untracked,
+    Original(Tracked),
+    Reply(Tracked),
+}
+
+/// A packet with the kernel's metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Skb {
+    pub(super) packet: Packet,
+    pub(super) mark: u32,
+    pub(super) priority: u32,
+    pub(super) tracking: Tracking,
+    pub(super) in_link: Option<Link>,
+    pub(super) out_link: Option<Link>,
+    pub(super) gateway: Option<IpAddr>,
+    pub(super) needs_rerouting: bool,
+    /// What a NAT statement has chosen, until the hook applies it.
+    pub(super) translation: Option<SocketAddr>,
+}
+
+impl Skb {
+    pub(super) fn new(packet: Packet) -> Self {
+        Self {
+            packet,
+            mark: 0,
+            priority: 0,
+            tracking: Tracking::Invalid,
+            in_link: None,
+            out_link: None,
+            gateway: None,
+            needs_rerouting: false,
+            translation: None,
+        }
+    }
+}
+
+/// The kernel's rules, read as packets reach their chains.
+pub(super) struct Rules {
+    pub(super) socket: Socket,
+    chains: HashMap<(Table, String), Rc<[ObservedRule]>>,
+}
+
+impl Rules {
+    pub(super) fn of(&mut self, table: &Table, chain: &str) -> Result<Rc<[ObservedRule]>, nft::Error> {
+        let key = (table.clone(), chain.to_string());
+        if let Some(rules) = self.chains.get(&key) {
+            return Ok(Rc::clone(rules));
+        }
+        let mut rules = self.socket.rules_in(table, Some(chain))?;
+        rules.retain(|rule| rule.chain == chain);
+        Ok(Rc::clone(self.chains.entry(key).or_insert(rules.into())))
+    }
+}
+
+pub(super) struct Netfilter<'a> {
+    tables: Rc<[ActiveTable]>,
+    rules: Rules,
+    options: &'a Options,
+    memory: &'a mut Memory,
+}
+
+/// What runs at a priority of a hook. Chains precede the kernel's own functions of the same priority, which registered earlier.
+#[derive(Clone, Copy)]
+enum Stage<'t> {
+    Chain(&'t ActiveTable, &'t BaseChain),
+    Conntrack,
+    Nat,
+}
+
+impl<'a> Netfilter<'a> {
+    pub(super) fn open(options: &'a Options, memory: &'a mut Memory) -> Result<Self, nft::Error> {
+        let mut socket = Socket::open()?;
+        let mut tables = socket.active_tables()?;
+        // The bridge table only drops spoofed frames, which the simulated ones are not.
+        tables.retain(|active| {
+            active.table.name != "svcnet-policy"
+                || !options.is_relayed && active.table.family != NfFamily::Bridge
+        });
+        Ok(Self {
+            tables: tables.into(),
+            rules: Rules {
+                socket,
+                chains: HashMap::new(),
+            },
+            options,
+            memory,
+        })
+    }
+
+    pub(super) fn run(
+        &mut self,
+        hook: Hook,
+        skb: &mut Skb,
+        routing: &mut Routing,
+        notes: &mut Notes,
+    ) -> Result<(), Stop> {
+        if matches!(hook, Hook::Prerouting | Hook::Output) {
+            notes.doubts.extend(legacy_iptables(skb.packet.to.ip()));
+        }
+        let tables = Rc::clone(&self.tables);
+        let all = tables
+            .iter()
+            .flat_map(|table| table.base_chains.iter().map(move |chain| (table, chain)));
+        let mut chains: Vec<_> = all
+            .filter(|(table, chain)| is_on_hook(table, chain, hook, skb))
+            .collect();
+        chains.sort_by_key(|(_, chain)| chain.priority);
+        let (nat, filters): (Vec<_>, Vec<_>) = chains.into_iter().partition(|(_, chain)| chain.kind == "nat");
+
+        let filters = filters.into_iter();
+        let mut stages: Vec<_> = filters
+            .map(|(table, chain)| (chain.priority, Stage::Chain(table, chain)))
+            .collect();
+        match hook {
+            Hook::Prerouting | Hook::Output => {
+                stages.extend([
+                    (PRIORITY_CONNTRACK, Stage::Conntrack),
+                    (PRIORITY_DSTNAT, Stage::Nat),
+                ]);
+            }
+            Hook::Input | Hook::Postrouting => stages.push((PRIORITY_SRCNAT, Stage::Nat)),
+            _ => {}
+        }
+        stages.sort_by_key(|(priority, _)| *priority);
+
+        for (_, stage) in stages {
+            match stage {
+                Stage::Conntrack => self.track(skb),
+                Stage::Nat => self.translate(hook, &nat, skb, routing, notes)?,
+                Stage::Chain(table, chain) => {
+                    let before = (skb.packet, skb.mark);
+                    self.chain(table, chain, skb, routing, notes)?;
+                    skb.needs_rerouting |= chain.kind == "route" && before != (skb.packet, skb.mark);
+                }
+            }
+        }
+        self.remember(skb);
+        Ok(())
+    }
+
+    fn track(&mut self, skb: &mut Skb) {
+        if skb.tracking != Tracking::Invalid {
+            return;
+        }
+        let packet = skb.packet;
+        let mut known = self.memory.connections.iter();
+        skb.tracking = match known.find(|tracked| tracked.reply == packet) {
+            Some(tracked) => Tracking::Reply(*tracked),
+            None if packet.is_reply => Tracking::Invalid,
+            None => Tracking::Original(Tracked {
+                original: packet,
+                reply: packet.reversed(),
+                mark: 0,
+                is_established: self.options.is_established
+                    && packet.protocol == svcnet_netlink::ip_protocol::TCP,
+                decided: [false; 2],
+            }),
+        };
+    }
+
+    fn remember(&mut self, skb: &Skb) {
+        if let Tracking::Original(tracked) | Tracking::Reply(tracked) = skb.tracking {
+            let connections = &mut self.memory.connections;
+            connections.retain(|known| known.original != tracked.original);
+            connections.push(tracked);
+        }
+    }
+
+    /// Runs the NAT chains for the first packet of a connection, and applies their decision to every packet.
+    fn translate(
+        &mut self,
+        hook: Hook,
+        chains: &[(&ActiveTable, &BaseChain)],
+        skb: &mut Skb,
+        routing: &mut Routing,
+        notes: &mut Notes,
+    ) -> Result<(), Stop> {
+        let is_source = matches!(hook, Hook::Input | Hook::Postrouting);
+        let side = usize::from(is_source);
+        if matches!(skb.tracking, Tracking::Original(tracked) if !tracked.decided[side]) {
+            for (table, chain) in chains {
+                self.chain(table, chain, skb, routing, notes)?;
+                if skb.translation.is_some() {
+                    break;
+                }
+            }
+        }
+
+        let before = skb.packet;
+        match (&mut skb.tracking, skb.translation.take()) {
+            (Tracking::Original(tracked), translation) => {
+                tracked.decided[side] = true;
+                match translation {
+                    Some(from) if is_source => (tracked.reply.to, skb.packet.from) = (from, from),
+                    Some(to) => (tracked.reply.from, skb.packet.to) = (to, to),
+                    None => {}
+                }
+            }
+            (Tracking::Reply(tracked), _) if is_source && tracked.has_dnat() => {
+                skb.packet.from = tracked.original.to
+            }
+            (Tracking::Reply(tracked), _) if !is_source && tracked.has_snat() => {
+                skb.packet.to = tracked.original.from
+            }
+            _ => {}
+        }
+        skb.needs_rerouting |= hook == Hook::Output && before.to.ip() != skb.packet.to.ip();
+        Ok(())
+    }
+
+    /// Runs a base chain. Where it is unknown whether a rule matches, both cases are tried: the result is certain if they agree.
+    fn chain(
+        &mut self,
+        table: &ActiveTable,
+        chain: &BaseChain,
+        skb: &mut Skb,
+        routing: &mut Routing,
+        notes: &mut Notes,
+    ) -> Result<(), Stop> {
+        let name = table.table.to_string();
+        if Owner::of(&table.table.name) != Owner::Svcnet && !notes.foreign_tables.contains(&name) {
+            notes.foreign_tables.push(name.clone());
+        }
+        let (mut pending, mut passed, mut dropped) = (vec![Vec::new()], None, None);
+        let mut uncertain = None;
+        for _ in 0..BRANCHES_MAX {
+            let Some(choices) = pending.pop() else { break };
+            let given = choices.len();
+            let mut machine = Machine::new(table, &mut self.rules, routing, self.options);
+            let run = machine.run(chain, skb.clone(), self.memory.clone(), choices)?;
+            for index in given..run.choices.len() {
+                pending.push([&run.choices[..index], &[true]].concat());
+            }
+            uncertain = uncertain.or(run.uncertain);
+
+            match (run.outcome, &passed) {
+                (Outcome::Drop { chain, by }, _) => dropped = dropped.or(Some((chain, by, run.skb.packet))),
+                (Outcome::Accept, None) => passed = Some((run.skb, run.memory)),
+                (Outcome::Accept, Some((other, _))) if *other == run.skb => {}
+                (Outcome::Accept, Some(_)) => {
+                    let rule = uncertain.unwrap_or_default();
+                    return Err(anyhow!("a rule of {name} may change the packet: {rule}").into());
+                }
+            }
+        }
+        if !pending.is_empty() {
+            return Err(anyhow!("too many rules of {name} cannot be evaluated for the packet").into());
+        }
+
+        match (passed, dropped) {
+            (Some(state), dropped) => {
+                let rule = uncertain.filter(|_| dropped.is_some());
+                notes
+                    .doubts
+                    .extend(rule.map(|rule| format!("{name} may drop the packet, depending on {rule}")));
+                (*skb, *self.memory) = state;
+                Ok(())
+            }
+            (None, Some((name, by, packet))) => Err(self.dropped(table, chain, &name, by, packet)),
+            (None, None) => Ok(()),
+        }
+    }
+
+    fn dropped(
+        &mut self,
+        table: &ActiveTable,
+        base: &BaseChain,
+        chain: &str,
+        by: Decision,
+        packet: Packet,
+    ) -> Stop {
+        let place = DroppedAt {
+            table: &table.table,
+            base: &base.name,
+            chain,
+            by,
+        };
+        let (from, to) = (packet.from.ip(), packet.to.ip());
+        let flow = match packet.protocol {
+            _ if packet.is_reply => Flow::between(from, to),
+            svcnet_netlink::ip_protocol::UDP => Flow::between(from, to).udp(packet.to.port()),
+            _ => Flow::between(from, to).tcp(packet.to.port()),
+        };
+        let traced = nft::Packet {
+            from,
+            to,
+            protocol: packet.protocol,
+            ports: Some((packet.from.port(), packet.to.port())),
+        };
+        match place.obstacle(&mut self.rules.socket, &flow, &traced) {
+            Ok(obstacle) => Stop::Lost(Loss::Dropped {
+                packet,
+                obstacle: Box::new(obstacle),
+            }),
+            Err(error) => error.into(),
+        }
+    }
+}
+
+/// Hook numbers are those of `NF_INET_…`, `NF_NETDEV_…` and `NF_BR_…`.
+fn is_on_hook(table: &ActiveTable, chain: &BaseChain, hook: Hook, skb: &Skb) -> bool {
+    let is_on = |link: &Option<Link>| {
+        link.as_ref()
+            .is_some_and(|link| chain.devices.contains(&link.name))
+    };
+    let is_ipv6 = skb.packet.to.is_ipv6();
+    match (table.table.family, hook, chain.hook) {
+        (NfFamily::NetDev, Hook::Ingress, 0) | (NfFamily::INet, Hook::Ingress, 5) => is_on(&skb.in_link),
+        (NfFamily::NetDev, Hook::Egress, 1) => is_on(&skb.out_link),
+        (NfFamily::Bridge, Hook::BridgeIn, 0 | 1) | (NfFamily::Bridge, Hook::BridgeOut, 3 | 4) => true,
+        (
+            family,
+            Hook::Prerouting | Hook::Input | Hook::Forward | Hook::Output | Hook::Postrouting,
+            number,
+        ) => {
+            let order = [
+                Hook::Prerouting,
+                Hook::Input,
+                Hook::Forward,
+                Hook::Output,
+                Hook::Postrouting,
+            ];
+            let is_of_family = match family {
+                NfFamily::INet => true,
+                NfFamily::IP => !is_ipv6,
+                NfFamily::IP6 => is_ipv6,
+                _ => false,
+            };
+            is_of_family && order.get(number as usize) == Some(&hook)
+        }
+        _ => false,
+    }
+}
+
+/// The doubt that tables of legacy iptables raise.
+fn legacy_iptables(address: IpAddr) -> Option<String> {
+    let (file, program) = match address {
+        IpAddr::V4(_) => ("ip_tables_names", "iptables-legacy"),
+        IpAddr::V6(_) => ("ip6_tables_names", "ip6tables-legacy"),
+    };
+    let names = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).ok()?;
+    let names: Vec<&str> = names.lines().collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the rules of {program} (tables {}) are not evaluated",
+            names.join(", ")
+        )
+    })
+}

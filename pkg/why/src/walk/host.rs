@@ -1,0 +1,359 @@
+//! The path of a packet through one network namespace, in the order of the kernel's IP stack.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use svcnet_netlink::fib::NextHop;
+use svcnet_netlink::ip_protocol::{TCP, UDP};
+use svcnet_netlink::link::{Kind, Link, Mac, mac_text};
+use svcnet_netlink::listening_process::listening_processes;
+use svcnet_netlink::neigh::Resolution;
+
+use super::hooks::{Hook, Netfilter, Skb};
+use super::routing::Routing;
+use super::{Arrival, CLIENT_PORT, Departure, Loss, Memory, Notes, Options, Packet};
+
+/// Includes the kernel's first retransmission of a neighbour solicitation.
+const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(1800);
+const NEIGHBOUR_POLL: Duration = Duration::from_millis(20);
+
+pub(super) enum Exit {
+    Socket(Packet),
+    Link {
+        departure: Departure,
+        /// The index of the link's other end, if it is a veth pair into another namespace.
+        peer: Option<u32>,
+    },
+    Lost(Loss),
+}
+
+/// Ends a packet's path early.
+pub(super) enum Stop {
+    Lost(Loss),
+    Unknown(anyhow::Error),
+}
+
+impl<E: Into<anyhow::Error>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::Unknown(error.into())
+    }
+}
+
+/// The network namespace of the calling thread.
+pub(super) struct Host<'a> {
+    routing: Routing,
+    netfilter: Netfilter<'a>,
+    options: &'a Options,
+    notes: &'a mut Notes,
+    /// The addresses of this node's pods. None inside a pod.
+    pods: Option<Vec<IpAddr>>,
+}
+
+impl<'a> Host<'a> {
+    pub(super) fn open(
+        options: &'a Options,
+        memory: &'a mut Memory,
+        notes: &'a mut Notes,
+        pods: Option<Vec<IpAddr>>,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            routing: Routing::open()?,
+            netfilter: Netfilter::open(options, memory)?,
+            options,
+            notes,
+            pods,
+        })
+    }
+
+    pub(super) fn send(&mut self, packet: Packet) -> anyhow::Result<Exit> {
+        finish(self.output(Skb::new(packet), None))
+    }
+
+    pub(super) fn receive_from_wire(
+        &mut self,
+        mut packet: Packet,
+        arrival: &Arrival,
+    ) -> anyhow::Result<Exit> {
+        let mut links = self.routing.arrival_links(&packet, &arrival.candidates)?;
+        let all = &self.routing.links;
+        if let Some(name) = &arrival.link {
+            let named = all.iter().find(|link| link.name == *name);
+            links = vec![named.with_context(|| format!("it has no link {name}"))?.clone()];
+        } else if arrival.mac.is_some() {
+            // The ports of a bridge or bond, and VLANs, share a link-layer address.
+            let mut by_likelihood = links
+                .iter()
+                .chain(all.iter().filter(|link| link.master.is_none()));
+            match by_likelihood.find(|link| link.mac == arrival.mac) {
+                Some(link) => links = vec![link.clone()],
+                None => self.notes.foreign_mac = arrival.mac,
+            }
+        }
+
+        let to = packet.to.ip();
+        let (link, others) = links
+            .split_first()
+            .with_context(|| format!("the link on which packets for {to} arrive is unknown"))?;
+        self.notes.arrived_on = Some(link.name.clone());
+        self.notes.other_links = others.iter().map(|link| link.name.clone()).collect();
+        if packet.from.ip().is_unspecified() {
+            let example = self.routing.example_neighbour(link.index, to);
+            packet.from.set_ip(
+                example
+                    .with_context(|| format!("{} has no network; give the client's address", link.name))?,
+            );
+        }
+        self.notes.sent.get_or_insert(packet);
+        finish(self.input(packet, link, arrival.inner))
+    }
+
+    /// `port` is the node's end of the pod's veth pair.
+    pub(super) fn receive_from_pod(&mut self, packet: Packet, port: u32) -> anyhow::Result<Exit> {
+        let port = self.routing.link(port)?;
+        let Some(bridge) = port.master else {
+            let text = format!("the pod's link {} is not a port of the bridge", port.name);
+            return Ok(Exit::Lost(Loss::Overlay(text)));
+        };
+        let bridge = self.routing.link(bridge)?;
+        finish(self.input(packet, &bridge, None))
+    }
+
+    pub(super) fn receive_from_node(&mut self, packet: Packet) -> anyhow::Result<Exit> {
+        let with_address = self
+            .routing
+            .link_with(packet.to.ip())
+            .filter(|link| !link.loopback);
+        let veth = || self.routing.links.iter().find(|link| link.peer_netns.is_some());
+        let link = with_address
+            .or_else(veth)
+            .context("the pod has no link to its node")?;
+        let link = link.clone();
+        finish(self.input(packet, &link, None))
+    }
+
+    fn hook(&mut self, hook: Hook, skb: &mut Skb) -> Result<(), Stop> {
+        self.netfilter.run(hook, skb, &mut self.routing, self.notes)
+    }
+
+    fn input(&mut self, packet: Packet, link: &Link, inner: Option<(Packet, Mac)>) -> Result<Exit, Stop> {
+        check_link(link)?;
+        let mut skb = Skb::new(packet);
+        skb.in_link = Some(link.clone());
+        if link.kind == Kind::Bridge {
+            self.hook(Hook::BridgeIn, &mut skb)?;
+        }
+        self.hook(Hook::Ingress, &mut skb)?;
+        self.hook(Hook::Prerouting, &mut skb)?;
+
+        let hop = self.routing.route(&skb, None)?;
+        if !hop.local {
+            skb.out_link = Some(self.routing.link(hop.link)?);
+            self.hook(Hook::Forward, &mut skb)?;
+            return self.transmit(skb, hop, None, None);
+        }
+        self.hook(Hook::Input, &mut skb)?;
+        match inner {
+            Some((inner, mac)) => self.decapsulate(skb.packet, inner, mac),
+            None => self.deliver(skb.packet),
+        }
+    }
+
+    /// `tunnel` is the link that an encapsulating packet is bound to, with what it carries.
+    fn output(&mut self, mut skb: Skb, tunnel: Option<(Option<u32>, (Packet, Mac))>) -> Result<Exit, Stop> {
+        let (bound, inner) = tunnel.map_or((None, None), |(bound, inner)| (bound, Some(inner)));
+        // The ingress and the relays add their source address to the host with the first connection that needs it.
+        if self.options.is_relayed && !skb.packet.is_reply && !self.routing.is_local(skb.packet.from.ip())? {
+            skb.packet.from.set_ip(unspecified(skb.packet.to.ip()));
+        }
+        let mut hop = self.routing.route(&skb, bound)?;
+        if skb.packet.from.ip().is_unspecified() {
+            let source = hop
+                .source
+                .with_context(|| format!("no source address for {}", skb.packet.to))?;
+            skb.packet.from.set_ip(source);
+            // A connecting socket looks the route up again with its source.
+            hop = self.routing.route(&skb, bound)?;
+        }
+        self.notes.sent.get_or_insert(skb.packet);
+
+        skb.out_link = Some(self.routing.link(hop.link)?);
+        self.hook(Hook::Output, &mut skb)?;
+        if skb.needs_rerouting {
+            hop = self.routing.route(&skb, bound)?;
+            skb.out_link = Some(self.routing.link(hop.link)?);
+        }
+        if !hop.local {
+            return self.transmit(skb, hop, bound, inner);
+        }
+
+        // Loopback: the packet keeps its route and its conntrack entry.
+        self.hook(Hook::Postrouting, &mut skb)?;
+        skb.in_link = skb.out_link.take();
+        self.hook(Hook::Prerouting, &mut skb)?;
+        self.hook(Hook::Input, &mut skb)?;
+        self.deliver(skb.packet)
+    }
+
+    fn transmit(
+        &mut self,
+        mut skb: Skb,
+        hop: NextHop,
+        bound: Option<u32>,
+        inner: Option<(Packet, Mac)>,
+    ) -> Result<Exit, Stop> {
+        let link = self.routing.link(hop.link)?;
+        self.notes.detours.extend(self.routing.detour(&skb, hop, bound)?);
+        skb.gateway = hop.gateway;
+        self.hook(Hook::Postrouting, &mut skb)?;
+        self.hook(Hook::Egress, &mut skb)?;
+        if link.kind == Kind::Bridge {
+            self.hook(Hook::BridgeOut, &mut skb)?;
+        }
+        check_link(&link)?;
+
+        let packet = skb.packet;
+        let next = hop.gateway.unwrap_or(packet.to.ip());
+        if matches!(link.kind, Kind::Vxlan(_)) && inner.is_none() {
+            return self.encapsulate(&skb, &link, next);
+        }
+        // The link between a node and a pod is followed by its other end, not by address resolution.
+        let is_resolved = !link.no_arp
+            && self
+                .pods
+                .as_ref()
+                .is_some_and(|pods| !pods.contains(&next) || link.kind != Kind::Bridge)
+            && self.options.assumed_client != Some(next);
+        let mac = if is_resolved {
+            self.resolve(&link, next)?
+        } else {
+            None
+        };
+
+        let peer = link
+            .lower
+            .filter(|_| link.kind == Kind::Veth && link.peer_netns.is_some());
+        let departure = Departure {
+            is_on_link: self.routing.has_network_of(link.index, packet.to.ip()),
+            is_tunnel: link.no_arp,
+            link: link.name,
+            packet,
+            inner,
+            gateway: hop.gateway,
+            mac,
+        };
+        Ok(Exit::Link { departure, peer })
+    }
+
+    fn resolve(&mut self, link: &Link, address: IpAddr) -> Result<Option<Mac>, Stop> {
+        let (rtnl, deadline) = (&mut self.routing.rtnl, Instant::now() + NEIGHBOUR_TIMEOUT);
+        loop {
+            match rtnl.resolution(link.index, address)? {
+                Some(Resolution::Found(mac) | Resolution::Permanent(mac)) => return Ok(Some(mac)),
+                Some(Resolution::NotNeeded) => return Ok(None),
+                _ if Instant::now() >= deadline => {
+                    let link = link.name.clone();
+                    return Err(Stop::Lost(Loss::NoNeighbour { address, link }));
+                }
+                Some(Resolution::Asking) => {}
+                // An earlier failure says nothing about the present.
+                Some(Resolution::Failed) | None => rtnl.solicit_neighbour(link.index, address)?,
+            }
+            std::thread::sleep(NEIGHBOUR_POLL);
+        }
+    }
+
+    fn encapsulate(&mut self, skb: &Skb, link: &Link, next: IpAddr) -> Result<Exit, Stop> {
+        let (Kind::Vxlan(vxlan), name) = (&link.kind, &link.name) else {
+            return Err(anyhow::anyhow!("{} is not a VXLAN link", link.name).into());
+        };
+        let broken = |text: String| Stop::Lost(Loss::Overlay(text));
+        let Some(Resolution::Permanent(mac) | Resolution::Found(mac)) =
+            self.routing.rtnl.resolution(link.index, next)?
+        else {
+            return Err(broken(format!("{name} has no neighbour entry for {next}")));
+        };
+        let entries = self.routing.rtnl.fdb(link.index)?;
+        let Some(entry) = entries.iter().find(|entry| entry.mac == mac) else {
+            return Err(broken(format!(
+                "{name} has no forwarding entry for {}",
+                mac_text(mac)
+            )));
+        };
+
+        let source = vxlan.local.unwrap_or_else(|| unspecified(entry.destination));
+        let mut outer = Skb::new(Packet {
+            from: SocketAddr::new(source, CLIENT_PORT),
+            to: SocketAddr::new(entry.destination, vxlan.port),
+            protocol: UDP,
+            is_reply: false,
+        });
+        outer.mark = skb.mark;
+        self.notes.sent.get_or_insert(skb.packet);
+        self.output(outer, Some((vxlan.device, (skb.packet, mac))))
+    }
+
+    fn decapsulate(&mut self, outer: Packet, inner: Packet, mac: Mac) -> Result<Exit, Stop> {
+        let port = outer.to.port();
+        let has_port = |link: &&Link| matches!(&link.kind, Kind::Vxlan(vxlan) if vxlan.port == port);
+        let mut links = self.routing.links.iter().filter(has_port);
+        let Some(link) = links.find(|link| link.mac == Some(mac)).cloned() else {
+            let text = format!("no VXLAN link with port {port} has the address {}", mac_text(mac));
+            return Err(Stop::Lost(Loss::Overlay(text)));
+        };
+        self.input(inner, &link, None)
+    }
+
+    fn deliver(&mut self, packet: Packet) -> Result<Exit, Stop> {
+        if packet.is_reply || self.options.without_socket {
+            return Ok(Exit::Socket(packet));
+        }
+        let protocol = match packet.protocol {
+            TCP => "tcp",
+            UDP => "udp",
+            _ => {
+                self.notes.doubts.push("SCTP sockets are not listed".to_string());
+                return Ok(Exit::Socket(packet));
+            }
+        };
+
+        let at = packet.to;
+        let sockets = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, at.port())));
+        let sockets = sockets.into_iter().filter(|socket| socket.protocol == protocol);
+        let bound: Vec<SocketAddr> = sockets.map(|socket| socket.address).collect();
+        // A socket on `::` also accepts IPv4, unless it has opted out, which /proc does not show.
+        let accepts = |socket: &SocketAddr| {
+            socket.ip() == at.ip() || socket.ip().is_unspecified() && (socket.is_ipv6() || at.is_ipv4())
+        };
+        if bound.iter().any(accepts) {
+            return Ok(Exit::Socket(packet));
+        }
+        let protocol = protocol.to_string();
+        Err(Stop::Lost(Loss::PortClosed { at, protocol, bound }))
+    }
+}
+
+fn finish(result: Result<Exit, Stop>) -> anyhow::Result<Exit> {
+    match result {
+        Ok(exit) => Ok(exit),
+        Err(Stop::Lost(loss)) => Ok(Exit::Lost(loss)),
+        Err(Stop::Unknown(error)) => Err(error),
+    }
+}
+
+fn check_link(link: &Link) -> Result<(), Stop> {
+    if link.up && link.lower_up {
+        return Ok(());
+    }
+    Err(Stop::Lost(Loss::LinkDown {
+        link: link.name.clone(),
+        no_carrier: link.up,
+    }))
+}
+
+pub(crate) fn unspecified(like: IpAddr) -> IpAddr {
+    match like {
+        IpAddr::V4(_) => [0; 4].into(),
+        IpAddr::V6(_) => [0; 16].into(),
+    }
+}

@@ -1,0 +1,358 @@
+//! An interpreter for the expressions of nf_tables. Attribute numbers and keys are those of `nf_tables.h`.
+//!
+//! Each byte of a register is either known or not: the simulated packet has no TTL, no link-layer header and no owner, and rate
+//! limits have no state. A comparison with unknown bytes makes its rule uncertain. If such a rule reaches a statement with an effect,
+//! the caller's `choices` decide whether it matches, so that the caller can try both.
+
+mod loads;
+mod statements;
+
+use anyhow::{Context as _, bail};
+use svcnet_netlink::nft::{ActiveTable, Attributes, BaseChain, Decision, ObservedRule, Verdict};
+
+use super::hooks::{Rules, Skb};
+use super::routing::Routing;
+use super::{Memory, Options, Packet};
+
+/// The verdict register and 16 registers of 4 bytes.
+const REGISTER_BYTES: usize = 80;
+/// `NFT_JUMP_STACK_SIZE`
+const DEPTH_MAX: usize = 16;
+
+type Bytes = Vec<Option<u8>>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Accept,
+    Drop { chain: String, by: Decision },
+}
+
+/// One path through a base chain.
+pub(super) struct Run {
+    pub(super) outcome: Outcome,
+    pub(super) skb: Skb,
+    pub(super) memory: Memory,
+    /// Whether each uncertain rule was taken to match: the given choices, then `false`.
+    pub(super) choices: Vec<bool>,
+    /// The first of these rules.
+    pub(super) uncertain: Option<String>,
+}
+
+/// The result of an expression.
+enum Step {
+    Next,
+    /// It may or may not match.
+    Uncertain,
+    /// The rule does not match.
+    Break,
+    Verdict(Verdict),
+}
+
+impl From<Option<bool>> for Step {
+    fn from(matches: Option<bool>) -> Self {
+        match matches {
+            Some(true) => Self::Next,
+            Some(false) => Self::Break,
+            None => Self::Uncertain,
+        }
+    }
+}
+
+pub(super) struct Machine<'a> {
+    table: &'a ActiveTable,
+    rules: &'a mut Rules,
+    routing: &'a mut Routing,
+    options: &'a Options,
+    registers: [Option<u8>; REGISTER_BYTES],
+    choices_made: usize,
+}
+
+impl<'a> Machine<'a> {
+    pub(super) fn new(
+        table: &'a ActiveTable,
+        rules: &'a mut Rules,
+        routing: &'a mut Routing,
+        options: &'a Options,
+    ) -> Self {
+        Self {
+            table,
+            rules,
+            routing,
+            options,
+            registers: [None; REGISTER_BYTES],
+            choices_made: 0,
+        }
+    }
+
+    pub(super) fn run(
+        &mut self,
+        base: &BaseChain,
+        skb: Skb,
+        memory: Memory,
+        choices: Vec<bool>,
+    ) -> anyhow::Result<Run> {
+        let mut run = Run {
+            outcome: Outcome::Accept,
+            skb,
+            memory,
+            choices,
+            uncertain: None,
+        };
+        run.outcome = match self.chain(&base.name, &mut run, 0)? {
+            Some(outcome) => outcome,
+            None if base.drops => Outcome::Drop {
+                chain: base.name.clone(),
+                by: Decision::Policy,
+            },
+            None => Outcome::Accept,
+        };
+        Ok(run)
+    }
+
+    /// None if the packet returns from the chain.
+    fn chain(&mut self, name: &str, run: &mut Run, depth: usize) -> anyhow::Result<Option<Outcome>> {
+        if depth > DEPTH_MAX {
+            bail!("the chains of {} are nested too deeply", self.table.table);
+        }
+        for rule in self.rules.of(&self.table.table, name)?.iter() {
+            let verdict = self.rule(rule, run);
+            match verdict.with_context(|| format!("{} {name}: `{}`", self.table.table, rule.text()))? {
+                None => {}
+                Some(Verdict::Accept) => return Ok(Some(Outcome::Accept)),
+                Some(Verdict::Drop) => {
+                    let (chain, by) = (name.to_string(), Decision::Rule(rule.handle));
+                    return Ok(Some(Outcome::Drop { chain, by }));
+                }
+                Some(Verdict::Return) => return Ok(None),
+                Some(Verdict::Goto(next)) => return self.chain(&next, run, depth + 1),
+                Some(Verdict::Jump(next)) => {
+                    if let Some(outcome) = self.chain(&next, run, depth + 1)? {
+                        return Ok(Some(outcome));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn rule(&mut self, rule: &ObservedRule, run: &mut Run) -> anyhow::Result<Option<Verdict>> {
+        let mut is_certain = true;
+        for (name, attributes) in rule.expressions() {
+            if !is_certain && statements::has_effect(name, &attributes) {
+                if !self.choose(rule, run) {
+                    return Ok(None);
+                }
+                is_certain = true;
+            }
+            match self.expression(name, &attributes, run)? {
+                Step::Next => {}
+                Step::Uncertain => is_certain = false,
+                Step::Break => return Ok(None),
+                Step::Verdict(verdict) => return Ok(Some(verdict)),
+            }
+        }
+        Ok(None)
+    }
+
+    fn choose(&mut self, rule: &ObservedRule, run: &mut Run) -> bool {
+        run.uncertain
+            .get_or_insert_with(|| format!("the rule `{}` in its chain {}", rule.text(), rule.chain));
+        if run.choices.len() == self.choices_made {
+            run.choices.push(false);
+        }
+        self.choices_made += 1;
+        run.choices[self.choices_made - 1]
+    }
+
+    fn expression(&mut self, name: &str, attributes: &Attributes<'_>, run: &mut Run) -> anyhow::Result<Step> {
+        let step = match name {
+            "cmp" => self.compare(attributes),
+            "range" => self.range(attributes),
+            "bitwise" => self.bitwise(attributes),
+            "byteorder" => self.byte_order(attributes),
+            "lookup" => return self.lookup(attributes, run),
+            "fib" => return self.fib(attributes, &run.skb),
+            "match" => return Ok(super::xtables::matches(attributes, &run.skb, self.routing).into()),
+            "numgen" => self.choice(attributes, 1, 4),
+            "hash" => self.choice(attributes, 2, 6),
+            "counter" | "log" | "last" | "dup" | "flow_offload" => Some(Step::Next),
+            "limit" | "quota" | "connlimit" | "objref" => Some(Step::Uncertain),
+            _ if statements::has_effect(name, attributes) || name == "dynset" => {
+                return self.statement(name, attributes, run);
+            }
+            "target" => Some(Step::Next),
+            "immediate" => self.store_known(attributes.number(1), attributes.value(2).unwrap_or_default()),
+            "payload" | "meta" | "ct" => self.load(name, attributes, &run.skb),
+            // Other loads: TCP options, sockets, routing metrics, IPsec.
+            _ => {
+                self.registers = [None; REGISTER_BYTES];
+                Some(Step::Uncertain)
+            }
+        };
+        step.with_context(|| format!("the expression {name} has an unknown form"))
+    }
+
+    fn read(&self, register: Option<u32>, length: usize) -> Option<Bytes> {
+        let start = offset(register?)?;
+        Some(self.registers.get(start..start.checked_add(length)?)?.to_vec())
+    }
+
+    /// Fills the last register with zeros, as the kernel does.
+    fn store(&mut self, register: Option<u32>, bytes: &[Option<u8>]) -> Option<Step> {
+        let start = offset(register?)?;
+        let end = (start + bytes.len().next_multiple_of(4)).min(REGISTER_BYTES);
+        for (index, byte) in self.registers.get_mut(start..end)?.iter_mut().enumerate() {
+            *byte = bytes.get(index).copied().unwrap_or(Some(0));
+        }
+        Some(Step::Next)
+    }
+
+    fn store_known(&mut self, register: Option<u32>, bytes: &[u8]) -> Option<Step> {
+        self.store(register, &known(bytes))
+    }
+
+    fn compare(&self, attributes: &Attributes<'_>) -> Option<Step> {
+        let constant = attributes.value(3)?;
+        let value = self.read(attributes.number(1), constant.len())?;
+        let differs = value
+            .iter()
+            .zip(constant)
+            .any(|(byte, wanted)| byte.is_some_and(|byte| byte != *wanted));
+        let order = all_known(&value).map(|value| value.as_slice().cmp(constant));
+        let matches = match attributes.number(2)? {
+            0 if differs => Some(false),
+            1 if differs => Some(true),
+            0 => order.map(|order| order.is_eq()),
+            1 => order.map(|order| order.is_ne()),
+            2 => order.map(|order| order.is_lt()),
+            3 => order.map(|order| order.is_le()),
+            4 => order.map(|order| order.is_gt()),
+            _ => order.map(|order| order.is_ge()),
+        };
+        Some(matches.into())
+    }
+
+    fn range(&self, attributes: &Attributes<'_>) -> Option<Step> {
+        let (first, last, is_inverted) = (
+            attributes.value(3)?,
+            attributes.value(4)?,
+            attributes.number(2)? == 1,
+        );
+        let value = all_known(&self.read(attributes.number(1), first.len())?);
+        Some(
+            value
+                .map(|value| (first..=last).contains(&value.as_slice()) != is_inverted)
+                .into(),
+        )
+    }
+
+    fn bitwise(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
+        let mut value = self.read(attributes.number(1), attributes.number(3)? as usize)?;
+        match attributes.value(4).zip(attributes.value(5)) {
+            Some((mask, xor)) => {
+                for ((byte, mask), xor) in value.iter_mut().zip(mask).zip(xor) {
+                    *byte = byte.or((*mask == 0).then_some(0)).map(|byte| (byte & mask) ^ xor);
+                }
+            }
+            // Shifts, and operations on two registers.
+            None => value.fill(None),
+        }
+        self.store(attributes.number(2), &value)
+    }
+
+    fn byte_order(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
+        let mut value = self.read(attributes.number(1), attributes.number(4)? as usize)?;
+        if cfg!(target_endian = "little") {
+            let size = attributes.number(5).filter(|size| *size > 0)?;
+            value.chunks_mut(size as usize).for_each(<[_]>::reverse);
+        }
+        self.store(attributes.number(2), &value)
+    }
+
+    /// A random number or a hash. In svcnet's proxy it only selects an endpoint, which [`Options::endpoint`] replaces.
+    fn choice(&mut self, attributes: &Attributes<'_>, register: u16, offset: u16) -> Option<Step> {
+        let first = attributes.number(offset).unwrap_or_default().to_ne_bytes();
+        let value = if self.is_proxy() {
+            known(&first)
+        } else {
+            vec![None; 4]
+        };
+        self.store(attributes.number(register), &value)
+    }
+
+    fn is_proxy(&self) -> bool {
+        self.table.table.name == "svcnet"
+    }
+
+    /// The name of a set within [`Memory`], and the key in the register if it is known.
+    fn key(&self, set: &str, register: Option<u32>) -> anyhow::Result<(String, Option<Vec<u8>>)> {
+        let length = self.table.key_lengths.get(set);
+        let key = length.and_then(|length| self.read(register, *length));
+        let key = key.with_context(|| format!("the set {set} has just changed"))?;
+        Ok((format!("{} {set}", self.table.table), all_known(&key)))
+    }
+
+    fn lookup(&mut self, attributes: &Attributes<'_>, run: &Run) -> anyhow::Result<Step> {
+        let (set, destination) = (attributes.text(1).unwrap_or_default(), attributes.number(3));
+        let is_inverted = attributes.number(5).unwrap_or_default() & 1 != 0;
+        let (name, Some(key)) = self.key(set, attributes.number(2))? else {
+            if destination == Some(0) {
+                bail!("the key for the verdict map {set} is not known in advance");
+            }
+            self.store(destination, &[None; 16]);
+            return Ok(Step::Uncertain);
+        };
+
+        let mut changes = run.memory.elements.iter().rev();
+        if let Some((.., is_present)) = changes.find(|(of, changed, _)| *of == name && *changed == key) {
+            return Ok(Some(*is_present != is_inverted).into());
+        }
+        let element = self
+            .rules
+            .socket
+            .element(&self.table.table, set, &key, |element| {
+                Some((element.value.map(<[u8]>::to_vec), element.verdict()))
+            })?;
+        Ok(match element {
+            Some((_, Some(verdict))) if destination.is_some() => Step::Verdict(verdict),
+            Some((Some(value), _)) if destination.is_some() => {
+                self.store_known(destination, &value);
+                Step::Next
+            }
+            element => Some(element.is_some() != is_inverted).into(),
+        })
+    }
+}
+
+/// The position of a register. Numbers 1 to 4 are the older registers of 16 bytes.
+fn offset(register: u32) -> Option<usize> {
+    match register as usize {
+        number @ 1..=4 => Some(number * 16),
+        number @ 8..=23 => Some((number - 4) * 4),
+        _ => None,
+    }
+}
+
+fn known(bytes: &[u8]) -> Bytes {
+    bytes.iter().copied().map(Some).collect()
+}
+
+fn all_known(bytes: &[Option<u8>]) -> Option<Vec<u8>> {
+    bytes.iter().copied().collect()
+}
+
+fn octets(address: std::net::IpAddr) -> Vec<u8> {
+    match address {
+        std::net::IpAddr::V4(address) => address.octets().to_vec(),
+        std::net::IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
+/// The positions of the source and the destination address in the IP header, and their length.
+fn address_fields(packet: &Packet) -> (usize, usize, usize) {
+    if packet.to.is_ipv6() {
+        (8, 24, 16)
+    } else {
+        (12, 16, 4)
+    }
+}

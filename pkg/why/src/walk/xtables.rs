@@ -1,0 +1,106 @@
+//! The common matches of iptables, which iptables-nft embeds in its rules. Layouts are those of `linux/netfilter/xt_*.h`.
+
+use std::net::IpAddr;
+
+use svcnet_netlink::nft::Attributes;
+
+use super::Packet;
+use super::hooks::{Skb, Tracking};
+use super::routing::Routing;
+
+/// Whether the packet matches. None for other extensions, revisions and options.
+pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Routing) -> Option<bool> {
+    let (info, packet) = (attributes.bytes(3)?, &skb.packet);
+    match (attributes.text(1)?, attributes.number(2)?) {
+        ("comment", _) => Some(true),
+        ("conntrack", 2 | 3) => conntrack(info, skb.tracking),
+        ("udp", 0) => ports(info, *info.get(8)?, packet),
+        ("tcp", 0) => {
+            let &[option, mask, expected, inverted] = info.get(8..)?.first_chunk()?;
+            let has_flags = (tcp_flags(packet) & mask == expected) != (inverted & 4 != 0);
+            let matches = ports(info, inverted, packet)? && has_flags;
+            (!matches || option == 0).then_some(matches)
+        }
+        ("multiport", 1) => multiport(info, packet),
+        ("addrtype", 1) => address_types(info, packet, routing),
+        _ => None,
+    }
+}
+
+/// SYN, or SYN and ACK.
+pub(super) fn tcp_flags(packet: &Packet) -> u8 {
+    if packet.is_reply { 0x12 } else { 0x02 }
+}
+
+/// The bit of `ct state`.
+pub(super) fn connection_state(tracking: Tracking) -> u32 {
+    match tracking {
+        Tracking::Invalid => 1,
+        Tracking::Reply(_) => 2,
+        Tracking::Original(tracked) if tracked.is_established => 2,
+        Tracking::Original(_) => 8,
+        Tracking::Untracked => 64,
+    }
+}
+
+fn number(info: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*info.get(offset..)?.first_chunk()?))
+}
+
+fn conntrack(info: &[u8], tracking: Tracking) -> Option<bool> {
+    const STATE: u16 = 1;
+    const STATE_ALIAS: u16 = 1 << 13;
+    let (options, inverted, wanted) = (number(info, 146)?, number(info, 148)?, number(info, 150)?);
+    let state = match tracking {
+        Tracking::Untracked => 1 << 8,
+        Tracking::Invalid => 1,
+        Tracking::Original(tracked) | Tracking::Reply(tracked) => {
+            connection_state(tracking)
+                | u32::from(tracked.has_snat()) << 6
+                | u32::from(tracked.has_dnat()) << 7
+        }
+    };
+    (options & !STATE_ALIAS == STATE).then_some((state & u32::from(wanted) != 0) != (inverted & STATE != 0))
+}
+
+fn ports(info: &[u8], inverted: u8, packet: &Packet) -> Option<bool> {
+    let source = (number(info, 0)?..=number(info, 2)?).contains(&packet.from.port());
+    let destination = (number(info, 4)?..=number(info, 6)?).contains(&packet.to.port());
+    Some(source != (inverted & 1 != 0) && destination != (inverted & 2 != 0))
+}
+
+fn multiport(info: &[u8], packet: &Packet) -> Option<bool> {
+    let &[side, count] = info.first_chunk()?;
+    let ports = match side {
+        0 => vec![packet.from.port()],
+        1 => vec![packet.to.port()],
+        _ => vec![packet.from.port(), packet.to.port()],
+    };
+
+    let (mut index, mut is_listed) = (0, false);
+    while index < usize::from(count) {
+        // A flag marks the first port of a range.
+        let last = index + usize::from(*info.get(32 + index)? != 0);
+        let range = number(info, 2 + 2 * index)?..=number(info, 2 + 2 * last)?;
+        is_listed |= ports.iter().any(|port| range.contains(port));
+        index = last + 1;
+    }
+    Some(is_listed != (*info.get(47)? != 0))
+}
+
+fn address_types(info: &[u8], packet: &Packet, routing: &mut Routing) -> Option<bool> {
+    const UNICAST: u16 = 1 << 1;
+    const LOCAL: u16 = 1 << 2;
+    // Higher bits limit the lookup to a link.
+    let flags = Some(u32::from_ne_bytes(*info.get(4..)?.first_chunk()?)).filter(|flags| *flags < 4)?;
+    let mut matches = |address: IpAddr, wanted: u16, is_inverted: bool| {
+        let kind = if routing.is_local(address).ok()? {
+            LOCAL
+        } else {
+            UNICAST
+        };
+        Some(wanted == 0 || (wanted & kind != 0) != is_inverted)
+    };
+    let source = matches(packet.from.ip(), number(info, 0)?, flags & 1 != 0)?;
+    Some(source && matches(packet.to.ip(), number(info, 2)?, flags & 2 != 0)?)
+}
