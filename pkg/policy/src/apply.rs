@@ -9,7 +9,7 @@ use svcnet_netlink::nft::{
 };
 
 use crate::desired::{Content, Element, Entry};
-use crate::layout::{self, RELAYS, map, pods, selves, table};
+use crate::layout::{self, RELAYS, drops, map, pods, selves, table};
 use crate::model::Direction;
 use crate::plan::{Operation, Plan};
 
@@ -41,13 +41,17 @@ fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
         Operation::DeleteChain(chain) => batch.delete_chain(&table, chain),
         Operation::Hook(direction) => {
             batch.add_chain(&table, &layout::base(*direction));
-            for rule in layout::base_rules(family, *direction) {
+            batch.add_set(&table, &layout::drops_set(family, *direction));
+            let rules = layout::base_rules(family, *direction).into_iter();
+            for rule in rules.chain(layout::drops_rules(family, *direction)) {
                 batch.add_rule(&table, &rule);
             }
         }
         Operation::Unhook(direction) => {
             batch.flush_chain(&table, map(*direction));
             batch.delete_chain(&table, map(*direction));
+            batch.flush_chain(&table, drops(*direction));
+            batch.delete_set(&table, drops(*direction));
         }
         Operation::Isolate(direction, address) => {
             add(batch, pods(*direction), address_key(*address));
@@ -108,8 +112,8 @@ struct Contents<'a> {
     chains: BTreeMap<&'a str, Vec<Option<String>>>,
     /// Sets and maps, with verdicts of maps.
     sets: BTreeMap<&'a str, BTreeMap<Element, Option<Verdict>>>,
-    /// Sets whose names are derived from their elements.
-    constant_sets: BTreeSet<&'a str>,
+    /// Sets whose elements are not compared: their names are derived from them, or the kernel adds them.
+    uncompared_sets: BTreeSet<&'a str>,
     hooked: BTreeSet<Direction>,
 }
 
@@ -123,6 +127,9 @@ impl<'a> Contents<'a> {
         {
             contents.sets.insert(set, BTreeMap::new());
         }
+        contents
+            .chains
+            .extend(Direction::BOTH.map(|direction| (drops(direction), Vec::new())));
         let in_table = |entry: &&Entry| {
             entry
                 .address()
@@ -131,7 +138,7 @@ impl<'a> Contents<'a> {
         for entry in entries.iter().filter(in_table) {
             match entry {
                 Entry::Set(set) => match set.content {
-                    Content::Blocks(..) | Content::Ports(_) => _ = contents.constant_sets.insert(&set.name),
+                    Content::Blocks(..) | Content::Ports(_) => _ = contents.uncompared_sets.insert(&set.name),
                     Content::Pods | Content::NamedPorts => _ = contents.sets.entry(&set.name).or_default(),
                 },
                 Entry::Element(set, element) => {
@@ -160,14 +167,22 @@ impl<'a> Contents<'a> {
                             .or_default()
                             .insert(element, Some(verdict));
                     }
-                    if contents.hooked.insert(*direction) {
-                        let rules = layout::base_rules(family, *direction);
-                        contents.chains.insert(map(*direction), comments(rules));
-                    }
+                    contents.hook(family, *direction);
                 }
             }
         }
         contents
+    }
+
+    /// Adds what exists only while a pod is isolated in this direction.
+    fn hook(&mut self, family: Family, direction: Direction) {
+        if self.hooked.insert(direction) {
+            self.chains
+                .insert(map(direction), comments(layout::base_rules(family, direction)));
+            self.chains
+                .insert(drops(direction), comments(layout::drops_rules(family, direction)));
+            self.uncompared_sets.insert(drops(direction));
+        }
     }
 
     fn is_in(&self, socket: &mut Socket, family: Family) -> Result<bool, Error> {
@@ -205,7 +220,7 @@ impl<'a> Contents<'a> {
         let desired: BTreeSet<&str> = self
             .sets
             .keys()
-            .chain(&self.constant_sets)
+            .chain(&self.uncompared_sets)
             .chain(&selves)
             .copied()
             .collect();

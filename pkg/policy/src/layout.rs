@@ -12,7 +12,10 @@
 //!                ct original ip saddr @relays accept                    # only ingress: relays of other nodes, which enforce policies themselves
 //!                fib saddr type local accept                            # the node itself: kubelet's probes
 //!                ct original ip saddr . ct reply ip saddr @egress-selves accept  # a pod reaches itself
+//!                jump egress-drops
 //!                drop
+//! chain egress-drops                                                    # no verdict: only records, see `crate::drops`
+//!                ct protocol tcp update @egress-drops { client . server . protocol . port timeout 1m }
 //! chain out/default/web
 //!                ct reply ip saddr @pods-1f… ct protocol tcp ct reply proto-src 80 accept
 //! ```
@@ -33,7 +36,8 @@
 //! node.
 //!
 //! Every packet of the host passes the base chains, so each exists only while it isolates a pod. The chains that they lead to
-//! always exist: they make the kernel track connections, which shows who opened one before a policy came into force.
+//! always exist: they make the kernel track connections, which shows who opened one before a policy came into force. The sets of
+//! drops exist only with their base chain, because the kernel scans every set with timeouts once a second.
 
 use std::net::IpAddr;
 
@@ -43,7 +47,8 @@ use svcnet_netlink::nft::{
 };
 
 use crate::desired::{ChainSpec, Content, Element, PeerMatch, PortsMatch, RuleSpec, SetSpec};
-use crate::model::Direction;
+use crate::drops::{DROPS_MAX, RETENTION};
+use crate::model::{Direction, Protocol};
 use crate::ranges;
 
 pub const TABLE: &str = "svcnet-policy";
@@ -76,6 +81,14 @@ pub(crate) fn map(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "ingress",
         Direction::Egress => "egress",
+    }
+}
+
+/// The set of recently dropped connections, and the chain that fills it.
+pub(crate) fn drops(direction: Direction) -> &'static str {
+    match direction {
+        Direction::Ingress => "ingress-drops",
+        Direction::Egress => "egress-drops",
     }
 }
 
@@ -134,6 +147,32 @@ pub(crate) fn base_rules(family: Family, direction: Direction) -> [Rule; 2] {
     ]
 }
 
+pub(crate) fn drops_set(family: Family, direction: Direction) -> Set {
+    let key: &[DataType] = match family {
+        Family::Ip => &[DataType::Ipv4, DataType::Ipv4, DataType::Proto, DataType::Port],
+        Family::Ip6 => &[DataType::Ipv6, DataType::Ipv6, DataType::Proto, DataType::Port],
+    };
+    Set::of(drops(direction), key)
+        .dynamic(DROPS_MAX)
+        .comment("recently denied: client . server . protocol . port")
+}
+
+/// One rule for each protocol with ports: `nft` prints the port only after a match on the protocol.
+pub(crate) fn drops_rules(family: Family, direction: Direction) -> [Rule; 3] {
+    let key = [
+        Field::OriginalSaddr,
+        Field::ReplySaddr,
+        Field::CtProtocol,
+        Field::ReplySport,
+    ];
+    Protocol::ALL.map(|protocol| {
+        Rule::new(drops(direction))
+            .ct_protocol(protocol.number())
+            .update_set(family, drops(direction), &key, RETENTION.as_secs() * 1000)
+            .comment(format!("record {protocol}"))
+    })
+}
+
 /// The part of a table that does not depend on policies.
 pub fn ruleset(family: Family) -> Ruleset {
     let relays = Set::of(RELAYS, address(family)).comment(
@@ -169,6 +208,7 @@ pub fn ruleset(family: Family) -> Ruleset {
                     .accept()
                     .comment("from the pod to itself"),
             ),
+            Some(rule().jump(drops(direction)).comment("record the drop")),
             Some(rule().counter().drop().comment("everything else")),
         ];
         ruleset = ruleset
@@ -178,7 +218,8 @@ pub fn ruleset(family: Family) -> Ruleset {
                 Set::map(map, address(family), MapOf::Verdict)
                     .comment("isolated pod : chain of its policies"),
             )
-            .chain(Chain::regular(pods));
+            .chain(Chain::regular(pods))
+            .open_chain(Chain::regular(drops(direction)));
         ruleset = rules.into_iter().flatten().fold(ruleset, Ruleset::rule);
     }
     ruleset

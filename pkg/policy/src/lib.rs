@@ -7,6 +7,7 @@
 //! - [`antispoofing`] drops frames of pods with the addresses of others.
 //! - [`attach`] lets a pod start once it is isolated.
 //! - [`userspace`] answers the proxy's relays, which hide the client from the kernel.
+//! - [`drops`] reports the connections that were denied recently.
 //!
 //! The role owns the tables `ip svcnet-policy`, `ip6 svcnet-policy` and `bridge svcnet-policy`.
 
@@ -15,6 +16,7 @@ pub mod apply;
 pub mod attach;
 pub mod audit;
 pub mod desired;
+pub mod drops;
 pub mod engine;
 pub mod layout;
 pub mod manifests;

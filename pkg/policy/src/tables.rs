@@ -89,7 +89,7 @@ impl Tables {
     /// Whether the first two chains of each direction have their rules, which a flush would delete.
     fn has_first_rules(&self, socket: &mut Socket, engine: &Engine) -> Result<bool, Error> {
         for family in &self.families {
-            for (direction, rules) in [(Direction::Egress, 4), (Direction::Ingress, 5)] {
+            for (direction, rules) in [(Direction::Egress, 5), (Direction::Ingress, 6)] {
                 let base_rules = if engine.is_hooked(*family, direction) {
                     2
                 } else {

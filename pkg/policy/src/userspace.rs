@@ -10,14 +10,17 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use svcnet_api::types::PodCidr;
+use svcnet_netlink::nft::{Error, Family, Socket};
 use tokio::sync::watch;
 
-use crate::model::Protocol;
+use crate::drops::{self, Denial, DenialLog, RecentDrops};
+use crate::model::{Direction, Protocol};
 use crate::shared::{IndexedView, SharedView};
-use crate::verdict::{ConnectionEnd, Target};
+use crate::verdict::{ConnectionEnd, Target, Verdict};
 use crate::view::PodFacts;
 
 /// Cheap to clone.
@@ -32,6 +35,7 @@ struct Inner {
     /// The source addresses of relays towards pods of other nodes.
     sources: Mutex<Vec<IpAddr>>,
     changes: watch::Sender<u64>,
+    denials: DenialLog,
 }
 
 impl Evaluator {
@@ -41,13 +45,31 @@ impl Evaluator {
             is_listed: AtomicBool::new(false),
             sources: Mutex::default(),
             changes: watch::Sender::new(0),
+            denials: DenialLog::default(),
         }))
+    }
+
+    /// What was denied recently, here or by the tables in the network namespace of the calling thread. Blocks.
+    pub fn recent_drops(&self) -> Result<RecentDrops, Error> {
+        let mut socket = Socket::open()?;
+        let mut sources = vec![self.0.denials.recent(Instant::now())];
+        for family in [Family::Ip, Family::Ip6] {
+            for direction in Direction::BOTH {
+                sources.push(drops::read_set(&mut socket, family, direction)?);
+            }
+        }
+
+        let (view, mut recent) = (self.0.view.read(), RecentDrops::default());
+        for denials in &sources {
+            recent.extend(denials, &view);
+        }
+        Ok(recent)
     }
 
     fn evaluate(
         &self,
         view: &IndexedView,
-        from: ConnectionEnd<'_>,
+        (client, from): (Client<'_>, ConnectionEnd<'_>),
         endpoint: SocketAddr,
         protocol: Protocol,
     ) -> PolicyDecision {
@@ -56,7 +78,17 @@ impl Evaluator {
             protocol: Some(protocol),
             port: endpoint.port(),
         };
-        if !view.policies.is_empty() && !view.evaluate(from, to, target).is_allowed() {
+        if !view.policies.is_empty()
+            && let Verdict::Denied(denied) = view.evaluate(from, to, target)
+        {
+            let denial = Denial {
+                client: from.address,
+                is_from_ingress: matches!(client, Client::Pod(_)),
+                server: endpoint,
+                protocol,
+                direction: denied.direction,
+            };
+            self.0.denials.record(denial, Instant::now());
             return PolicyDecision::Denied;
         }
         // From any other address, the endpoint's node would apply the policies of a pod that is unknown here.
@@ -96,7 +128,7 @@ impl ConnectionPolicy for Evaluator {
         let pod = match client {
             Client::Address(address) if is_held(address) => return PolicyDecision::Denied,
             Client::Address(address) => {
-                return self.evaluate(&view, view.end_at(address), endpoint, protocol);
+                return self.evaluate(&view, (client, view.end_at(address)), endpoint, protocol);
             }
             Client::Pod(pod) => pod,
         };
@@ -117,7 +149,7 @@ impl ConnectionPolicy for Evaluator {
             address: address.copied().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             pod: Some(known),
         };
-        self.evaluate(&view, from, endpoint, protocol)
+        self.evaluate(&view, (client, from), endpoint, protocol)
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -131,7 +163,6 @@ mod tests {
 
     use serde_json::json;
     use svcnet_api::connection_policy::HostNetworkPod;
-    use svcnet_netlink::nft::Family;
 
     use super::*;
     use crate::engine::Engine;

@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
-use svcnet_api::types::Pod;
+use svcnet_api::connection_policy::{Client, ConnectionPolicy as _};
+use svcnet_api::types::{Pod, Protocol};
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 use svcnet_netlink::nft::Family;
 use svcnet_policy::attach::{AttachError, Attacher, Attachment, PodId};
 use svcnet_policy::model::ObjectKey;
+use svcnet_policy::userspace::Evaluator;
 use svcnet_policy::{Config, PolicyRole};
 use svcnet_runtime::{Change, Context, Health, Informers};
 use tokio::sync::mpsc;
@@ -31,6 +33,7 @@ struct Running {
     pods: mpsc::Sender<Change<Pod>>,
     policies: mpsc::Sender<Change<NetworkPolicy>>,
     attacher: Attacher,
+    evaluator: Evaluator,
     health: Health,
     shutdown: CancellationToken,
     thread: Option<JoinHandle<()>>,
@@ -44,7 +47,7 @@ impl Running {
         let (health, shutdown) = (Health::default(), CancellationToken::new());
         let (its_health, its_shutdown) = (health.clone(), shutdown.clone());
         let ns = NetNs::open_path(ns.path()).unwrap();
-        let (sender, attacher) = std::sync::mpsc::channel();
+        let (sender, handles) = std::sync::mpsc::channel();
         let thread = thread::spawn(move || {
             ns.enter_this_thread().unwrap();
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -69,15 +72,17 @@ impl Running {
                 };
                 let role =
                     PolicyRole::fed(&config, &context, from_namespaces, from_pods, from_policies).unwrap();
-                sender.send(role.attacher()).unwrap();
+                sender.send((role.attacher(), role.evaluator())).unwrap();
                 role.run().await.unwrap();
             });
         });
+        let (attacher, evaluator) = handles.recv().unwrap();
         Self {
             namespaces,
             pods,
             policies,
-            attacher: attacher.recv().unwrap(),
+            attacher,
+            evaluator,
             health,
             shutdown,
             thread: Some(thread),
@@ -218,6 +223,79 @@ fn nft_prints_what_the_kernel_holds() {
     );
 }
 
+#[test]
+fn denied_connections_are_reported_with_their_policies() {
+    let (ns, peer) = (namespace(), namespace());
+    let [namespaces, pods, policies] = cluster();
+    let running = Running::start(&ns).all(&namespaces, &pods, &policies);
+    // The node forwards what a client sends to the pod `web`.
+    let (ok, text) = run(
+        &ns,
+        &format!(
+            "ip link add in type veth peer name out netns {} && ip link add pod type veth peer name pod-end \
+             && for link in in pod pod-end; do ip link set $link up; done \
+             && ip addr add 10.9.0.1/24 dev in && ip addr add fd09::1/64 dev in nodad \
+             && ip route add 10.0.0.1 dev pod && ip route add fd00::1 dev pod \
+             && sysctl -q net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1",
+            peer.path().display()
+        ),
+    );
+    assert!(ok, "{text}");
+    let (ok, text) = run(
+        &peer,
+        "ip link set out up && ip addr add 10.9.0.2/24 dev out && ip addr add fd09::2/64 dev out nodad \
+         && ip route add default via 10.9.0.1 && ip route add default via fd09::1",
+    );
+    assert!(ok, "{text}");
+
+    // As a relay evaluates its clients: one is denied, the other allowed.
+    for client in ["10.9.0.3", "10.0.1.1"] {
+        let client = Client::Address(client.parse().unwrap());
+        running
+            .evaluator
+            .decide(client, "10.0.0.1:80".parse().unwrap(), Protocol::Tcp);
+    }
+    let mut lines = Vec::new();
+    until("both families have a drop", || {
+        let send = || {
+            for (from, to) in [("0.0.0.0:0", "10.0.0.1:53"), ("[::]:0", "[fd00::1]:54")] {
+                _ = std::net::UdpSocket::bind(from).unwrap().send_to(b"x", to);
+            }
+        };
+        peer.run(send).unwrap();
+        let recent = ns.run(|| running.evaluator.recent_drops()).unwrap().unwrap();
+        lines.clear();
+        for flow in recent.drops {
+            assert!(!flow.is_egress && !flow.is_from_ingress, "{flow:?}");
+            lines.push(format!(
+                "{} {} {} {:?}",
+                flow.client, flow.protocol, flow.server, flow.policies
+            ));
+        }
+        lines.len() >= 3
+    });
+    assert_eq!(
+        lines,
+        [
+            r#"10.9.0.3 tcp 10.0.0.1:80 ["default/web"]"#,
+            r#"10.9.0.2 udp 10.0.0.1:53 ["default/web"]"#,
+            r#"fd09::2 udp [fd00::1]:54 ["default/web"]"#,
+        ]
+    );
+
+    // Recorded drops are no reason to rebuild the table, and do not break a saved ruleset.
+    let handle = || run(&ns, "nft -a list table ip svcnet-policy | head -1").1;
+    let first = handle();
+    drop(running);
+    drop(Running::start(&ns).all(&namespaces, &pods, &policies));
+    assert_eq!(handle(), first);
+    let (ok, text) = run(
+        &ns,
+        "saved=$(nft list ruleset) && printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
+    );
+    assert!(ok, "{text}");
+}
+
 /// Otherwise a host that loads its saved ruleset at boot would start without any firewall rule.
 #[test]
 fn a_saved_ruleset_loads_again() {
@@ -261,6 +339,7 @@ fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
         "nft flush chain ip6 svcnet-policy egress && nft delete chain ip6 svcnet-policy egress",
         "nft add rule ip svcnet-policy in/default/more accept",
         "nft add chain ip svcnet-policy mine",
+        "nft insert rule ip svcnet-policy ingress-drops accept",
     ] {
         let (ok, text) = run(&ns, change);
         assert!(ok, "{change}: {text}");
@@ -283,6 +362,7 @@ fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
         let text = listing();
         !text.contains("default")
             && !text.contains("pods-")
+            && !text.contains("timeout")
             && !text.contains("10.0.")
             && text.contains("egress-pods")
             && bases(&text) == 0

@@ -13,6 +13,7 @@ use svcnet_cni::CniDaemon;
 use svcnet_cni::isolation::Isolation;
 use svcnet_handover::Part;
 use svcnet_ingress::Publisher;
+use svcnet_inspect::NoParameters;
 use svcnet_join::{LeftoverToken, Member, Membership, TokenSettings, remove_token};
 use svcnet_kubelet::Kubelet;
 use svcnet_kubelet::pod::{Capacity, ClusterDns, Lab};
@@ -26,6 +27,7 @@ use svcnet_node::{Machine, NodeRole, RolesNote, host_address};
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
+use svcnet_policy::drops::DROPS;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_probe::Prober;
 use svcnet_proxy::inspect::Inspector;
@@ -488,7 +490,10 @@ impl Agent<'_> {
         if self.cluster.range_known {
             role = role.with_known_range(self.cluster.cluster_cidr.clone());
         }
-        let ends = (role.attacher(), role.evaluator());
+        let (ends, evaluator) = ((role.attacher(), role.evaluator()), role.evaluator());
+        process
+            .routes
+            .add(DROPS, move |NoParameters {}| Ok(evaluator.recent_drops()?));
         process.spawn("policy", role.run());
         Ok(ends)
     }

@@ -1,0 +1,186 @@
+//! The connections that NetworkPolicies have denied on this node within the last minute.
+//!
+//! Dropped packets leave no conntrack entry, so the tables record their connections in a set whose elements expire (see
+//! [`crate::layout`]). Relays and the ingress evaluate policies in user space, and record their denials in a [`DenialLog`].
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use serde::{Deserialize, Serialize};
+use svcnet_netlink::nft::{Error, Family, Fields, ObservedElement, Socket};
+
+use crate::layout;
+use crate::model::{Direction, Protocol};
+use crate::shared::IndexedView;
+
+/// The agent's handler that returns [`RecentDrops`]. Agents without the policy role, and older releases, lack it.
+pub const DROPS: &str = "/inspect/policy-drops";
+/// How long a connection is remembered after its last dropped packet.
+pub(crate) const RETENTION: Duration = Duration::from_secs(60);
+/// For each direction and address family, and for user space. A port scan fills a set, and does no other harm.
+pub(crate) const DROPS_MAX: u32 = 1024;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecentDrops {
+    pub drops: Vec<DroppedFlow>,
+    /// A limit was reached, so there may be more.
+    pub is_truncated: bool,
+}
+
+/// The denied connections of one client to one port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DroppedFlow {
+    pub client: IpAddr,
+    /// The client is the ingress, which uses the node's address.
+    pub is_from_ingress: bool,
+    /// After the translation of a Service's address.
+    pub server: SocketAddr,
+    pub protocol: Protocol,
+    /// Whether the client's egress denied it, rather than the server's ingress.
+    pub is_egress: bool,
+    /// Time since the latest drop.
+    pub age_ms: u64,
+    /// The policies that now isolate that end, as `NAMESPACE/NAME`.
+    pub policies: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Denial {
+    pub(crate) client: IpAddr,
+    pub(crate) is_from_ingress: bool,
+    pub(crate) server: SocketAddr,
+    pub(crate) protocol: Protocol,
+    pub(crate) direction: Direction,
+}
+
+/// Denials in user space, each with the time of the latest one.
+#[derive(Debug, Default)]
+pub(crate) struct DenialLog(Mutex<Denials>);
+
+#[derive(Debug, Default)]
+struct Denials {
+    latest: HashMap<Denial, Instant>,
+    pruned: Option<Instant>,
+}
+
+impl DenialLog {
+    /// Never blocks the data plane: of simultaneous denials, one is recorded.
+    pub(crate) fn record(&self, denial: Denial, now: Instant) {
+        let Ok(mut denials) = self.0.try_lock() else {
+            return;
+        };
+        if denials
+            .pruned
+            .is_none_or(|at| now.duration_since(at) > Duration::from_secs(1))
+        {
+            denials.latest.retain(|_, at| now.duration_since(*at) < RETENTION);
+            denials.pruned = Some(now);
+        }
+        if denials.latest.len() < DROPS_MAX as usize || denials.latest.contains_key(&denial) {
+            denials.latest.insert(denial, now);
+        }
+    }
+
+    /// Each with its age.
+    pub(crate) fn recent(&self, now: Instant) -> Vec<(Denial, Duration)> {
+        let denials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let aged = denials
+            .latest
+            .iter()
+            .map(|(denial, at)| (*denial, now.duration_since(*at)));
+        aged.filter(|(_, age)| *age < RETENTION).collect()
+    }
+}
+
+impl RecentDrops {
+    /// Adds the content of one set or log.
+    pub(crate) fn extend(&mut self, denials: &[(Denial, Duration)], view: &IndexedView) {
+        self.is_truncated |= denials.len() >= DROPS_MAX as usize;
+        for (denial, age) in denials {
+            let isolated = match denial.direction {
+                Direction::Egress => denial.client,
+                Direction::Ingress => denial.server.ip(),
+            };
+            let pod = view.end_at(isolated).pod.into_iter();
+            let policies = pod.flat_map(|(key, pod)| view.isolating(key, pod, denial.direction));
+            self.drops.push(DroppedFlow {
+                client: denial.client,
+                is_from_ingress: denial.is_from_ingress,
+                server: denial.server,
+                protocol: denial.protocol,
+                is_egress: denial.direction == Direction::Egress,
+                age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+                policies: policies.map(|(key, _)| key.to_string()).collect(),
+            });
+        }
+    }
+}
+
+/// Reads one set of the calling thread's network namespace. Returns each denial with its age.
+pub(crate) fn read_set(
+    socket: &mut Socket,
+    family: Family,
+    direction: Direction,
+) -> Result<Vec<(Denial, Duration)>, Error> {
+    let found = RefCell::new(Vec::new());
+    let read = socket.elements(
+        &layout::table(family),
+        layout::drops(direction),
+        || found.borrow_mut().clear(),
+        |element| found.borrow_mut().extend(decode(family, direction, element)),
+    );
+    match read {
+        // The set exists only while a pod is isolated in that direction.
+        Err(error) if error.errno() != Some(Errno::ENOENT) => Err(error),
+        _ => Ok(found.into_inner()),
+    }
+}
+
+fn decode(family: Family, direction: Direction, element: ObservedElement<'_>) -> Option<(Denial, Duration)> {
+    let mut fields = Fields(element.key);
+    let client = fields.ip(family == Family::Ip6)?;
+    let server = fields.ip(family == Family::Ip6)?;
+    let protocol = Protocol::from_number(fields.proto()?)?;
+    let denial = Denial {
+        client,
+        is_from_ingress: false,
+        server: SocketAddr::new(server, fields.port()?),
+        protocol,
+        direction,
+    };
+    Some((
+        denial,
+        RETENTION.saturating_sub(Duration::from_millis(element.expires_ms?)),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_bounded_and_expires() {
+        let denial = |port| Denial {
+            client: [10, 0, 0, 1].into(),
+            is_from_ingress: false,
+            server: ([10, 0, 0, 2], port).into(),
+            protocol: Protocol::Tcp,
+            direction: Direction::Ingress,
+        };
+        let (log, start) = (DenialLog::default(), Instant::now());
+        (0..2000).for_each(|port| log.record(denial(port), start));
+        assert_eq!(log.recent(start).len(), DROPS_MAX as usize);
+
+        // A full log still refreshes its entries, and has room again when the others expire.
+        log.record(denial(7), start + RETENTION / 2);
+        assert_eq!(log.recent(start + RETENTION), [(denial(7), RETENTION / 2)]);
+        log.record(denial(3000), start + RETENTION);
+        assert_eq!(log.recent(start + RETENTION).len(), 2);
+    }
+}
