@@ -1,14 +1,16 @@
 // The browser's copy of the picture (src/picture.rs), and the stream that updates it.
 
-const TABLES = ["services", "entrances", "traffic", "nodes", "agents", "problems", "notices", "policies"];
+const TABLES = "services entrances traffic responses flows gaps nodes agents problems notices policies".split(" ");
 const cluster = Object.fromEntries(TABLES.map((name) => [name, new Map()]));
 /** `state` is connecting, live or lost; `reason` says why it is lost. */
 let connection = { state: "connecting" };
 let hasPicture = false;
+let clusterName;
 
 /** Connections and requests a second at the last samples, by Service. */
 const rateHistory = new Map();
-const SAMPLES = 24;
+/** A minute at the usual interval. */
+const SAMPLES = 30;
 const RETRY_MS = 2000;
 
 /** The key of `svcnet ui` arrives in the address. It is removed from there, so that links can be passed on. */
@@ -50,6 +52,7 @@ function applyChanges(changes, isFirst) {
     }
   }
   if (isFirst || changes.services || changes.entrances || changes.problems || changes.nodes) indexed = null;
+  if (isFirst) clusterName = changes.clusterName;
   if (changes.sample) recordRates();
   if (changes.services || changes.entrances || changes.problems || changes.policies) answerMayHaveChanged();
 }
@@ -95,24 +98,34 @@ async function follow() {
   }
 }
 
-const SYSTEM = /^(kube-system|metallb-system|ingress-nginx|svcnet-system)\/|^default\/kubernetes$/;
 let indexed = null;
 
 /** Problems, Services and nodes in the order of the page: what is broken comes first. Computed once for each change. */
 function index() {
   if (indexed) return indexed;
-  const problems = [...cluster.problems.values()].sort((a, b) => b.fault - a.fault || !a.node - !b.node);
+  // The keys sort errors first, and causes before their effects.
+  const problems = [...cluster.problems.keys()].sort().map((key) => cluster.problems.get(key));
   const faults = problems.filter((problem) => problem.fault);
-  const faultOf = new Map(faults.map((fault) => [fault.service, fault]));
+  // A finding about a route marks that route, and leaves the Service's other routes unmarked.
+  const isOfRoute = ({ object }) => /^Ingress$|Route$/.test(object.kind);
+  const faultOf = new Map(faults.filter((fault) => !isOfRoute(fault)).map((fault) => [fault.service, fault]));
+  const routeKey = ({ object, service }) => `${object.kind} ${object.name} ${service}`;
+  const routeFaults = new Map(faults.map((fault) => [routeKey(fault), fault.cause]));
+  // A finding does not list its paths. If only some of them refer to a missing port, those have a `problem` already.
+  const withFinding = (service) => (entrance, _, all) => {
+    const cause = routeFaults.get(`${entrance.origin} ${service}`);
+    const isMarked = ({ origin, problem }) => problem && origin === entrance.origin;
+    return cause && !all.some(isMarked) ? { ...entrance, problem: cause } : entrance;
+  };
   const faultyNodes = new Set(faults.map((fault) => fault.node));
   const services = [...new Set([...cluster.services.keys(), ...cluster.entrances.keys()])].map((key) => {
     const [namespace, name] = key.split("/");
     const service = cluster.services.get(key) ?? { missing: true, addresses: [], ports: [], endpoints: [] };
-    const entrances = cluster.entrances.get(key) ?? [];
+    const entrances = (cluster.entrances.get(key) ?? []).map(withFinding(key));
     const fault = faultOf.get(key);
     const isBroken = fault || entrances.some((entrance) => entrance.problem);
     const rank = isBroken ? 0 : SYSTEM.test(key) ? 3 : entrances.length ? 1 : 2;
-    return { ...service, key, namespace, name, entrances, fault, rank };
+    return { ...service, key, namespace, name, entrances, fault, isBroken, rank };
   });
   services.sort((a, b) => a.rank - b.rank || (a.key < b.key ? -1 : 1));
   const nodes = [...cluster.nodes].map(([name, node]) => ({
@@ -121,7 +134,8 @@ function index() {
     broken: !node.ready || faultyNodes.has(name),
   }));
   nodes.sort((a, b) => compareNames(a.name, b.name));
-  return (indexed = { problems, faults, services, nodes });
+  const namespaces = new Set(services.map((service) => service.namespace));
+  return (indexed = { problems, faults, services, nodes, namespaces });
 }
 
 function searchText(service) {
@@ -130,7 +144,7 @@ function searchText(service) {
     service.type,
     service.addresses,
     service.externalName,
-    service.entrances.map((entrance) => entrance.label),
+    service.entrances.map((entrance) => [entrance.label, entrance.addresses]),
     service.endpoints.map((endpoint) => [endpoint.pod, endpoint.node, endpoint.addresses]),
   ].join(" ");
   return service.text;
@@ -145,6 +159,7 @@ const withPort = (address, port) => `${address.includes(":") ? `[${address}]` : 
 
 function healthOf(service) {
   if (service.fault || service.missing) return "bad";
+  if (service.isBroken || responseHealth(service)) return "warn";
   if (service.endpoints.some((endpoint) => endpoint.state === "not ready")) return "warn";
   return service.endpoints.length || service.servedBy ? "good" : "idle";
 }

@@ -10,7 +10,7 @@ function h(selector, ...children) {
     : document.createElement(tag);
   const isPresent = (value) => value != null && value !== false && value !== "";
   const attributes = children[0]?.constructor === Object ? children.shift() : {};
-  const allClasses = [classes, attributes.class].flat().filter(Boolean).join(" ");
+  const allClasses = [classes, attributes.class].flat(Infinity).filter(Boolean).join(" ");
   for (const [name, value] of Object.entries({ ...attributes, class: allClasses })) {
     if (isPresent(value)) setAttribute(element, name, value);
   }

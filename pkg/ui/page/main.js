@@ -1,12 +1,14 @@
 // Draws the view that the address names, and handles the user's input.
 
 const VIEWS = new Map([
-  ["network", { title: "Network", draw: networkView }],
-  ["services", { title: "Services", draw: servicesView }],
-  ["nodes", { title: "Nodes", draw: nodesView }],
-  ["policies", { title: "Policies", draw: policiesView }],
-  ["why", { title: "Why", draw: whyView }],
+  ["network", { title: "Network", key: "1", draw: networkView }],
+  ["traffic", { title: "Traffic", key: "t", draw: trafficView }],
+  ["services", { title: "Services", key: "2", draw: servicesView }],
+  ["nodes", { title: "Nodes", key: "3", draw: nodesView }],
+  ["policies", { title: "Policies", key: "4", draw: policiesView }],
+  ["why", { title: "Why", key: "5", draw: whyView }],
 ]);
+const COPIED_MS = 2000;
 const form = byId("ask");
 let frame;
 
@@ -24,11 +26,13 @@ function render() {
   // The notice without a name says that the API server does not answer.
   const state = cluster.notices.has("") ? "lost" : connection.state;
   show("connection", dot({ live: "good", lost: "bad", connecting: "idle" }[state]), state);
+  show("cluster", clusterLabel());
+  showNamespaces();
   show("summary", summary());
   show("view", hasPicture && h("div", { "data-key": current.title }, current.draw()));
   document.querySelector("main").classList.toggle("stale", state === "lost");
   const faults = index().faults.length;
-  document.title = `${faults ? `(${faults}) ` : ""}${current.title} · svcnet`;
+  document.title = `${faults ? `(${faults}) ` : ""}${current.title} · ${clusterLabel() ?? "svcnet"}`;
   // An element that moves loses the focus.
   if (focused?.isConnected && focused !== document.activeElement) focused.focus({ preventScroll: true });
 }
@@ -67,15 +71,26 @@ for (const type of ["focusin", "input"]) {
   form.addEventListener(type, ({ target }) => target.list && suggest(target));
 }
 
+byId("namespace").addEventListener("change", ({ target }) => {
+  const ns = target.selectedOptions[0].dataset.namespace ?? "";
+  location.hash = linkWith({ ...NO_PATH, ns, peer: null, page: 0 });
+});
+
 addEventListener("click", async ({ target }) => {
-  if (target.id !== "copy") return;
-  await navigator.clipboard.writeText(location.href);
-  target.textContent = "Copied";
+  const text = target.dataset?.copy;
+  if (!text) return;
+  await navigator.clipboard.writeText(text);
+  copied = text;
+  renderSoon();
+  setTimeout(() => {
+    if (copied === text) copied = null;
+    renderSoon();
+  }, COPIED_MS);
 });
 
 addEventListener("keydown", (event) => {
-  if (event.target.matches("input") || event.ctrlKey || event.metaKey || event.altKey) return;
-  const view = [...VIEWS.keys()][event.key - 1];
+  if (event.target.matches("input, select") || event.ctrlKey || event.metaKey || event.altKey) return;
+  const [view] = [...VIEWS].find(([, { key }]) => key === event.key) ?? [];
   if (event.key === "/") byId("find").select();
   else if (event.key === "Escape" && route.service) location.hash = linkWith(NO_PATH);
   else if (view) location.hash = link({ view });

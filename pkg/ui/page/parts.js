@@ -8,9 +8,20 @@ const sum = (items, value) => items.reduce((total, item) => total + (value(item)
 const compareNames = new Intl.Collator("en", { numeric: true }).compare;
 
 const HEALTH_WORDS = { good: "healthy", bad: "broken", warn: "needs attention", idle: "idle" };
-const dot = (health) => h("i.dot", { class: health, role: "img", "aria-label": HEALTH_WORDS[health] });
+const dot = (health, label = HEALTH_WORDS[health]) => h("i.dot", { class: health, role: "img", "aria-label": label });
+const denyMark = (title = "policy drops") => h("i.deny-mark", { role: "img", "aria-label": title, title });
 const section = (title, remark, ...content) => h("section", h("div.title", h("h2", title), h("p", remark)), content);
 const empty = (otherwise) => h("p.empty", route.find ? `Nothing here matches “${route.find}”.` : otherwise);
+
+/** The text that was copied a moment ago. */
+let copied;
+
+function copyButton(text, label = "Copy") {
+  return navigator.clipboard && h("button.copy", { "data-copy": text }, text === copied ? "Copied" : label);
+}
+
+const commandLine = (command, remark) =>
+  h("div.command", h("code", command), remark && h("small", remark), copyButton(command));
 
 /** `a, b and 3 more` */
 function few(names, limit) {
@@ -40,11 +51,11 @@ function paged(items, size, { choice = "page", containing = -1, label = "" } = {
 }
 
 /** A table whose columns are `{ title, cell, class, order }`. Those with an `order` can be sorted by it. */
-function list(columns, items, keyOf) {
+function list(columns, items, keyOf, choice = "page") {
   const sorted = columns.find((column) => column.order && column.title === route.sort);
-  const [rows, pager] = paged(sorted ? [...items].sort(sorted.order) : items, 25);
+  const [rows, pager] = paged(sorted ? [...items].sort(sorted.order) : items, 25, { choice });
   const head = (column) => {
-    const href = linkWith({ sort: column !== sorted && column.title, page: 0 });
+    const href = linkWith({ sort: column !== sorted && column.title, [choice]: 0 });
     const title = column.order ? h("a", { href }, column.title, column === sorted && " ↓") : column.title;
     return h("th", { class: column.class, scope: "col", "aria-sort": column === sorted && "other" }, title);
   };

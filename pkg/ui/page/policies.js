@@ -5,9 +5,10 @@ function policiesView() {
   const title = "Who may talk to whom";
   if (!table) return section(title, "", h("p.empty", "No NetworkPolicies: every pod may talk to every other."));
   const groups = table.groups.map((group, place) => ({ ...group, place, id: `${group.namespace}/${group.names[0]}` }));
-  const matching = found(groups, (group) => `${group.namespace} ${group.names}`);
+  const isShown = (group) => !route.ns || !group.namespace || isInScope(group.id);
+  const matching = found(groups.filter(isShown), (group) => `${group.namespace} ${group.names}`);
   const verdictOf = (from, to) => table.verdicts[table.cells[from.place][to.place]];
-  // A search keeps the rows that match, and all columns, with these groups first.
+  // A search or a namespace keeps the rows that match, and all columns, with these groups first.
   const destinations = [...new Set([...matching, ...groups])].filter((group) => !group.isIngress);
   const cell = (from, to) => {
     const verdict = verdictOf(from, to);
@@ -75,7 +76,8 @@ function chosenCell(from, to, verdict) {
 }
 
 function policyList(all) {
-  const policies = found(all, (policy) => `${policy.name} ${policy.selects}`);
+  const inScope = all.filter((policy) => !route.ns || isInScope(policy.name));
+  const policies = found(inScope, (policy) => `${policy.name} ${policy.selects}`);
   const rules = (lines) =>
     !lines ? h("span.dim", "not restricted") : lines.length ? lines.map((line) => h("div", line)) : "nothing";
   const columns = [

@@ -8,8 +8,9 @@ function readRoute() {
   return { ...Object.fromEntries(new URLSearchParams(query)), view: view ?? "network" };
 }
 
-function link({ view, ...choices }) {
-  const given = Object.entries(choices).filter(([, value]) => value);
+/** The namespace filter applies to all views, so links keep it. */
+function link({ view, ns = route.ns, ...choices }) {
+  const given = Object.entries({ ...choices, ns }).filter(([, value]) => value);
   // These characters need no escape in a fragment, and links are easier to read without.
   const query = String(new URLSearchParams(given)).replace(/%2F|%3A/g, decodeURIComponent);
   return `#/${view}${query && "?"}${query}`;

@@ -3,13 +3,15 @@
 const descending = (value) => (a, b) => (value(b) ?? 0) - (value(a) ?? 0);
 
 function servicesView() {
-  const services = found(index().services, searchText).filter((service) => !service.missing);
+  const shown = shownServices();
+  const services = shown.filter((service) => !service.missing);
   const open = (service) => trafficOf(service.key).open;
   const rate = (service) => rateOf(service.key);
   const name = (service) => [
     dot(healthOf(service)),
     h("a.name", { href: link({ view: "network", service: service.key }) }, service.name),
     h("small", service.namespace),
+    h("div.narrow", reachedAt(service)),
   ];
   const reachedAt = ({ addresses, ports, externalName, entrances }) => [
     h(
@@ -36,7 +38,7 @@ function servicesView() {
     {
       title: "Open",
       cell: (service) => (open(service) && number(open(service))) || "–",
-      class: "number",
+      class: "number wide",
       order: descending(open),
     },
     { title: "Rate", cell: (service) => perSecond(rate(service)) || "–", class: "number", order: descending(rate) },
@@ -46,6 +48,7 @@ function servicesView() {
     "Services",
     remark,
     services.length ? list(columns, services, (service) => service.key) : empty("No Services."),
+    hiddenServicesNote(shown),
   );
 }
 
@@ -58,8 +61,8 @@ function nodesView() {
   const agentOf = (node) => cluster.agents.get(node.name) ?? {};
   const state = (node) => {
     const problems = index().problems.filter((problem) => problem.node === node.name);
-    const lines = problems.map(({ text, fault }) =>
-      h("small", { class: fault && "bad" }, text.replace(`${node.name}: `, "")),
+    const lines = problems.map(({ title, cause, fault }) =>
+      h("small", { class: fault && "bad" }, h("b", title), " ", cause.replace(`${node.name}: `, "")),
     );
     return [node.ready && "Ready", lines];
   };

@@ -57,44 +57,57 @@ function answerTo(question) {
   return h("div.answer", { "aria-live": "polite" }, content);
 }
 
-const MARKS = { ok: ["✓", "passed"], no: ["✕", "failed"], unseen: ["–", "not checked"] };
+const MARKS = { ok: ["✓", "passed"], no: ["✕", "failed"], unseen: ["?", "not checked"] };
+const VERDICTS = { works: ["good", "Works"], fails: ["bad", "Fails"], unverified: ["warn", "Not verified"] };
+const EVIDENCE = {
+  observed: "Read from a node's kernel or agent, or tried",
+  inferred: "Derived from the objects of the API",
+  unchecked: "Could not be checked, and does not count as passed",
+};
 
-/** The JSON of `svcnet why`. The steps of a URL are plain sentences. */
+/** The JSON of `svcnet why`. */
 function explanation(result) {
-  const verdict = (look, text, hint) => h("p.verdict", { class: look }, text, hint && h("small", hint));
+  const [look, word] = VERDICTS[result.verdict];
   const name = ({ pod, at, node }) => (pod?.split("/").pop() ?? at) + (node ? ` on ${node}` : "");
-  const isUrl = "arrives" in result;
-  const verdicts = [
-    isUrl && verdict(result.arrives ? "good" : "bad", result.arrives ? "Reaches a backend" : "Reaches no backend"),
-    result.endpoints && verdict("good", `Reaches ${few(result.endpoints.map(name), 3)}`),
-    result.leadsTo && verdict("good", `Leads to ${result.leadsTo}`),
-    result.text && verdict("bad", `Not reached: ${result.text}`, result.hint),
-    result.broken?.map(({ endpoint, text, hint }) => verdict("bad", `But not ${name(endpoint)}: ${text}`, hint)),
-    result.staleConnections?.map(({ text, hint }) => verdict("bad", `But ${text}`, hint)),
+  const destination = result.endpoints ? `Reaches ${few(result.endpoints.map(name), 3)}` : result.leadsTo;
+  // The summary starts with the verdict, which the badge shows.
+  const headline = result.summary.replace(/^\w+,? ?/, "") || destination;
+
+  const remark = (subject, { text, hint }) =>
+    h("li", !headline?.includes(text) && `${subject}${text}`, hint && h("small", hint));
+  const remarks = [
+    result.text && remark("", result),
+    result.broken?.map((broken) => remark(`${name(broken.endpoint)}: `, broken)),
+    result.staleConnections?.map((stale) => remark("", stale)),
+    result.unverified?.map((unverified) => remark("Not checked: ", unverified)),
   ];
-  const step = (given, place) => {
-    const fails = !result.arrives && place === result.steps.length - 1;
-    const { step, mark, text } = isUrl ? { mark: fails ? "no" : "ok", text: given } : given;
-    const [sign, word] = MARKS[mark];
-    return h(
+
+  const step = ({ name, mark, evidence, text }) =>
+    h(
       "li",
       { class: mark },
-      h("i", { role: "img", "aria-label": word }, sign),
-      step && h("b", step),
+      h("i", { role: "img", "aria-label": MARKS[mark][1] }, MARKS[mark][0]),
+      h("b", name),
       h("span", text),
+      h("small.evidence", { class: evidence, title: EVIDENCE[evidence] }, evidence),
     );
-  };
-  return [verdicts, h("ol.steps", result.steps.map(step))];
+  return [
+    h(
+      "div.verdict",
+      { class: look },
+      h("p", h("mark", { class: look }, word), " ", headline),
+      h("ul", remarks),
+    ),
+    h("ol.steps", result.checks.map(step)),
+  ];
 }
 
 function whyView() {
   const { from, to } = route;
   if (!from || !to) return examples();
-  const quoted = (word) => (/^[\w./:@-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
   const answer = answerTo({ from, to });
-  const command = `svcnet why ${quoted(from)} ${quoted(to)}${asked.probe ? " --probe" : ""}`;
-  const copy = navigator.clipboard && h("button", { id: "copy" }, "Copy the link");
-  return h("section", answer, h("div.share", h("code", command), copy));
+  const command = `svcnet why ${shellWord(from)} ${shellWord(to)}${asked.probe ? " --probe" : ""}`;
+  return h("section", answer, h("div.share", commandLine(command), copyButton(location.href, "Copy the link")));
 }
 
 function examples() {

@@ -17,15 +17,19 @@ macro_rules! files {
 }
 
 const HTML: &[File] = files!("index.html");
-const STYLES: &[File] = files!("base.css", "map.css");
+const STYLES: &[File] = files!("base.css", "map.css", "traffic.css");
 /// They share one scope, and run in this order.
 const SCRIPTS: &[File] = files!(
     "dom.js",
     "route.js",
     "parts.js",
     "cluster.js",
+    "scope.js",
+    "responses.js",
     "problems.js",
     "map.js",
+    "legend.js",
+    "traffic.js",
     "tables.js",
     "policies.js",
     "why.js",
@@ -76,7 +80,7 @@ mod tests {
     #[test]
     fn the_document_is_small_and_complete() {
         let html = Document::new().html;
-        assert!(html.len() < 80_000, "{} bytes", html.len());
+        assert!(html.len() < 110_000, "{} bytes", html.len());
         assert_eq!(html.matches("</script>").count(), 1);
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("page");
         for entry in std::fs::read_dir(dir).unwrap() {

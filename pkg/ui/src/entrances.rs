@@ -13,12 +13,12 @@ use svcnet_api::Fields as _;
 use svcnet_api::read::{node, service};
 use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_ingress::gateway_view::rule::{Match, Rule};
-use svcnet_ingress::gateway_view::{self, Listener, Object, RouteKind};
+use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, listener_set};
 use svcnet_ingress::settings::Canary;
 use svcnet_ingress::view::{BackendRef, Ingress, PortRef};
 use svcnet_why::Cluster;
 
-use crate::kinds::{Gateway, GatewayRoute};
+use crate::kinds::{Gateway, GatewayRoute, ListenerSet};
 use crate::services::port_text;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -34,6 +34,9 @@ pub(crate) struct Entrance {
     /// The Ingress or route.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) origin: String,
+    /// Where clients reach a route: the addresses in the status of its Ingress or Gateway.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) addresses: Vec<String>,
     /// What to ask `why` about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) target: Option<String>,
@@ -50,6 +53,13 @@ pub(crate) struct Routing {
     pub(crate) ingresses: Vec<Arc<networking::Ingress>>,
     pub(crate) gateways: Vec<Arc<Gateway>>,
     pub(crate) routes: Vec<Arc<GatewayRoute>>,
+    pub(crate) listener_sets: Vec<Arc<ListenerSet>>,
+}
+
+/// The objects that routes attach to.
+struct Parents {
+    gateways: HashMap<ObjectKey, gateway_view::Gateway>,
+    sets: HashMap<ObjectKey, listener_set::ListenerSet>,
 }
 
 struct Builder<'a> {
@@ -69,17 +79,9 @@ pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String
     for ingress in &routing.ingresses {
         builder.add_ingress(&ObjectKey::of(&ingress.metadata), &Ingress::of(ingress));
     }
-    let gateways = routing.gateways.iter();
-    let gateways: HashMap<_, _> = gateways
-        .map(|gateway| {
-            (
-                ObjectKey::of(&gateway.0.metadata),
-                Object::gateway(&gateway.0, false).spec,
-            )
-        })
-        .collect();
+    let parents = Parents::of(routing);
     for route in &routing.routes {
-        builder.add_route(route, &gateways);
+        builder.add_route(route, &parents);
     }
     let ready_node = cluster.nodes.iter().find(|node| node::is_ready(node));
     for service in &cluster.services {
@@ -90,6 +92,49 @@ pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String
         );
     }
     builder.entrances
+}
+
+impl Parents {
+    fn of(routing: &Routing) -> Self {
+        let gateways = routing.gateways.iter().map(|gateway| &gateway.0);
+        let sets = routing.listener_sets.iter().map(|set| &set.0);
+        Self {
+            gateways: gateways
+                .map(|object| {
+                    (
+                        ObjectKey::of(&object.metadata),
+                        Object::gateway(object, false).spec,
+                    )
+                })
+                .collect(),
+            sets: sets
+                .map(|object| {
+                    (
+                        ObjectKey::of(&object.metadata),
+                        Object::listener_set(object, false).spec,
+                    )
+                })
+                .collect(),
+        }
+    }
+
+    /// The listeners of a Gateway or ListenerSet that a reference selects, each with the addresses of the Gateway.
+    fn listeners(&self, parent: &Parent, kind: RouteKind) -> Vec<(&Listener, &[String])> {
+        let set = parent.set.as_ref().and_then(|key| self.sets.get(key));
+        let gateway = set.map_or(parent.gateway.as_ref(), |set| set.gateway.as_ref());
+        let gateway = gateway.and_then(|key| self.gateways.get(key));
+        let addresses = gateway.map_or(&[][..], gateway_view::Gateway::current_addresses);
+
+        let all = set
+            .map(|set| &set.listeners)
+            .or(gateway.map(|gateway| &gateway.listeners));
+        let selected = all.into_iter().flatten().filter(|listener| {
+            (parent.section.is_empty() || parent.section == listener.name)
+                && parent.port.is_none_or(|port| port == listener.port)
+                && listener.route_kinds().contains(&kind)
+        });
+        selected.map(|listener| (listener, addresses)).collect()
+    }
 }
 
 impl Builder<'_> {
@@ -129,6 +174,7 @@ impl Builder<'_> {
             let entrance = Entrance {
                 note: canary_note(canary),
                 origin: format!("Ingress {key}"),
+                addresses: ingress.addresses.clone(),
                 problem: self.missing_backend(&service, &backend.port),
                 ..web_entrance(is_secure, host, None, path)
             };
@@ -152,24 +198,17 @@ impl Builder<'_> {
         }
     }
 
-    fn add_route(&mut self, object: &GatewayRoute, gateways: &HashMap<ObjectKey, gateway_view::Gateway>) {
+    fn add_route(&mut self, object: &GatewayRoute, parents: &Parents) {
         let name = object.0.types.as_ref().map(|types| types.kind.as_str());
         let Some(kind) = RouteKind::ALL.into_iter().find(|kind| Some(kind.name()) == name) else {
             return;
         };
         let route = Object::route(kind, &object.0, true);
         let origin = format!("{} {}", kind.name(), ObjectKey::of(&object.0.metadata));
-        let parents = route.spec.parents.iter();
-        let listeners = parents.flat_map(|parent| {
-            let gateway = parent.gateway.as_ref().and_then(|key| gateways.get(key));
-            let all = gateway.into_iter().flat_map(|gateway| &gateway.listeners);
-            all.filter(move |listener| {
-                (parent.section.is_empty() || parent.section == listener.name)
-                    && parent.port.is_none_or(|port| port == listener.port)
-                    && listener.route_kinds().contains(&kind)
-            })
-        });
-        let listeners: Vec<&Listener> = listeners.collect();
+        let references = &route.spec.parents;
+        let listeners = references
+            .iter()
+            .flat_map(|parent| parents.listeners(parent, kind));
         let hosts = |listener: &Listener| match &route.spec.hostnames[..] {
             [] => vec![listener.hostname.clone()],
             own => own
@@ -177,21 +216,34 @@ impl Builder<'_> {
                 .filter_map(|host| narrower(host, &listener.hostname))
                 .collect(),
         };
-        let mut places: Vec<(Option<&Listener>, String)> = Vec::new();
-        for listener in listeners {
-            places.extend(hosts(listener).into_iter().map(|host| (Some(listener), host)));
+        let mut places: Vec<(Option<&Listener>, String, &[String])> = Vec::new();
+        for (listener, addresses) in listeners {
+            places.extend(
+                hosts(listener)
+                    .into_iter()
+                    .map(|host| (Some(listener), host, addresses)),
+            );
         }
         // A route without a listener is shown all the same: its status says what is wrong.
-        if places.is_empty() && route.spec.parents.iter().any(|parent| parent.gateway.is_some()) {
-            places.push((None, route.spec.hostnames.first().cloned().unwrap_or_default()));
+        if places.is_empty()
+            && references
+                .iter()
+                .any(|parent| parent.gateway.is_some() || parent.set.is_some())
+        {
+            places.push((
+                None,
+                route.spec.hostnames.first().cloned().unwrap_or_default(),
+                &[],
+            ));
         }
         let refusal = not_accepted(&route.status);
-        for (listener, host) in &places {
+        for (listener, host, addresses) in &places {
             for rule in &route.spec.rules {
                 let matches = rule.matches.iter().map(Some);
                 for matched in matches.chain(rule.matches.is_empty().then_some(None)) {
                     let entrance = Entrance {
                         origin: origin.clone(),
+                        addresses: addresses.to_vec(),
                         problem: refusal.clone(),
                         ..route_entrance(kind, *listener, host, matched)
                     };

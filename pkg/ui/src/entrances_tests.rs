@@ -90,3 +90,37 @@ fn a_route_has_the_port_of_its_listener_and_hides_values_of_headers() {
         ]
     );
 }
+
+#[test]
+fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
+    let gateway = json!({
+        "metadata": metadata("edge"),
+        "spec": {"listeners": [{"name": "web", "protocol": "HTTP", "port": 80}]},
+        "status": {"addresses": [{"value": "192.0.2.80"}]},
+    });
+    let listeners = json!([{"name": "team", "protocol": "HTTPS", "port": 8443, "hostname": "team.test"}]);
+    let set = json!({"metadata": metadata("team"), "spec": {"parentRef": {"name": "edge"}, "listeners": listeners}});
+    let route = |name: &str, set: &str| {
+        let spec = json!({
+            "parentRefs": [{"kind": "ListenerSet", "name": set}],
+            "rules": [{"backendRefs": [{"name": name, "port": 80}]}],
+        });
+        let route = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(name), "spec": spec});
+        Arc::new(GatewayRoute(from_value(route).unwrap()))
+    };
+    let routing = Routing {
+        gateways: vec![Arc::new(Gateway(from_value(gateway).unwrap()))],
+        listener_sets: vec![Arc::new(ListenerSet(from_value(set).unwrap()))],
+        routes: vec![route("web", "team"), route("orphan", "missing")],
+        ..Routing::default()
+    };
+
+    let all = entrances(&cluster(), &routing);
+    let attached = &all["shop/web"][0];
+    assert_eq!(
+        (attached.kind, attached.label.as_str()),
+        ("HTTPS", "team.test:8443/")
+    );
+    assert_eq!(attached.addresses, ["192.0.2.80"]);
+    assert_eq!(all["shop/orphan"][0].origin, "HTTPRoute shop/orphan");
+}

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::{NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
 use svcnet_api::{gateway, metallb};
-use svcnet_ingress::gateway_view::{GATEWAYS, RouteKind};
+use svcnet_ingress::gateway_view::{GATEWAYS, LISTENER_SETS, RouteKind};
 
 pub(crate) type Object = Arc<dyn Any + Send + Sync>;
 
@@ -43,6 +43,7 @@ pub(crate) enum WatchPriority {
 /// A route of the Gateway API.
 pub(crate) struct GatewayRoute(pub(crate) DynamicObject);
 pub(crate) struct Gateway(pub(crate) DynamicObject);
+pub(crate) struct ListenerSet(pub(crate) DynamicObject);
 
 fn typed<K: DeserializeOwned + Send + Sync + 'static>(json: &str) -> serde_json::Result<Object> {
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
@@ -59,6 +60,7 @@ pub(crate) fn all() -> Vec<Kind> {
     let unread = |_: &str| Ok(Arc::new(()) as Object);
     let route = |json: &str| Ok(Arc::new(GatewayRoute(serde_json::from_str(json)?)) as Object);
     let gateway = |json: &str| Ok(Arc::new(Gateway(serde_json::from_str(json)?)) as Object);
+    let set = |json: &str| Ok(Arc::new(ListenerSet(serde_json::from_str(json)?)) as Object);
     let (core, networking) = ("/api/v1", "/apis/networking.k8s.io/v1");
     let gateways = format!("/apis/{}/v1", gateway::GROUP);
     let metallb = format!("/apis/{}/{}", metallb::GROUP, metallb::VERSION);
@@ -76,6 +78,7 @@ pub(crate) fn all() -> Vec<Kind> {
         kind(networking, "networkpolicies", Shown, typed::<NetworkPolicy>),
         kind(networking, "ingresses", Shown, typed::<Ingress>),
         kind(&gateways, GATEWAYS.plural, Optional, gateway),
+        kind(&gateways, LISTENER_SETS.plural, Optional, set),
         kind(&leases, "leases", Background, typed::<Lease>),
         kind(core, "namespaces", Balancing, unread),
         kind(

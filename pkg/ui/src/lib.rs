@@ -3,8 +3,11 @@
 //! ```text
 //! watches ──> services, entrances, policy_matrix, problems ──┐            ┌─> requests ──> page/*.js
 //!                                                            ├─> picture ─┤
-//! samples ──> traffic, node_paths ───────────────────────────┘            └─> screen ────> terminal
+//! samples ──> traffic, node_paths, observations ─────────────┘            └─> screen ────> terminal
 //! ```
+//!
+//! `observations` are status codes (`route_stats`) and the traffic between workloads (`flows`), which agents compute on request
+//! (`conntrack_flows`) and `address_book` resolves.
 //!
 //! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so none sees what only another may read,
 //! and nothing runs while nobody looks. The modules in the middle are pure.
@@ -12,17 +15,22 @@
 //! The browser gets the `picture`, and never an object of the API: it holds only names, addresses, ports, selectors and the
 //! texts of problems.
 
+mod address_book;
+mod conntrack_flows;
 mod document;
 mod entrances;
+mod flows;
 mod kinds;
 mod live;
 mod local_server;
 mod node_paths;
+mod observations;
 mod picture;
 mod policy_groups;
 mod policy_matrix;
 mod problems;
 mod requests;
+mod route_stats;
 mod samples;
 mod screen;
 mod services;
@@ -30,6 +38,7 @@ mod terminal;
 mod traffic;
 mod watches;
 
+pub use conntrack_flows::{FLOWS, FlowQuery, FlowTable};
 pub use local_server::LocalServer;
 pub use requests::respond;
 pub use terminal::{WatchFormat, watch};

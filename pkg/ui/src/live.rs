@@ -16,13 +16,15 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::MissedTickBehavior;
 
+use crate::address_book::AddressBook;
 use crate::entrances::{Routing, entrances};
 use crate::kinds::WatchPriority;
 use crate::node_paths::AgentRow;
+use crate::observations::observed;
 use crate::picture::Picture;
 use crate::policy_matrix::policy_matrix;
 use crate::problems::problems;
-use crate::samples::{INTERVAL_MIN, Samples};
+use crate::samples::{INTERVAL_MIN, Samples, Wanted};
 use crate::services;
 use crate::watches::{Failure, Snapshot, Watches};
 
@@ -39,6 +41,12 @@ const MATRIX: &str = "matrix";
 
 type Latest = Result<Arc<Picture>, String>;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Display {
+    Terminal,
+    Browser,
+}
+
 /// All work ends when it is dropped.
 pub(crate) struct Live {
     pictures: watch::Receiver<Latest>,
@@ -46,12 +54,19 @@ pub(crate) struct Live {
 }
 
 impl Live {
+    /// For a terminal, which shows no status codes, flows or drops.
     pub(crate) fn start(client: kube::Client) -> Self {
+        Self::start_for(client, Display::Terminal)
+    }
+
+    pub(crate) fn start_for(client: kube::Client, display: Display) -> Self {
         let (sender, pictures) = watch::channel(Ok(Arc::default()));
         let builder = Builder {
             watches: Watches::start(&client),
             samples: Samples::new(Agents::new(client.clone())),
             client,
+            display,
+            book: None,
             balancing: None,
             workloads: None,
             picture: Picture::default(),
@@ -92,6 +107,9 @@ struct Builder {
     client: kube::Client,
     watches: Watches,
     samples: Samples,
+    display: Display,
+    /// Only for a browser, and only if its user may list Pods and NetworkPolicies.
+    book: Option<Arc<AddressBook>>,
     /// With the [`Snapshot::balancing_version`] at which it was read.
     balancing: Option<(u64, Balancing)>,
     workloads: Option<Workloads>,
@@ -121,6 +139,7 @@ impl Builder {
             }
             if is_tick {
                 self.picture.traffic = Arc::new(self.samples.traffic());
+                took += self.update_observations().await?;
                 self.picture.sample += 1;
             }
             _ = pictures.send(Ok(Arc::new(self.picture.clone())));
@@ -139,8 +158,12 @@ impl Builder {
             _ => (snapshot.balancing_version, balancing::read(&self.client).await),
         };
         let balancing = self.balancing.insert(balancing).1.clone();
+        let may_list_policies = !matches!(snapshot.failure("networkpolicies"), Some(Failure::Refused(_)));
         let begun = Instant::now();
         let (mut objects, routing) = spawn_blocking(move || assemble(&snapshot, balancing)).await?;
+        if self.display == Display::Browser {
+            objects = self.update_address_book(objects, may_list_policies).await?;
+        }
         let assembling = begun.elapsed();
         if objects.pods_refused.is_none() {
             self.add_workloads(&mut objects.cluster, is_reachable).await;
@@ -152,6 +175,39 @@ impl Builder {
         let (reports, old, begun) = (self.samples.reports(), self.picture.clone(), Instant::now());
         self.picture = spawn_blocking(move || picture(objects, &routing, reports, old)).await?;
         Ok(assembling + begun.elapsed())
+    }
+
+    async fn update_address_book(
+        &mut self,
+        objects: Objects,
+        may_list_policies: bool,
+    ) -> anyhow::Result<Objects> {
+        let built = spawn_blocking(move || {
+            let is_permitted = objects.pods_refused.is_none() && may_list_policies;
+            let book = is_permitted.then(|| AddressBook::of(&objects.cluster));
+            let wanted = Wanted {
+                flows: book.as_ref().map(|book| Arc::new(book.query())),
+                has_policies: !objects.cluster.policies.is_empty(),
+            };
+            (objects, book, wanted)
+        });
+        let (objects, book, wanted) = built.await?;
+        self.book = book.map(Arc::new);
+        self.samples.observe(wanted);
+        Ok(objects)
+    }
+
+    /// Returns how long it has computed.
+    async fn update_observations(&mut self) -> anyhow::Result<Duration> {
+        if self.display == Display::Terminal {
+            return Ok(Duration::ZERO);
+        }
+        let (begun, nodes, book) = (Instant::now(), self.samples.observations(), self.book.clone());
+        let observed = spawn_blocking(move || observed(&nodes, book.as_deref())).await?;
+        self.picture.responses = Arc::new(observed.responses);
+        self.picture.flows = Arc::new(observed.flows);
+        self.picture.gaps = Arc::new(observed.gaps);
+        Ok(begun.elapsed())
     }
 
     async fn add_workloads(&mut self, cluster: &mut Cluster, is_reachable: bool) {
@@ -240,6 +296,7 @@ fn assemble(snapshot: &Snapshot, balancing: Balancing) -> (Objects, Routing) {
         ingresses: snapshot.all::<Ingress>().collect(),
         gateways: snapshot.all().collect(),
         routes: snapshot.all().collect(),
+        listener_sets: snapshot.all().collect(),
     };
     (Objects::of(lists, settings), routing)
 }

@@ -15,7 +15,7 @@ use http::{HeaderMap, StatusCode};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpListener;
 
-use crate::requests::{PAGE_HEADER, refusal, respond};
+use crate::requests::{ClusterName, PAGE_HEADER, refusal, respond};
 
 /// The same for all users, so that a link also works on a colleague's machine.
 const USUAL_PORT: u16 = 10280;
@@ -25,6 +25,7 @@ pub struct LocalServer {
     listener: TcpListener,
     address: SocketAddr,
     key: String,
+    cluster_name: Option<ClusterName>,
 }
 
 impl LocalServer {
@@ -41,7 +42,15 @@ impl LocalServer {
             address: listener.local_addr()?,
             listener,
             key: format!("{:032x}", rand::random::<u128>()),
+            cluster_name: None,
         })
+    }
+
+    /// Without a name, the page identifies the cluster by the address of its API server.
+    #[must_use]
+    pub fn with_cluster_name(mut self, name: Option<String>) -> Self {
+        self.cluster_name = name.map(ClusterName);
+        self
     }
 
     /// Browsers send the key in the fragment to no server: the page's script takes it from there.
@@ -51,8 +60,11 @@ impl LocalServer {
 
     /// Serves until the future is dropped.
     pub async fn run(self, client: kube::Client) {
-        let key = self.key;
-        let router = Router::new().fallback(async move |request: Request| {
+        let (key, cluster_name) = (self.key, self.cluster_name);
+        let router = Router::new().fallback(async move |mut request: Request| {
+            if let Some(name) = cluster_name {
+                request.extensions_mut().insert(name);
+            }
             let path = request.uri().path().trim_start_matches('/').to_string();
             match check(request.headers(), &key, path.is_empty()) {
                 Ok(()) => respond(client, path, request).await,

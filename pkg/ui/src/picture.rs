@@ -7,9 +7,11 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::entrances::Entrance;
+use crate::flows::FlowRow;
 use crate::node_paths::AgentRow;
 use crate::policy_matrix::PolicyMatrix;
 use crate::problems::ProblemRow;
+use crate::route_stats::RouteStats;
 use crate::services::{NodeRow, ServiceRow};
 use crate::traffic::ServiceTraffic;
 
@@ -24,6 +26,12 @@ pub(crate) struct Picture {
     pub(crate) entrances: Table<Vec<Entrance>>,
     /// By Service; only of those that have any.
     pub(crate) traffic: Table<ServiceTraffic>,
+    /// By Service and route; only of those with recent requests.
+    pub(crate) responses: Table<RouteStats>,
+    /// Traffic between workloads, and policy drops.
+    pub(crate) flows: Table<FlowRow>,
+    /// Why the last two are incomplete.
+    pub(crate) gaps: Table<String>,
     pub(crate) nodes: Table<NodeRow>,
     /// By node.
     pub(crate) agents: Table<AgentRow>,
@@ -45,6 +53,9 @@ impl Picture {
             ("services", changed_rows(&old.services, &self.services)),
             ("entrances", changed_rows(&old.entrances, &self.entrances)),
             ("traffic", changed_rows(&old.traffic, &self.traffic)),
+            ("responses", changed_rows(&old.responses, &self.responses)),
+            ("flows", changed_rows(&old.flows, &self.flows)),
+            ("gaps", changed_rows(&old.gaps, &self.gaps)),
             ("nodes", changed_rows(&old.nodes, &self.nodes)),
             ("agents", changed_rows(&old.agents, &self.agents)),
             ("problems", changed_rows(&old.problems, &self.problems)),

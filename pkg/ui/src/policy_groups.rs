@@ -163,7 +163,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
 }
 
 /// The name of its Deployment or other controller, or its own.
-fn workload_name(pod: &Pod) -> String {
+pub(crate) fn workload_name(pod: &Pod) -> String {
     let meta = &pod.metadata;
     let mut owners = meta.owner_references.iter().flatten();
     let Some(owner) = owners.find(|owner| owner.controller == Some(true) && owner.kind != "Node") else {

@@ -16,7 +16,7 @@ use svcnet_inspect::Agents;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::document::Document;
-use crate::live::Live;
+use crate::live::{Display, Live};
 use crate::picture::Picture;
 
 /// Sent by the page with each request for data. Pages of other sites cannot send it without the server's consent (CORS), so they
@@ -31,6 +31,10 @@ const QUESTION_BYTES_MAX: usize = 4096;
 
 static VIEWERS: Semaphore = Semaphore::const_new(VIEWERS_MAX);
 
+/// An extension of requests. Kubernetes clusters have no name of their own, so it comes from the user's kubeconfig or lab.
+#[derive(Debug, Clone)]
+pub(crate) struct ClusterName(pub(crate) String);
+
 /// Answers a request for `path`, which is relative to the page, with the rights of `client`.
 pub fn respond(client: kube::Client, path: String, request: Request) -> BoxFuture<'static, Response> {
     let (request, _) = request.into_parts();
@@ -43,7 +47,7 @@ pub fn respond(client: kube::Client, path: String, request: Request) -> BoxFutur
             "changes" | "why" if !request.headers.contains_key(PAGE_HEADER) => {
                 refusal(StatusCode::FORBIDDEN, "The header Svcnet-Page is missing.")
             }
-            "changes" => changes(client),
+            "changes" => changes(client, request.extensions.get().cloned()),
             "why" => why(client, request.uri.query().unwrap_or_default()).await,
             _ => refusal(StatusCode::NOT_FOUND, "There is no such page."),
         };
@@ -75,20 +79,23 @@ fn document() -> Response {
 
 struct Viewer {
     live: Live,
+    /// Sent with the first picture.
+    cluster_name: Option<ClusterName>,
     /// What the browser has.
     sent: Option<Arc<Picture>>,
     _permit: SemaphorePermit<'static>,
 }
 
 /// One line of JSON for each change. A slow browser skips pictures instead of queueing them.
-fn changes(client: kube::Client) -> Response {
+fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response {
     let Ok(permit) = VIEWERS.try_acquire() else {
         let message =
             format!("{VIEWERS_MAX} pages are open, the limit for this server. `svcnet ui` serves your own.");
         return refusal(StatusCode::TOO_MANY_REQUESTS, &message);
     };
     let viewer = Viewer {
-        live: Live::start(client),
+        live: Live::start_for(client, Display::Browser),
+        cluster_name,
         sent: None,
         _permit: permit,
     };
@@ -98,7 +105,10 @@ fn changes(client: kube::Client) -> Response {
             Err(_) => (String::new(), Some(viewer)),
             Ok(Err(error)) => (json!({ "error": error.to_string() }).to_string(), None),
             Ok(Ok(picture)) => {
-                let changes = picture.changes_since(viewer.sent.as_deref());
+                let mut changes = picture.changes_since(viewer.sent.as_deref());
+                if let Some(ClusterName(name)) = viewer.cluster_name.take() {
+                    changes["clusterName"] = name.into();
+                }
                 viewer.sent = Some(picture);
                 (changes.to_string(), Some(viewer))
             }

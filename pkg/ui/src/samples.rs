@@ -5,14 +5,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use serde::de::DeserializeOwned;
 use svcnet_api::read::node;
 use svcnet_api::types::PodCidr;
+use svcnet_ingress::responses::RESPONSES;
 use svcnet_inspect::{Agents, AskError};
+use svcnet_policy::drops::DROPS;
 use svcnet_proxy::inspect::{EndpointConnections, answers};
 use svcnet_status::{NodeReport, REPORT, ReportQuestion, Reports};
 use svcnet_why::Cluster;
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::conntrack_flows::{FLOWS, FlowQuery};
+use crate::observations::{Answer, NodeObservations};
 use crate::traffic::{REQUESTS, RequestCounts, RequestRates, ServiceTraffic, traffic};
 
 pub(crate) const INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -35,6 +40,17 @@ struct Answers {
     reports: Reports,
     has_new_reports: bool,
     traffic: HashMap<String, (Vec<EndpointConnections>, RequestRates)>,
+    /// `None` in a terminal, which shows none of `observations`.
+    wanted: Option<Wanted>,
+    observations: HashMap<String, NodeObservations>,
+}
+
+/// What the dashboard needs besides status codes.
+#[derive(Clone)]
+pub(crate) struct Wanted {
+    /// `None` if the viewer lacks the rights. Then drops are not requested either.
+    pub(crate) flows: Option<Arc<FlowQuery>>,
+    pub(crate) has_policies: bool,
 }
 
 #[derive(Clone, Default)]
@@ -81,6 +97,7 @@ impl Samples {
         let mut answers = self.shared.lock();
         answers.reports.retain(|name, _| nodes.contains_key(name));
         answers.traffic.retain(|name, _| nodes.contains_key(name));
+        answers.observations.retain(|name, _| nodes.contains_key(name));
         let mut delay = Duration::ZERO;
         for name in nodes.keys() {
             self.by_node.entry(name.clone()).or_insert_with(|| {
@@ -95,6 +112,21 @@ impl Samples {
             });
         }
         (answers.nodes, answers.has_routes) = (nodes, has_routes);
+    }
+
+    pub(crate) fn observe(&self, wanted: Wanted) {
+        self.shared.lock().wanted = Some(wanted);
+    }
+
+    /// Has an entry for every node.
+    pub(crate) fn observations(&self) -> BTreeMap<String, NodeObservations> {
+        let answers = self.shared.lock();
+        let of_node = |node: &String| answers.observations.get(node).cloned().unwrap_or_default();
+        answers
+            .nodes
+            .keys()
+            .map(|node| (node.clone(), of_node(node)))
+            .collect()
     }
 
     pub(crate) fn has_new_reports(&self) -> bool {
@@ -143,6 +175,7 @@ impl Sampler {
             if error.is_none() {
                 self.sample_traffic().await;
             }
+            self.observe(sample == 0, error.as_ref()).await;
             let nodes = u32::try_from(self.shared.lock().nodes.len()).unwrap_or(u32::MAX);
             let rest = (begun.elapsed() * REST_FACTOR).min(REST_MAX);
             pause = match error {
@@ -171,6 +204,49 @@ impl Sampler {
         }
         answers.reports.insert(self.node.clone(), report);
         answers.has_new_reports = true;
+    }
+
+    /// Flows need a pass over conntrack, so they come only `with_flows`, as do drops. `error` is that of the latest report.
+    async fn observe(&self, with_flows: bool, error: Option<&AskError>) {
+        let (wanted, has_routes, mut known) = {
+            let answers = self.shared.lock();
+            let known = answers.observations.get(&self.node).cloned();
+            (
+                answers.wanted.clone(),
+                answers.has_routes,
+                known.unwrap_or_default(),
+            )
+        };
+        let Some(wanted) = wanted else { return };
+
+        if let Some(error) = error {
+            known = NodeObservations::failed(error);
+        } else {
+            known.responses = Some(self.ask_role("ingress", RESPONSES, has_routes).await);
+            if let Some(query) = wanted.flows.filter(|_| with_flows) {
+                known.flows = Some(self.agents.post(&self.node, FLOWS, &*query).await.map(Arc::new));
+                known.drops = Some(self.ask_role("policy", DROPS, wanted.has_policies).await);
+            }
+        }
+        self.shared.lock().observations.insert(self.node.clone(), known);
+    }
+
+    /// The answer is empty if it is not needed or the agent does not run the role. That leaves older releases as the only
+    /// cause of a missing handler.
+    async fn ask_role<T: DeserializeOwned + Default>(
+        &self,
+        role: &str,
+        path: &str,
+        is_needed: bool,
+    ) -> Answer<T> {
+        let has_role = match self.shared.lock().reports.get(&self.node) {
+            Some(Ok(report)) => report.roles.contains_key(role),
+            _ => true,
+        };
+        if !is_needed || !has_role {
+            return Ok(Arc::default());
+        }
+        self.agents.get(&self.node, path).await.map(Arc::new)
     }
 
     /// An agent may lack the proxy or the ingress. If it is silent, its next report says so.

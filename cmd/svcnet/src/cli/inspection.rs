@@ -5,7 +5,7 @@ use svcnet_inspect::NoParameters;
 use svcnet_proxy::inspect::{Inspector, answers};
 use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};
-use svcnet_ui::{REQUESTS, RequestCounts};
+use svcnet_ui::{FLOWS, FlowTable, REQUESTS, RequestCounts};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
 use svcnet_why::gather::{FETCH, Fetch, LocalNode, Question};
 use svcnet_why::walk::{Leg, WALK};
@@ -30,6 +30,7 @@ pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>,
     routes.add(REQUESTS, move |NoParameters {}| {
         Ok(RequestCounts::parse(&metrics()))
     });
+    routes.add(FLOWS, |query| FlowTable::read(&query));
     let node = Node {
         ctx: ctx.clone(),
         cluster_cidrs,

@@ -1,6 +1,7 @@
 //! `svcnet ui`: the network in a browser.
 
 use std::io::{self, Write as _};
+use std::path::Path;
 
 use svcnet_ui::LocalServer;
 use svcnet_why::gather::ask;
@@ -28,7 +29,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let client = agents.client();
         // A wrong kubeconfig is easier to mend here than in the browser.
         ask(&kubeconfig, client.list_core_api_versions()).await?;
-        let server = LocalServer::bind(args.port).await?;
+        let server = LocalServer::bind(args.port)
+            .await?
+            .with_cluster_name(context_name(&kubeconfig));
         writeln!(io::stdout(), "{}", server.url())?;
         _ = writeln!(
             io::stderr(),
@@ -37,4 +40,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         server.run(client.clone()).await;
         Ok(())
     })
+}
+
+/// The current context, unless it has the name that svcnet gives to that of every cluster.
+fn context_name(kubeconfig: &Path) -> Option<String> {
+    let config = svcnet_runtime::kubeconfig::read(kubeconfig).ok()?;
+    config.current_context.filter(|name| name != "svcnet")
 }

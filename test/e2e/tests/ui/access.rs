@@ -47,6 +47,7 @@ fn kubectl_proxy_serves_the_page(lab: &Lab) {
     browser.sees(".problems", "almost: hidden has app=crat");
     browser.click(".problems a", "Why?");
     browser.sees(".verdict.bad", "no pod of its namespace");
+    browser.sees("#cluster", "172.30.0.11");
     // Only the agents know this.
     browser.open("http://127.0.0.1:8001/cluster/ui#/nodes");
     browser.sees(".matrix", "VXLAN");
@@ -105,6 +106,8 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
         "{picture}"
     );
 
+    limited.prints("need the right to list pods");
+
     let created = lab.exec(
         "n1",
         &["svcnet", "token", "create", "--role", "viewer", "--user", "alice"],
@@ -114,7 +117,9 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
     let viewer = stream(token);
     viewer.prints("almost: hidden has app=crat");
     viewer.prints("needs the right to pods/portforward");
-    assert!(!viewer.output.lock().unwrap().concat().contains("VXLAN"));
+    viewer.prints("Connections on n1, n2 are unknown: asking agents needs the right");
+    let seen = viewer.output.lock().unwrap().concat();
+    assert!(!seen.contains("VXLAN") && !seen.contains(r#""from":"#), "{seen}");
     lab.exec("n1", &["svcnet", "token", "revoke", "--user", "alice"])
         .text();
     viewer.prints("Unauthorized");

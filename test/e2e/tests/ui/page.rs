@@ -1,7 +1,7 @@
 //! A user clicks and types through the page while pods, nodes and policies change.
 
 use serde_json::json;
-use svcnet_e2e::Lab;
+use svcnet_e2e::{Lab, until};
 
 use crate::Background;
 use crate::browser::Browser;
@@ -60,8 +60,10 @@ fn the_page_follows_a_changing_cluster() {
 
     a_problem_is_explained_and_ends(&lab, &mut browser);
     the_map_shows_traffic_and_follows_a_path(&lab, &mut browser);
+    system_services_are_hidden(&lab, &mut browser);
     the_keyboard_is_enough(&mut browser);
     policies_are_a_table(&lab, &mut browser);
+    errors_and_drops_stand_out(&lab, &mut browser);
     every_view_fits_a_phone(&mut browser);
     a_lost_node_stands_out(&lab, &mut browser);
     the_page_outlasts_the_server(&lab, &mut browser);
@@ -73,14 +75,14 @@ fn the_page_follows_a_changing_cluster() {
 }
 
 fn a_problem_is_explained_and_ends(lab: &Lab, browser: &mut Browser) {
-    browser.sees("h1", "1 problem among");
+    browser.sees("h1", "2 problems among");
     browser.sees(".problems", "almost: cart1 has app=crat");
     let status = lab.exec("n1", &["svcnet", "status"]).out;
-    for words in browser.texts(".problems .fault p") {
-        assert!(status.contains(&words), "{words:?} is not in {status}");
-    }
+    let cause = browser.texts(".problems .fault .cause").remove(0);
+    assert!(status.contains(&cause), "{cause:?} is not in {status}");
+    browser.sees(".problems .fault code", "ServiceNoEndpoints");
     browser.sees(".lane:nth-child(3) .chip.bad", "cart");
-    browser.sees(".entrances .chip", "LB 172.30.0.240:443 via n");
+    browser.sees(".entrances .route", "shop.test/ at 172.30.0.240");
     browser.sees(".entrances", MARKUP);
     assert_eq!(
         browser.evaluate("document.images.length + (window.injected ?? 0)"),
@@ -114,6 +116,20 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
 
     browser.click(&lane("web", ".entrances a"), "shop.test/");
     browser.sees(".followed .detail", "From outside to http://shop.test/");
+    browser.sees(".followed .codes .good", "200");
+    let command = "curl --connect-to ::172.30.0.240:80 http://shop.test/";
+    browser.sees(".followed .command", command);
+    lab.exec("client", &["sh", "-c", &format!("{command} -sf --noproxy '*'")])
+        .text();
+    browser.call(
+        "Browser.grantPermissions",
+        json!({"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]}),
+    );
+    browser.call("Emulation.setFocusEmulationEnabled", json!({"enabled": true}));
+    browser.click(".followed .copy", "Copy");
+    until("the command is in the clipboard", || {
+        (browser.evaluate("navigator.clipboard.readText()") == command).then_some(())
+    });
     browser.sees(".followed .verdict.good", "Reaches a backend");
     browser.click(&lane("web", ".endpoints a"), "web2");
     browser.sees(".followed .verdict.good", "web2 on n3");
@@ -126,6 +142,27 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     assert!(browser.texts(":focus")[0].contains("web2"));
     browser.press("Escape");
     browser.no_longer_sees(".detail", "");
+}
+
+fn system_services_are_hidden(lab: &Lab, browser: &mut Browser) {
+    browser.sees("#cluster", &format!("lab {}", lab.name()));
+    browser.sees(".legend", "pods not ready");
+    browser.no_longer_sees(".service", "kube-dns");
+    browser.click(".hidden-note a", "Show all");
+    browser.sees(".entrances .chip", "LB 172.30.0.240:443 via n");
+
+    let choose = |browser: &mut Browser, text: &str| {
+        browser.evaluate(&format!(
+            "byId('namespace').value = {text:?}; byId('namespace').dispatchEvent(new Event('change'))"
+        ));
+    };
+    choose(browser, "kube-system");
+    browser.no_longer_sees(".service", "cart");
+    browser.click("#tabs a", "Services");
+    browser.sees("a.name", "kube-dns");
+    assert_eq!(browser.texts("a.name"), ["kube-dns"]);
+    choose(browser, "All but system");
+    browser.no_longer_sees("a.name", "kube-dns");
 }
 
 fn the_keyboard_is_enough(browser: &mut Browser) {
@@ -151,6 +188,10 @@ fn the_keyboard_is_enough(browser: &mut Browser) {
     browser.tab_to("button", "Ask and try");
     browser.press("Enter");
     browser.sees(".steps .ok", "probe");
+    browser.sees(".verdict.good mark", "Works");
+    for evidence in ["observed", "inferred"] {
+        browser.sees(".steps .evidence", evidence);
+    }
 
     // The link holds the question, and not the key.
     let link = browser.evaluate("location.href");
@@ -174,15 +215,57 @@ fn policies_are_a_table(lab: &Lab, browser: &mut Browser) {
     browser.sees(".verdict.bad", "default/cart-only");
 }
 
+/// The policy admits `cart1` to `web`, but neither the ingress nor the other pod of `web`.
+fn errors_and_drops_stand_out(lab: &Lab, browser: &mut Browser) {
+    let repeat = |member: &str, curl: &str| {
+        let script = format!("for i in $(seq 600); do curl -s --noproxy '*' -m 1 {curl}; sleep 0.5; done");
+        Background::start(lab.exec_command(member, &["sh", "-c", &script]))
+    };
+    let web2 = lab.value("pod/web2", "{.status.podIP}").unwrap();
+    let _load = [
+        repeat("client", "-H 'Host: shop.test' 172.30.0.11"),
+        repeat("cart1", &lab.cluster_ip("web")),
+        repeat("web1", &web2),
+    ];
+
+    browser.click("#tabs a", "Network");
+    let lane = |part: &str| format!(".lane[data-key='default/web'] {part}");
+    browser.sees(&lane(".route.bad mark.bad"), "503");
+    browser.sees(&lane(".client.denied"), "ingress denied");
+    browser.sees(&lane(".client.denied"), "web1 denied");
+    browser.sees(&lane(".client:not(.denied)"), "cart1");
+    browser.sees(&lane(".endpoints .chip:has(.deny-mark)"), "web2");
+
+    browser.press("t");
+    browser.sees(
+        ".routes tr",
+        "503 from the ingress, just now: NetworkPolicies deny",
+    );
+    browser.sees(
+        ".flows tr",
+        "cart1 default web2 default 80 via Service default/web forwarded",
+    );
+    browser.sees(
+        ".flows tr",
+        "web1 default web2 default 80 denied by default/cart-only (ingress)",
+    );
+    browser.click(".peers a", "cart1");
+    browser.no_longer_sees(".flows tr", "denied");
+    assert_eq!(browser.texts(".gap"), [""; 0]);
+}
+
 fn every_view_fits_a_phone(browser: &mut Browser) {
     let phone = json!({"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": false});
     browser.call("Emulation.setDeviceMetricsOverride", phone);
-    for view in ["Network", "Services", "Nodes", "Policies", "Why"] {
+    for view in ["Network", "Traffic", "Services", "Nodes", "Policies", "Why"] {
         browser.click("#tabs a", view);
         browser.sees("#tabs [aria-current]", view);
         let excess =
             browser.evaluate("document.documentElement.scrollWidth - document.documentElement.clientWidth");
         assert_eq!(excess, 0, "{view}");
+        if view == "Services" {
+            browser.sees("tbody tr", "any node :30080");
+        }
     }
     browser.call("Emulation.clearDeviceMetricsOverride", json!({}));
 }
@@ -194,6 +277,7 @@ fn a_lost_node_stands_out(lab: &Lab, browser: &mut Browser) {
     browser.sees(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 ✕ unreachable");
     browser.click("h1 a", "problem");
     browser.sees(".problems .fault", "n3");
+    browser.sees(".gap", "Connections on n3 are unknown");
 }
 
 fn the_page_outlasts_the_server(lab: &Lab, browser: &mut Browser) {

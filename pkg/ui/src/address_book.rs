@@ -1,0 +1,195 @@
+//! Resolves the addresses in conntrack entries and policy drops to workloads, nodes and Services.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use serde::Serialize;
+use svcnet_api::read::{endpoint_slice, node, pod, service};
+use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_why::Cluster;
+
+use crate::conntrack_flows::FlowQuery;
+use crate::policy_groups::workload_name;
+
+/// One end of a flow, as the dashboard shows it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct Peer {
+    pub(crate) kind: PeerKind,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum PeerKind {
+    /// The pods of one controller, or a pod without one.
+    Workload,
+    /// A Service whose endpoint is not a pod.
+    Service,
+    /// Processes on any node's network: the ingress, kubelets, relays.
+    Nodes,
+    Ingress,
+    /// An address of a pod network that no pod has any more.
+    Unknown,
+    External,
+}
+
+/// Who has an address of the cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Owner {
+    pub(crate) peer: Peer,
+    pub(crate) node: String,
+    /// The pod or node, as a source for `svcnet why`.
+    pub(crate) source: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct AddressBook {
+    owners: HashMap<IpAddr, Owner>,
+    pod_networks: Vec<(IpNet, String)>,
+    /// Services by address and port; node ports have no address.
+    frontends: HashMap<(Option<IpAddr>, u16, Protocol), ObjectKey>,
+    endpoints: HashMap<(SocketAddr, Protocol), Vec<String>>,
+}
+
+impl Peer {
+    pub(crate) fn new(kind: PeerKind, namespace: &str, name: impl ToString) -> Self {
+        Self {
+            kind,
+            namespace: namespace.to_string(),
+            name: name.to_string(),
+        }
+    }
+}
+
+impl AddressBook {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        let mut book = Self::default();
+        book.add_nodes(cluster);
+        book.add_pods(cluster);
+        book.add_services(cluster);
+        book
+    }
+
+    fn add_nodes(&mut self, cluster: &Cluster) {
+        for found in &cluster.nodes {
+            let name = found.metadata.name.clone().unwrap_or_default();
+            let mut addresses: Vec<IpAddr> = node::addresses(found).collect();
+            for cidr in node::pod_cidrs(found) {
+                // The addresses of the overlay's device, the pods' gateway, the relays and the agent.
+                addresses.extend([cidr.net().network(), cidr.gateway()]);
+                addresses.extend([cidr.relay(), cidr.agent()].into_iter().flatten());
+                self.pod_networks.push((cidr.net(), name.clone()));
+            }
+
+            let owner = Owner {
+                peer: Peer::new(PeerKind::Nodes, "", "nodes"),
+                node: name.clone(),
+                source: name,
+            };
+            self.owners
+                .extend(addresses.into_iter().map(|address| (address, owner.clone())));
+        }
+    }
+
+    fn add_pods(&mut self, cluster: &Cluster) {
+        let pods = cluster.pods.iter();
+        for found in pods.filter(|found| !pod::is_on_host_network(found) && !pod::has_finished(found)) {
+            let key = ObjectKey::of(&found.metadata);
+            let owner = Owner {
+                peer: Peer::new(PeerKind::Workload, &key.namespace, workload_name(found)),
+                node: pod::node_name(found).unwrap_or_default().to_string(),
+                source: key.to_string(),
+            };
+            let addresses = pod::addresses(found).into_iter();
+            self.owners
+                .extend(addresses.map(|address| (address, owner.clone())));
+        }
+    }
+
+    fn add_services(&mut self, cluster: &Cluster) {
+        for found in &cluster.services {
+            let key = ObjectKey::of(&found.metadata);
+            for port in service::ports(found) {
+                let addresses = service::cluster_ips(found)
+                    .chain(service::load_balancer_ips(found))
+                    .chain(service::external_ips(found));
+                let frontends = addresses.map(|address| (Some(address), port.number));
+                for (address, number) in frontends.chain(port.node_port.map(|number| (None, number))) {
+                    self.frontends
+                        .insert((address, number, port.protocol), key.clone());
+                }
+            }
+        }
+
+        for slice in &cluster.slices {
+            let Some(name) = endpoint_slice::service(slice) else {
+                continue;
+            };
+            let key = ObjectKey::new(slice.metadata.namespace.as_deref().unwrap_or_default(), name);
+            for address in endpoint_slice::endpoints(slice).filter_map(|endpoint| endpoint.address()) {
+                for (_, protocol, port) in endpoint_slice::ports(slice) {
+                    let services = self.endpoints.entry((SocketAddr::new(address, port), protocol));
+                    services.or_default().push(key.to_string());
+                }
+            }
+        }
+    }
+
+    pub(crate) fn query(&self) -> FlowQuery {
+        let mut pod_networks: BTreeSet<IpNet> = self.pod_networks.iter().map(|(net, _)| *net).collect();
+        let mut node_addresses = Vec::new();
+        for (address, owner) in &self.owners {
+            if owner.peer.kind == PeerKind::Nodes {
+                node_addresses.push(*address);
+                continue;
+            }
+            // Other network plugins ignore `podCIDR`. Blocks of 256 addresses keep the query small.
+            let host = IpNet::from(*address);
+            pod_networks.extend(IpNet::new(*address, host.prefix_len() - 8).map(|net| net.trunc()));
+        }
+        FlowQuery {
+            pod_networks: IpNet::aggregate(&pod_networks.into_iter().collect()),
+            node_addresses,
+        }
+    }
+
+    /// `None` for an external address. `here` is the node that has seen it.
+    pub(crate) fn owner(&self, address: IpAddr, here: &str) -> Option<Owner> {
+        if let Some(owner) = self.owners.get(&address) {
+            return Some(owner.clone());
+        }
+        if address.is_loopback() {
+            return Some(Owner {
+                peer: Peer::new(PeerKind::Nodes, "", "nodes"),
+                node: here.to_string(),
+                source: here.to_string(),
+            });
+        }
+        let (_, node) = self.pod_networks.iter().find(|(net, _)| net.contains(&address))?;
+        Some(Owner {
+            peer: Peer::new(PeerKind::Unknown, "", "deleted pods"),
+            node: node.clone(),
+            source: address.to_string(),
+        })
+    }
+
+    /// The Service with this address and port, or else with this node port.
+    pub(crate) fn service_at(&self, at: SocketAddr, protocol: Protocol) -> Option<&ObjectKey> {
+        let find = |address| self.frontends.get(&(address, at.port(), protocol));
+        let is_node = || {
+            let owner = self.owners.get(&at.ip());
+            at.ip().is_loopback() || owner.is_some_and(|owner| owner.peer.kind == PeerKind::Nodes)
+        };
+        find(Some(at.ip())).or_else(|| find(None).filter(|_| is_node()))
+    }
+
+    /// The Services that have this endpoint.
+    pub(crate) fn services_of(&self, endpoint: SocketAddr, protocol: Protocol) -> &[String] {
+        self.endpoints
+            .get(&(endpoint, protocol))
+            .map_or(&[], Vec::as_slice)
+    }
+}

@@ -1,0 +1,276 @@
+//! The agent's side of the traffic between workloads: sums up conntrack by client and server, on request.
+//!
+//! Nothing is collected between requests. Memory and the size of the answer are bounded for any table.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use svcnet_api::types::Protocol;
+use svcnet_netlink::conntrack::{self, EndTimeouts};
+use svcnet_netlink::nft::{Family, Socket};
+use svcnet_netlink::sysctl;
+use svcnet_proxy::inspect::RECENT;
+
+/// The agent's handler that takes a [`FlowQuery`] and returns a [`FlowTable`].
+pub const FLOWS: &str = "/inspect/flows";
+/// A dump cannot be interrupted, and takes in the order of a second of CPU time at this size.
+const ENTRIES_MAX: u64 = 500_000;
+/// Distinct flows that are counted.
+const COUNTED_MAX: usize = 20_000;
+/// Distinct flows to external servers. Further servers are merged, so that a crawler displaces nothing.
+const EXTERNAL_MAX: usize = 200;
+/// Flows in the answer, the busiest first.
+const ANSWERED_MAX: usize = 2000;
+/// Closed TCP connections stay in conntrack, for 120 seconds by default. They reveal clients that connect rarely.
+const CLOSED_WITHIN_SECONDS: u32 = 60;
+
+/// The addresses of the cluster. An agent does not know those of another network plugin.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FlowQuery {
+    pub(crate) pod_networks: Vec<IpNet>,
+    pub(crate) node_addresses: Vec<IpAddr>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FlowTable {
+    pub(crate) flows: Vec<(Flow, FlowCounts)>,
+    /// A limit was reached, so there are more flows.
+    pub(crate) is_truncated: bool,
+}
+
+/// Connections that differ only in the client's port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct Flow {
+    /// `None` for all external clients.
+    pub(crate) client: Option<IpAddr>,
+    /// The address that the client used, if it was translated.
+    pub(crate) frontend: Option<SocketAddr>,
+    /// `None` for the external servers beyond the limit.
+    pub(crate) server: Option<SocketAddr>,
+    pub(crate) protocol: Protocol,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FlowCounts {
+    pub(crate) open: u32,
+    /// TCP connections whose SYN has no reply.
+    pub(crate) unanswered: u32,
+    /// TCP connections that were closed within the last minute.
+    pub(crate) closed: u32,
+    /// Those of them that were closed within [`RECENT`].
+    pub(crate) recent: u32,
+}
+
+struct Aggregator {
+    /// Sorted and disjoint.
+    pod_networks: Vec<IpNet>,
+    /// Sorted.
+    node_addresses: Vec<IpAddr>,
+    flows: HashMap<Flow, FlowCounts>,
+    external: usize,
+    is_truncated: bool,
+}
+
+impl FlowTable {
+    /// Reads the network namespace of the calling thread. Blocks.
+    pub fn read(query: &FlowQuery) -> anyhow::Result<Self> {
+        let entries = sysctl::read("net/netfilter/nf_conntrack_count").ok();
+        let entries: u64 = entries.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+        anyhow::ensure!(
+            entries <= ENTRIES_MAX,
+            "conntrack has more than {ENTRIES_MAX} entries, too many to read periodically"
+        );
+
+        let (mut socket, timeouts) = (Socket::open()?, EndTimeouts::read());
+        let mut aggregator = Aggregator::new(query);
+        for family in [Family::Ip, Family::Ip6] {
+            if !query
+                .pod_networks
+                .iter()
+                .any(|net| Family::of(net.addr()) == family)
+            {
+                continue;
+            }
+            conntrack::list_of(
+                &mut socket,
+                family,
+                &Protocol::ALL.map(Protocol::number),
+                |entry| {
+                    let protocol = Protocol::from_number(entry.original.protocol);
+                    if let Some((protocol, counts)) = protocol.zip(FlowCounts::of(entry, timeouts)) {
+                        let ends = [
+                            entry.original.source,
+                            entry.original.destination,
+                            entry.reply.source,
+                        ];
+                        aggregator.add(ends, protocol, counts);
+                    }
+                    false
+                },
+            )?;
+        }
+        Ok(aggregator.finish())
+    }
+}
+
+impl FlowCounts {
+    /// `None` for a connection that was closed too long ago.
+    fn of(entry: &conntrack::Entry, timeouts: EndTimeouts) -> Option<Self> {
+        let mut counts = Self::default();
+        match entry.seconds_since_end(timeouts) {
+            Some(seconds) if seconds > CLOSED_WITHIN_SECONDS => return None,
+            Some(seconds) => {
+                counts.closed = 1;
+                counts.recent = u32::from(u64::from(seconds) <= RECENT.as_secs());
+            }
+            None if entry.is_unanswered() => counts.unanswered = 1,
+            None if entry.is_live() => counts.open = 1,
+            None => counts.closed = 1,
+        }
+        Some(counts)
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.open = self.open.saturating_add(other.open);
+        self.unanswered = self.unanswered.saturating_add(other.unanswered);
+        self.closed = self.closed.saturating_add(other.closed);
+        self.recent = self.recent.saturating_add(other.recent);
+    }
+
+    pub(crate) fn total(self) -> u64 {
+        u64::from(self.open) + u64::from(self.unanswered) + u64::from(self.closed)
+    }
+}
+
+impl Aggregator {
+    fn new(query: &FlowQuery) -> Self {
+        let mut pod_networks = IpNet::aggregate(&query.pod_networks);
+        pod_networks.sort_by_key(IpNet::network);
+        let mut node_addresses = query.node_addresses.clone();
+        node_addresses.sort();
+        Self {
+            pod_networks,
+            node_addresses,
+            flows: HashMap::new(),
+            external: 0,
+            is_truncated: false,
+        }
+    }
+
+    fn is_pod(&self, address: IpAddr) -> bool {
+        let after = self.pod_networks.partition_point(|net| net.network() <= address);
+        self.pod_networks[..after]
+            .last()
+            .is_some_and(|net| net.contains(&address))
+    }
+
+    fn is_internal(&self, address: IpAddr) -> bool {
+        self.is_pod(address) || address.is_loopback() || self.node_addresses.binary_search(&address).is_ok()
+    }
+
+    /// `destination` is what the client used, and `server` its translation.
+    fn add(
+        &mut self,
+        [client, destination, server]: [SocketAddr; 3],
+        protocol: Protocol,
+        counts: FlowCounts,
+    ) {
+        let frontend = (destination != server).then_some(destination);
+        // The host's own connections are not the cluster's traffic.
+        if frontend.is_none() && !self.is_pod(client.ip()) && !self.is_pod(server.ip()) {
+            return;
+        }
+
+        let mut flow = Flow {
+            client: Some(client.ip()).filter(|client| self.is_internal(*client)),
+            frontend,
+            server: Some(server),
+            protocol,
+        };
+        if frontend.is_none() && !self.is_internal(server.ip()) && !self.flows.contains_key(&flow) {
+            self.external += 1;
+            flow.server = flow.server.filter(|_| self.external <= EXTERNAL_MAX);
+        }
+
+        if self.flows.len() < COUNTED_MAX || self.flows.contains_key(&flow) {
+            self.flows.entry(flow).or_default().add(counts);
+        } else {
+            self.is_truncated = true;
+        }
+    }
+
+    fn finish(self) -> FlowTable {
+        let mut flows: Vec<_> = self.flows.into_iter().collect();
+        flows.sort_by_key(|(flow, counts)| (std::cmp::Reverse(counts.total()), *flow));
+        let is_truncated = self.is_truncated || flows.len() > ANSWERED_MAX;
+        flows.truncate(ANSWERED_MAX);
+        FlowTable { flows, is_truncated }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn aggregator() -> Aggregator {
+        Aggregator::new(&FlowQuery {
+            pod_networks: ["fd00::/64", "10.244.0.0/16"]
+                .map(|net| net.parse().unwrap())
+                .into(),
+            node_addresses: vec![[192, 0, 2, 1].into()],
+        })
+    }
+
+    fn add(aggregator: &mut Aggregator, ends: [&str; 3]) {
+        let open = FlowCounts {
+            open: 1,
+            ..FlowCounts::default()
+        };
+        aggregator.add(ends.map(|end| end.parse().unwrap()), Protocol::Tcp, open);
+    }
+
+    #[test]
+    fn connections_of_the_host_are_omitted_and_external_clients_merged() {
+        let mut all = aggregator();
+        add(&mut all, ["198.51.100.1:1", "192.0.2.1:22", "192.0.2.1:22"]);
+        add(&mut all, ["198.51.100.1:1", "192.0.2.1:30080", "10.244.1.2:80"]);
+        add(&mut all, ["198.51.100.2:2", "192.0.2.1:30080", "10.244.1.2:80"]);
+        add(&mut all, ["[fd00::2]:1", "[fd00::3]:80", "[fd00::3]:80"]);
+
+        let flows = all.finish().flows;
+        let flows = flows
+            .iter()
+            .map(|(flow, counts)| (flow.client, flow.frontend, counts.open));
+        assert_eq!(
+            flows.collect::<Vec<_>>(),
+            [
+                (None, "192.0.2.1:30080".parse().ok(), 2),
+                ("fd00::2".parse().ok(), None, 1)
+            ]
+        );
+    }
+
+    #[test]
+    fn huge_tables_are_bounded_and_keep_the_busiest_flows() {
+        let mut all = aggregator();
+        for port in 1..=1000 {
+            let server = format!("198.51.100.1:{port}");
+            add(&mut all, ["10.244.1.2:1", &server, &server]);
+        }
+        assert_eq!((all.flows.len(), all.is_truncated), (EXTERNAL_MAX + 1, false));
+
+        for port in 1..=30_000 {
+            let server = format!("10.244.1.3:{port}");
+            add(&mut all, ["10.244.1.2:1", &server, &server]);
+        }
+        assert_eq!(all.flows.len(), COUNTED_MAX);
+        let table = all.finish();
+        assert_eq!((table.flows.len(), table.is_truncated), (ANSWERED_MAX, true));
+        assert_eq!((table.flows[0].0.server, table.flows[0].1.open), (None, 800));
+    }
+}

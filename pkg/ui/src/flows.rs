@@ -1,0 +1,231 @@
+//! Who talks to whom, and what NetworkPolicies drop: the nodes' observations, summed by workload.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use serde::Serialize;
+use svcnet_api::types::Protocol;
+use svcnet_policy::drops::DroppedFlow;
+use svcnet_proxy::inspect::RECENT;
+
+use crate::address_book::{AddressBook, Peer, PeerKind};
+use crate::conntrack_flows::{Flow, FlowCounts};
+use crate::entrances::address_label;
+use crate::services::port_text;
+
+/// Rows that the browser gets, of allowed and of denied traffic each.
+pub(crate) const ROWS_MAX: usize = 500;
+/// Ports, Services, addresses or policies in one row.
+const LISTED_MAX: usize = 20;
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(crate) struct FlowRow {
+    from: Peer,
+    to: Peer,
+    /// The Service whose address the client used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    via: Option<String>,
+    /// That Service, or else those that have the servers as endpoints.
+    services: BTreeSet<String>,
+    ports: BTreeSet<String>,
+    #[serde(flatten)]
+    counts: FlowCounts,
+    /// TCP connections per second.
+    rate: f64,
+    /// Source and target of one of the connections, for `svcnet why`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    example: Option<(String, String)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    denied: Option<Denied>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Denied {
+    is_egress: bool,
+    age_seconds: u64,
+    policies: BTreeSet<String>,
+    /// Of the pods whose policies denied it.
+    isolated: BTreeSet<IpAddr>,
+}
+
+/// Client, server, Service, and for drops whether the client's egress caused them.
+type Key = (Peer, Peer, Option<String>, Option<bool>);
+
+pub(crate) struct Flows<'a> {
+    book: &'a AddressBook,
+    rows: BTreeMap<Key, FlowRow>,
+}
+
+impl<'a> Flows<'a> {
+    pub(crate) fn new(book: &'a AddressBook) -> Self {
+        Self {
+            book,
+            rows: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a flow that `node` has seen. A connection between nodes is in the conntrack of both, so only the client's node
+    /// counts it. For external clients that is the node of entry, whose address the next node sees as the client.
+    pub(crate) fn add_flow(&mut self, node: &str, flow: &Flow, counts: FlowCounts) {
+        let client = flow.client.and_then(|client| self.book.owner(client, node));
+        if client.as_ref().is_some_and(|client| client.node != node) {
+            return;
+        }
+
+        // Each node answers at the DNS Service's address itself, without a translation.
+        let used = flow.frontend.or(flow.server);
+        let via = used.and_then(|used| self.book.service_at(used, flow.protocol));
+        let server = flow.server.and_then(|server| self.book.owner(server.ip(), node));
+        let to = match (server.map(|server| server.peer), via, flow.server) {
+            (Some(peer), ..) if peer.kind == PeerKind::Workload => peer,
+            (_, Some(via), _) => Peer::new(PeerKind::Service, &via.namespace, &via.name),
+            (Some(peer), ..) => peer,
+            (None, None, Some(server)) => Peer::new(PeerKind::External, "", server.ip()),
+            (None, None, None) => Peer::new(PeerKind::External, "", "other addresses"),
+        };
+        let (from, source) = match client {
+            Some(client) => (client.peer, client.source),
+            None => (
+                Peer::new(PeerKind::External, "", "outside"),
+                "outside".to_string(),
+            ),
+        };
+        // Address translation by other programs, such as Docker.
+        let is_pod = |peer: &Peer| matches!(peer.kind, PeerKind::Workload | PeerKind::Unknown);
+        if via.is_none() && !is_pod(&from) && !is_pod(&to) {
+            return;
+        }
+
+        let services = match (via, flow.server) {
+            (Some(via), _) => &[via.to_string()],
+            (None, Some(server)) => self.book.services_of(server, flow.protocol),
+            (None, None) => &[],
+        };
+        let row = self.row((from, to, via.map(ToString::to_string), None));
+        row.counts.add(counts);
+        row.rate = f64::from(row.counts.recent) / RECENT.as_secs_f64();
+        extend(&mut row.services, services.iter().cloned());
+        if let Some(used) = used {
+            row.add_target(source, used, flow.protocol);
+        }
+    }
+
+    /// A packet is dropped once, so every node's drops count.
+    pub(crate) fn add_drop(&mut self, node: &str, dropped: &DroppedFlow) {
+        let book = self.book;
+        let end = |address: IpAddr| match book.owner(address, node) {
+            Some(owner) => (owner.peer, owner.source),
+            None => (Peer::new(PeerKind::External, "", address), address.to_string()),
+        };
+        let (from, source) = if dropped.is_from_ingress {
+            let pod = format!(
+                "{}/{}-{node}",
+                svcnet_ingress::NAMESPACE,
+                svcnet_ingress::CONTROLLER
+            );
+            (Peer::new(PeerKind::Ingress, "", "ingress"), pod)
+        } else {
+            end(dropped.client)
+        };
+
+        let row = self.row((from, end(dropped.server.ip()).0, None, Some(dropped.is_egress)));
+        extend(
+            &mut row.services,
+            book.services_of(dropped.server, dropped.protocol).iter().cloned(),
+        );
+        row.add_target(source, dropped.server, dropped.protocol);
+        let denied = row.denied.get_or_insert_with(|| Denied {
+            is_egress: dropped.is_egress,
+            age_seconds: u64::MAX,
+            policies: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+        });
+        denied.age_seconds = denied.age_seconds.min(dropped.age_ms / 1000);
+        extend(&mut denied.policies, dropped.policies.iter().cloned());
+        let isolated = if dropped.is_egress {
+            dropped.client
+        } else {
+            dropped.server.ip()
+        };
+        extend(&mut denied.isolated, [isolated]);
+    }
+
+    fn row(&mut self, key: Key) -> &mut FlowRow {
+        self.rows
+            .entry(key)
+            .or_insert_with_key(|(from, to, via, _)| FlowRow {
+                from: from.clone(),
+                to: to.clone(),
+                via: via.clone(),
+                services: BTreeSet::new(),
+                ports: BTreeSet::new(),
+                counts: FlowCounts::default(),
+                rate: 0.0,
+                example: None,
+                denied: None,
+            })
+    }
+
+    /// The busiest flows and the latest drops, by a stable key, and whether rows were omitted.
+    pub(crate) fn finish(self) -> (BTreeMap<String, FlowRow>, bool) {
+        let (mut drops, mut flows): (Vec<_>, Vec<_>) =
+            self.rows.into_iter().partition(|(key, _)| key.3.is_some());
+        // The client's node sees a connection that the server's node drops as unanswered.
+        let denied: BTreeSet<_> = drops.iter().map(|(_, row)| (&row.from, &row.to)).collect();
+        flows.retain(|(_, row)| {
+            row.counts.total() > row.counts.unanswered.into() || !denied.contains(&(&row.from, &row.to))
+        });
+
+        flows.sort_by_key(|(_, row)| Reverse(row.counts.total()));
+        // Internet scanners must not displace workloads.
+        drops.sort_by_key(|(_, row)| {
+            let age = row.denied.as_ref().map(|denied| denied.age_seconds);
+            (row.from.kind == PeerKind::External, age)
+        });
+
+        let is_truncated = flows.len().max(drops.len()) > ROWS_MAX;
+        let kept = flows
+            .into_iter()
+            .take(ROWS_MAX)
+            .chain(drops.into_iter().take(ROWS_MAX));
+        let keyed = kept.map(|((from, to, via, is_egress), row)| {
+            let [from, to] =
+                [from, to].map(|peer| format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name));
+            let how = match is_egress {
+                Some(true) => "egress denied".to_string(),
+                Some(false) => "ingress denied".to_string(),
+                None => via.unwrap_or_default(),
+            };
+            (format!("{from} > {to} {how}"), row)
+        });
+        (keyed.collect(), is_truncated)
+    }
+}
+
+impl FlowRow {
+    fn add_target(&mut self, source: String, target: SocketAddr, protocol: Protocol) {
+        extend(&mut self.ports, [port_text(target.port(), protocol)]);
+
+        // The smallest one, so that the link does not change with the order of conntrack.
+        let example = (source, address_label(Some(target.ip()), target.port(), protocol));
+        if self.example.as_ref().is_none_or(|known| example < *known) {
+            self.example = Some(example);
+        }
+    }
+}
+
+/// Keeps the [`LISTED_MAX`] smallest items.
+fn extend<T: Ord>(set: &mut BTreeSet<T>, items: impl IntoIterator<Item = T>) {
+    for item in items {
+        set.insert(item);
+        if set.len() > LISTED_MAX {
+            set.pop_last();
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "flows_tests.rs"]
+mod tests;

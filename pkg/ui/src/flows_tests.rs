@@ -1,0 +1,143 @@
+use std::sync::Arc;
+
+use serde_json::{Value, from_value, json};
+use svcnet_api::wellknown::LABEL_SERVICE_NAME;
+use svcnet_why::Cluster;
+
+use super::*;
+
+/// The Deployment `front` on n1 and n2, and the Service `db` with its pod on n2.
+fn book() -> AddressBook {
+    let node = |n: u8| {
+        let status = json!({"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{n}")}]});
+        let spec = json!({"podCIDR": format!("10.244.{n}.0/24")});
+        from_value(json!({"metadata": {"name": format!("n{n}")}, "spec": spec, "status": status})).unwrap()
+    };
+    let pod = |name: &str, owner: &str, node: &str, address: &str| {
+        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": owner, "uid": "", "controller": true});
+        let metadata = json!({"namespace": "shop", "name": name, "ownerReferences": [owner], "labels": {"pod-template-hash": "5d"}});
+        from_value(json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"podIP": address}}))
+            .unwrap()
+    };
+    let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5"], "ports": [{"port": 5432, "nodePort": 30432}]});
+    let service = json!({"metadata": {"namespace": "shop", "name": "db"}, "spec": spec});
+    let slice = json!({
+        "metadata": {"namespace": "shop", "labels": {LABEL_SERVICE_NAME: "db"}},
+        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.2.3"]}], "ports": [{"port": 5432}],
+    });
+    AddressBook::of(&Cluster {
+        nodes: vec![node(1), node(2)],
+        pods: vec![
+            pod("front-5d-a", "front-5d", "n1", "10.244.1.2"),
+            pod("front-5d-b", "front-5d", "n2", "10.244.2.2"),
+            pod("db-0", "db", "n2", "10.244.2.3"),
+            pod("foreign", "foreign", "n2", "172.16.5.9"),
+        ],
+        services: vec![Arc::new(from_value(service).unwrap())],
+        slices: vec![Arc::new(from_value(slice).unwrap())],
+        ..Cluster::default()
+    })
+}
+
+/// Empty texts stand for `None`.
+fn add(flows: &mut Flows<'_>, node: &str, [client, frontend, server]: [&str; 3]) {
+    let flow = Flow {
+        client: client.parse().ok(),
+        frontend: frontend.parse().ok(),
+        server: server.parse().ok(),
+        protocol: Protocol::Tcp,
+    };
+    let open = FlowCounts {
+        open: 1,
+        ..FlowCounts::default()
+    };
+    flows.add_flow(node, &flow, open);
+}
+
+#[test]
+fn each_connection_counts_once_for_its_workloads() {
+    let book = book();
+    let mut flows = Flows::new(&book);
+    // Through the Service, from both pods. The server's node sees the first one too.
+    add(
+        &mut flows,
+        "n1",
+        ["10.244.1.2", "10.96.0.5:5432", "10.244.2.3:5432"],
+    );
+    add(&mut flows, "n2", ["10.244.1.2", "", "10.244.2.3:5432"]);
+    add(
+        &mut flows,
+        "n2",
+        ["10.244.2.2", "10.96.0.5:5432", "10.244.2.3:5432"],
+    );
+    // Through a node port, masqueraded by n1.
+    add(&mut flows, "n1", ["", "192.0.2.1:30432", "10.244.2.3:5432"]);
+    add(&mut flows, "n2", ["10.244.1.0", "", "10.244.2.3:5432"]);
+    // Directly from a deleted pod, to the internet, and to a container of another program.
+    add(&mut flows, "n1", ["10.244.1.77", "", "10.244.2.3:5432"]);
+    add(&mut flows, "n2", ["10.244.2.3", "", "198.51.100.7:30432"]);
+    add(&mut flows, "n1", ["", "192.0.2.1:8080", "172.17.0.2:80"]);
+
+    let rows = flows.finish().0;
+    let lines = rows
+        .iter()
+        .map(|(key, row)| format!("{key}: {} {:?}", row.counts.open, row.services));
+    assert_eq!(
+        lines.collect::<Vec<_>>(),
+        [
+            r#"External /outside > Workload shop/db shop/db: 1 {"shop/db"}"#,
+            r#"Unknown /deleted pods > Workload shop/db : 1 {"shop/db"}"#,
+            "Workload shop/db > External /198.51.100.7 : 1 {}",
+            r#"Workload shop/front > Workload shop/db shop/db: 2 {"shop/db"}"#,
+        ]
+    );
+}
+
+#[test]
+fn drops_name_their_policies_and_a_port_scan_is_one_row() {
+    let book = book();
+    let mut flows = Flows::new(&book);
+    for port in 5000..6000 {
+        let dropped = DroppedFlow {
+            client: [10, 244, 1, 2].into(),
+            is_from_ingress: false,
+            server: ([10, 244, 2, 3], port).into(),
+            protocol: Protocol::Tcp,
+            is_egress: false,
+            age_ms: port.into(),
+            policies: vec!["shop/db-only".to_string()],
+        };
+        flows.add_drop("n2", &dropped);
+    }
+    // The same attempts, as the client's node sees them.
+    let attempt = Flow {
+        client: Some([10, 244, 1, 2].into()),
+        frontend: None,
+        server: Some(([10, 244, 2, 3], 5432).into()),
+        protocol: Protocol::Tcp,
+    };
+    let unanswered = FlowCounts {
+        unanswered: 1,
+        ..FlowCounts::default()
+    };
+    flows.add_flow("n1", &attempt, unanswered);
+
+    let rows: Vec<Value> = flows.finish().0.values().map(|row| json!(row)).collect();
+    let [row] = &rows[..] else { panic!("{rows:?}") };
+    assert_eq!(row["ports"].as_array().unwrap().len(), LISTED_MAX);
+    assert_eq!(row["services"], json!(["shop/db"]));
+    assert_eq!(row["example"], json!(["shop/front-5d-a", "10.244.2.3:5000"]));
+    assert_eq!(
+        row["denied"],
+        json!({"isEgress": false, "ageSeconds": 5, "policies": ["shop/db-only"], "isolated": ["10.244.2.3"]})
+    );
+}
+
+#[test]
+fn the_query_covers_pods_outside_the_networks_of_their_nodes() {
+    let networks = book().query().pod_networks;
+    assert_eq!(
+        json!(networks),
+        json!(["10.244.1.0/24", "10.244.2.0/24", "172.16.5.0/24"])
+    );
+}

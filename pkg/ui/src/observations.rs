@@ -1,0 +1,163 @@
+//! What only the dashboard asks the agents for: responses, flows and policy drops. A missing answer is a gap, never a zero.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use svcnet_ingress::responses::RecentResponses;
+use svcnet_inspect::AskError;
+use svcnet_policy::drops::RecentDrops;
+
+use crate::address_book::AddressBook;
+use crate::conntrack_flows::FlowTable;
+use crate::flows::{FlowRow, Flows, ROWS_MAX};
+use crate::route_stats::{RouteStats, route_stats};
+
+/// Nodes that a gap names.
+const NAMED_MAX: usize = 3;
+
+pub(crate) type Answer<T> = Result<Arc<T>, AskError>;
+
+/// The latest answers of one agent. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NodeObservations {
+    /// `None` until the first answer. A node that has nothing to report, such as one without the role, has an empty one.
+    pub(crate) responses: Option<Answer<RecentResponses>>,
+    pub(crate) flows: Option<Answer<FlowTable>>,
+    pub(crate) drops: Option<Answer<RecentDrops>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    pub(crate) responses: BTreeMap<String, RouteStats>,
+    pub(crate) flows: BTreeMap<String, FlowRow>,
+    /// Why `responses`, `flows` or `drops` are incomplete.
+    pub(crate) gaps: BTreeMap<String, String>,
+}
+
+/// The nodes whose answers are missing or incomplete, by reason.
+#[derive(Default)]
+struct Gap<'a>(BTreeMap<String, BTreeSet<&'a str>>);
+
+impl NodeObservations {
+    pub(crate) fn failed(error: &AskError) -> Self {
+        Self {
+            responses: Some(Err(error.clone())),
+            flows: Some(Err(error.clone())),
+            drops: Some(Err(error.clone())),
+        }
+    }
+}
+
+/// `book` is `None` if the viewer may not list Pods or NetworkPolicies, which the rows name.
+pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<&AddressBook>) -> Observed {
+    let mut gap = Gap::default();
+    let answers = nodes.iter().filter_map(|(node, answers)| {
+        gap.check(node, answers.responses.as_ref(), |recent| recent.omitted > 0)
+    });
+    let mut observed = Observed {
+        responses: route_stats(answers),
+        ..Observed::default()
+    };
+    observed.gaps.extend(gap.text("responses", "Status codes"));
+
+    let Some(book) = book else {
+        let text =
+            "Traffic between workloads and policy drops need the right to list pods and networkpolicies.";
+        observed.gaps.insert("flows".to_string(), text.to_string());
+        return observed;
+    };
+    let (mut flows, mut flows_gap, mut drops_gap) = (Flows::new(book), Gap::default(), Gap::default());
+    for (node, answers) in nodes {
+        let table = flows_gap.check(node, answers.flows.as_ref(), |table| table.is_truncated);
+        for (flow, counts) in table.iter().flat_map(|table| &table.flows) {
+            flows.add_flow(node, flow, *counts);
+        }
+        let recent = drops_gap.check(node, answers.drops.as_ref(), |recent| recent.is_truncated);
+        for dropped in recent.iter().flat_map(|recent| &recent.drops) {
+            flows.add_drop(node, dropped);
+        }
+    }
+
+    let (rows, is_truncated) = flows.finish();
+    observed.flows = rows;
+    observed.gaps.extend(flows_gap.text("flows", "Connections"));
+    observed.gaps.extend(drops_gap.text("drops", "Policy drops"));
+    if is_truncated {
+        let text = format!("Only the {ROWS_MAX} busiest flows and the {ROWS_MAX} latest drops are shown.");
+        observed.gaps.insert("limit".to_string(), text);
+    }
+    observed
+}
+
+impl<'a> Gap<'a> {
+    /// Returns what is known, and records what is not.
+    fn check<T>(
+        &mut self,
+        node: &'a str,
+        answer: Option<&'a Answer<T>>,
+        is_truncated: impl Fn(&T) -> bool,
+    ) -> Option<&'a T> {
+        let known = answer.and_then(|answer| answer.as_deref().ok());
+        let reason = match answer {
+            Some(Ok(answer)) if !is_truncated(answer) => return known,
+            Some(Ok(_)) => "are incomplete: there are too many".to_string(),
+            None => "are not known yet".to_string(),
+            Some(Err(error @ AskError::Forbidden)) => format!("are unknown: {error}"),
+            Some(Err(AskError::TooOld { .. })) => "are unknown: the agent is an older release".to_string(),
+            Some(Err(AskError::Failed { why, .. })) => format!("are unknown: {why}"),
+            Some(Err(_)) => "are unknown: the agent does not respond".to_string(),
+        };
+        self.0.entry(reason).or_default().insert(node);
+        known
+    }
+
+    fn text(&self, key: &str, subject: &str) -> Option<(String, String)> {
+        let sentences = self.0.iter().map(|(reason, nodes)| {
+            let names: Vec<&str> = nodes.iter().take(NAMED_MAX).copied().collect();
+            match nodes.len() - names.len() {
+                0 => format!("{subject} on {} {reason}.", names.join(", ")),
+                more => format!("{subject} on {} and {more} more {reason}.", names.join(", ")),
+            }
+        });
+        (!self.0.is_empty()).then(|| (key.to_string(), sentences.collect::<Vec<_>>().join(" ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes() -> BTreeMap<String, NodeObservations> {
+        let answered = NodeObservations {
+            responses: Some(Ok(Arc::default())),
+            flows: Some(Ok(Arc::new(FlowTable {
+                is_truncated: true,
+                ..FlowTable::default()
+            }))),
+            drops: Some(Ok(Arc::default())),
+        };
+        let old = NodeObservations::failed(&AskError::TooOld {
+            node: "n2".to_string(),
+        });
+        [("n1".to_string(), answered), ("n2".to_string(), old)].into()
+    }
+
+    #[test]
+    fn older_agents_and_truncated_answers_are_gaps() {
+        let gaps = observed(&nodes(), Some(&AddressBook::default())).gaps;
+        assert_eq!(
+            gaps.values().collect::<Vec<_>>(),
+            [
+                "Policy drops on n2 are unknown: the agent is an older release.",
+                "Connections on n1 are incomplete: there are too many. \
+                 Connections on n2 are unknown: the agent is an older release.",
+                "Status codes on n2 are unknown: the agent is an older release.",
+            ]
+        );
+    }
+
+    #[test]
+    fn flows_need_the_right_to_list_pods() {
+        assert!(observed(&nodes(), None).gaps["flows"].contains("the right to list pods"));
+    }
+}

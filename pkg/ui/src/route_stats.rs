@@ -1,0 +1,152 @@
+//! Status codes and latency of each route over the last minute, summed over the nodes.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use svcnet_ingress::responses::{Origin, Outcome, RecentResponses, RouteResponses};
+
+use crate::entrances::counter;
+
+/// A route counts as failing, or as recovered, once it has had only errors, or none, for this long.
+const SETTLED_MS: u64 = 5000;
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RouteStats {
+    count: u64,
+    /// Responses with a status of 500 or above.
+    errors: u64,
+    /// Requests per second, averaged over the window.
+    rate: f64,
+    health: Health,
+    codes: Vec<Code>,
+    /// The median, the 95th and the 99th percentile.
+    latency_ms: [Option<f64>; 3],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_error: Option<LastError>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Health {
+    Good,
+    /// Some requests fail, or have failed within the window.
+    Warn,
+    Bad,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+struct Code {
+    status: u16,
+    count: u64,
+    origin: Origin,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct LastError {
+    status: u16,
+    age_seconds: u64,
+    /// Why the ingress generated it. `None` for a response of the backend.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+}
+
+/// By `SERVICE COUNTER`, or by `ORIGIN COUNTER` where no backend was chosen: see [`Entrance`](crate::entrances::Entrance).
+pub(crate) fn route_stats<'a>(
+    nodes: impl Iterator<Item = &'a RecentResponses>,
+) -> BTreeMap<String, RouteStats> {
+    let mut sums: BTreeMap<String, (RouteResponses, f64)> = BTreeMap::new();
+    for node in nodes {
+        let window_seconds = (node.window_ms as f64 / 1e3).max(1.0);
+        for row in &node.routes {
+            let route = &row.route;
+            let origin = || format!("{} {}/{}", route.kind, route.namespace, route.name);
+            let owner = route.service.clone().unwrap_or_else(origin);
+            let key = format!("{owner} {}", counter(&route.host, &route.path));
+            let (sum, rate) = sums.entry(key).or_default();
+            sum.add(row);
+            *rate += row.count() as f64 / window_seconds;
+        }
+    }
+
+    let stats = sums
+        .into_iter()
+        .map(|(key, (sum, rate))| (key, RouteStats::of(&sum, rate)));
+    stats.collect()
+}
+
+impl RouteStats {
+    fn of(sum: &RouteResponses, rate: f64) -> Self {
+        let latest = |is_error: bool| {
+            let outcomes = sum
+                .outcomes
+                .iter()
+                .filter(|outcome| (outcome.status >= 500) == is_error);
+            outcomes.min_by_key(|outcome| outcome.age_ms)
+        };
+        let (count, errors) = (sum.count(), sum.server_errors());
+        let is_older = |a: &Outcome, b: &Outcome| a.age_ms > b.age_ms.saturating_add(SETTLED_MS);
+        let health = match (latest(true), latest(false)) {
+            (None, _) => Health::Good,
+            (Some(_), None) => Health::Bad,
+            (Some(error), Some(other)) if is_older(other, error) => Health::Bad,
+            (Some(error), Some(other)) if is_older(error, other) || errors < count / 2 => Health::Warn,
+            (Some(_), Some(_)) => Health::Bad,
+        };
+
+        let codes = sum.outcomes.iter().map(|outcome| Code {
+            status: outcome.status,
+            count: outcome.count,
+            origin: outcome.origin,
+        });
+        Self {
+            count,
+            errors,
+            rate,
+            health,
+            codes: codes.collect(),
+            latency_ms: [0.5, 0.95, 0.99].map(|quantile| sum.latency.quantile_ms(quantile)),
+            last_error: latest(true).map(|outcome| LastError {
+                status: outcome.status,
+                age_seconds: outcome.age_ms / 1000,
+                text: outcome.error.clone(),
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// One node for each status, count and age.
+    fn stats(outcomes: &[(u16, u64, u64)]) -> RouteStats {
+        let node = |(status, count, age_ms): &(u16, u64, u64)| {
+            let outcome = json!({"status": status, "origin": "backend", "count": count, "ageMs": age_ms});
+            let route = json!({"host": "a.test", "path": "/", "service": "shop/web", "outcomes": [outcome]});
+            from_value(json!({"windowMs": 50_000, "routes": [route]})).unwrap()
+        };
+        let nodes: Vec<RecentResponses> = outcomes.iter().map(node).collect();
+        route_stats(nodes.iter()).remove("shop/web a.test/").unwrap()
+    }
+
+    #[test]
+    fn health_follows_the_latest_responses() {
+        for (outcomes, health) in [
+            (&[(200, 90, 0), (404, 10, 0)][..], Health::Good),
+            (&[(200, 95, 0), (500, 5, 100)], Health::Warn),
+            (&[(200, 10, 0), (500, 90, 100)], Health::Bad),
+            (&[(503, 100, 40_000)], Health::Bad),
+            // It has just broken, and it has just been repaired.
+            (&[(200, 90, 6000), (503, 10, 0)], Health::Bad),
+            (&[(200, 10, 0), (503, 90, 6000)], Health::Warn),
+        ] {
+            let stats = stats(outcomes);
+            assert_eq!((stats.health, stats.count), (health, 100), "{outcomes:?}");
+            assert!((stats.rate - 2.0).abs() < 1e-9);
+        }
+    }
+}
