@@ -26,9 +26,12 @@ function percent(part, whole) {
   return part > 0 && share < 1 ? "<1%" : `${part < whole ? Math.min(Math.round(share), 99) : 100}%`;
 }
 
-/** The latest error's status, with the share of all server errors. */
+/** The share of server errors. Client errors are normal, so a status below 500 shows only if most responses have it. */
 function errorBadge(stats) {
-  if (!stats?.errors) return null;
+  if (!stats?.errors) {
+    const usual = stats?.codes.find((code) => code.status >= 400 && code.count > stats.count / 2);
+    return usual && h("mark.warn", `${usual.status} · ${percent(usual.count, stats.count)}`);
+  }
   const isUniform = stats.codes.every(({ status }) => status < 500 || status === stats.lastError.status);
   const share = percent(stats.errors, stats.count);
   return h("mark", { class: stats.health }, `${isUniform ? stats.lastError.status : "5xx"} · ${share}`);
