@@ -18,6 +18,7 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::ops::OpsServer;
 use svcnet_runtime::telemetry;
 use svcnet_runtime::{Component, Context, Health, Informers, connect, memory};
+use svcnet_status::FindingsGauge;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,7 @@ pub(crate) struct Process {
     pub(crate) health: Health,
     /// What the operations port answers below `/inspect/`.
     pub(crate) routes: Routes,
+    pub(crate) findings: FindingsGauge,
     /// Ready once the roles have started; until then its reason is what the process waits for.
     pub(crate) start: Component,
     pub(crate) shutdown: CancellationToken,
@@ -141,6 +143,7 @@ impl Process {
             start: health.component("start"),
             health,
             routes: Routes::default(),
+            findings: FindingsGauge::default(),
             shutdown: CancellationToken::new(),
             stopping: CancellationToken::new(),
             start_again: CancellationToken::new(),
@@ -204,7 +207,9 @@ impl Process {
                     _ = failures.failed("waiting for the previous process to exit", &error.to_string());
                     tokio::time::sleep(OPS_RETRY).await;
                 }
-                bound => break bound?.with_routes(self.routes.for_root()),
+                bound => {
+                    break bound?.with_routes(self.routes.for_root().merge(self.findings.router(address)));
+                }
             }
         };
         let (health, metrics, shutdown) = (self.health.clone(), self.metrics.clone(), self.shutdown.clone());

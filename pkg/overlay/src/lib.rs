@@ -49,6 +49,7 @@ use svcnet_netlink::{Rtnl, nft};
 pub use role::Overlay;
 pub use shared_filter::{SHARED_CHAINS, SharedFilter};
 pub use status::{Checksums, OverlayStatus};
+pub use wireguard_status::Path as WireguardPath;
 
 #[derive(Debug, Clone)]
 pub struct Config {

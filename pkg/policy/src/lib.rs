@@ -22,6 +22,7 @@ pub mod layout;
 pub mod manifests;
 pub mod model;
 pub mod plan;
+pub mod planned_pods;
 mod pods;
 pub mod ranges;
 mod ref_counts;

@@ -15,7 +15,7 @@ use crate::view::View;
 const VERSION: &str = "networking.k8s.io/v1";
 const KIND: &str = "NetworkPolicy";
 /// The API server sets this label on every Namespace.
-const LABEL_NAME: &str = "kubernetes.io/metadata.name";
+pub(crate) const LABEL_NAME: &str = "kubernetes.io/metadata.name";
 
 #[derive(Debug, Default)]
 pub struct Manifests {

@@ -1,6 +1,8 @@
 //! The cluster beside one node: this host, or the one that the user names.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -9,14 +11,19 @@ use svcnet_inspect::{Agents, AskError, ask_local};
 use svcnet_join::AccessRefused;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reported};
+use svcnet_why::Cluster;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
 
-use crate::cluster_findings::ClusterFindings;
+use crate::catalogue::{FindingId, Section};
+use crate::checks::{agent, paths};
+use crate::cluster_findings::{ClusterFindings, write_lines};
 use crate::cluster_view::ClusterView;
 use crate::count;
+use crate::evidence::{AGENT_TIMEOUT, ask_all};
+use crate::finding::{self, Finding, ObjectRef};
 use crate::host::{HostStatus, StatusSource};
-use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
-use crate::survey::reports;
+use crate::host_inspection::{HOST, HostInspection, HostQuestion};
+use crate::node_report::{NodeReport, REPORT, ReportQuestion};
 
 #[derive(Debug)]
 pub struct ClusterStatus {
@@ -25,7 +32,9 @@ pub struct ClusterStatus {
     pub(crate) proxy: Option<ProxyStatus>,
     /// A full disk, and pods without their network.
     pub(crate) missing_resources: Vec<String>,
-    pub(crate) findings: anyhow::Result<ClusterFindings>,
+    pub(crate) cluster: anyhow::Result<ClusterFindings>,
+    /// Those of the cluster and of the host that is shown.
+    findings: Vec<Finding>,
     /// Whether this host has joined a cluster with a token.
     has_joined: bool,
 }
@@ -68,16 +77,18 @@ impl ClusterStatus {
             shown: node.map_or(HostSection::ThisHost, |_| HostSection::Nothing),
             proxy: None,
             missing_resources: Vec::new(),
-            findings: Err(anyhow::Error::msg("not read yet")),
+            cluster: Err(anyhow::Error::msg("not read yet")),
+            findings: Vec::new(),
             has_joined: svcnet_join::joined(data_dir).is_some(),
         };
-        let mut answer = None;
-        status.findings = block_on(read(host, own, &kubeconfig(data_dir))).map(|(mut view, mut reports)| {
-            view.add(&reports);
+
+        let (mut name, mut answer) = (node.or(own).map(str::to_string), None);
+        status.cluster = block_on(read(host, own, &kubeconfig(data_dir))).map(|mut view| {
             view.add_roles(&host.roles);
-            let here = own.or_else(|| node_of_this_host(&view.objects.cluster.nodes));
-            let name = node.or(here).map(str::to_string);
-            answer = name.as_ref().and_then(|name| reports.remove(name));
+            name = name
+                .take()
+                .or_else(|| node_of_this_host(&view.objects.cluster.nodes).map(str::to_string));
+            answer = name.as_ref().and_then(|name| view.reports.get(name).cloned());
             status.shown = match (&name, &answer) {
                 (Some(name), _) if node.is_some() => HostSection::of_node(name, answer.as_ref()),
                 _ if host.has_answered() => HostSection::ThisHost,
@@ -86,16 +97,33 @@ impl ClusterStatus {
                 (None, _) if !status.has_joined => HostSection::Nothing,
                 _ => HostSection::ThisHost,
             };
-            view.shown_above = name.filter(|_| status.host(host).is_some_and(HostStatus::has_answered));
-            ClusterFindings::of(&view)
+            let mut cluster = ClusterFindings::of(&view);
+            cluster.shown_above = name
+                .clone()
+                .filter(|_| status.host(host).is_some_and(HostStatus::has_answered));
+            cluster
         });
+        status.findings = match &status.cluster {
+            Ok(cluster) => cluster.findings.clone(),
+            Err(error) => vec![Finding::new(
+                FindingId::ApiUnreachable,
+                ObjectRef::cluster(),
+                format!("{error:#}"),
+            )],
+        };
+        status.add_host(
+            host,
+            name.as_deref().unwrap_or("this host"),
+            matches!(answer, Some(Ok(_))),
+        );
+
         if let (None, HostSection::ThisHost, StatusSource::Here(address), Some(own)) =
             (&answer, &status.shown, &host.source, own)
         {
-            answer =
-                block_on(async { Ok(ask_local(own, *address, REPORT, &ReportQuestion::default()).await) })
-                    .ok();
+            answer = status.ask_directly(own, *address);
         }
+        finding::sort(&mut status.findings);
+
         let facts = status
             .host(host)
             .and_then(|shown| reported(&shown.roles, "proxy"));
@@ -108,6 +136,59 @@ impl ClusterStatus {
         status
     }
 
+    /// Adds the findings of the host that is shown, unless its report has already contributed them. A process that is not
+    /// the node's agent, such as a clone that waits, has no report.
+    fn add_host(&mut self, this: &HostStatus, name: &str, has_report: bool) {
+        let mut found = self
+            .host(this)
+            .map(|shown| shown.findings(name))
+            .unwrap_or_default();
+        if has_report && !self.is_healthy() {
+            return;
+        }
+        let is_known = |new: &Finding| {
+            self.findings
+                .iter()
+                .any(|known| (known.id, &known.object) == (new.id, &new.object))
+        };
+        found.retain(|new| !is_known(new));
+        self.findings.extend(found);
+    }
+
+    /// Without the API server, only this host's agent can find what cuts it off.
+    fn ask_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
+        let (report_question, host_question) = (ReportQuestion::default(), HostQuestion::default());
+        let requests = async {
+            let both = futures::future::join(
+                ask_local::<NodeReport>(node, address, REPORT, &report_question),
+                ask_local::<HostInspection>(node, address, HOST, &host_question),
+            );
+            Ok(tokio::time::timeout(AGENT_TIMEOUT, both).await?)
+        };
+        let (report, inspection) = block_on(requests).ok()?;
+
+        self.findings
+            .extend(report.iter().flat_map(|report| agent::of_report(node, report)));
+        let obstacles = inspection
+            .map(|inspection| inspection.obstacles)
+            .unwrap_or_default();
+        let obstacles = obstacles
+            .iter()
+            .map(|obstacle| paths::of_obstacle(&Cluster::default(), node, obstacle));
+        let obstacles: Vec<Finding> = obstacles.collect();
+        if obstacles.iter().any(Finding::is_error) {
+            self.findings
+                .retain(|finding| finding.id != FindingId::NodePathBroken);
+        }
+        self.findings.extend(obstacles);
+        Some(report)
+    }
+
+    /// Errors come first.
+    pub fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
     /// What to describe before the cluster, given the status of this host: nothing on a machine that is no node.
     pub fn host<'a>(&'a self, this: &'a HostStatus) -> Option<&'a HostStatus> {
         match &self.shown {
@@ -118,27 +199,19 @@ impl ClusterStatus {
     }
 
     pub fn is_healthy(&self) -> bool {
-        // If the kernel cannot be compared, the proxy may still work.
-        let differs = |proxy: &ProxyStatus| matches!(proxy.missing_operations, Ok(1..));
-        self.findings.as_ref().is_ok_and(ClusterFindings::is_healthy)
-            && self.missing_resources.is_empty()
-            && !self.proxy.as_ref().is_some_and(differs)
+        !self.findings.iter().any(Finding::is_error)
     }
 }
 
 /// `own` is the node of this host's agent.
-async fn read(
-    host: &HostStatus,
-    own: Option<&str>,
-    kubeconfig: &Path,
-) -> anyhow::Result<(ClusterView, Reports)> {
+async fn read(host: &HostStatus, own: Option<&str>, kubeconfig: &Path) -> anyhow::Result<ClusterView> {
     let mut agents = Agents::new(connect::client(kubeconfig).await?);
     if let (Some(node), StatusSource::Here(address)) = (own, &host.source) {
         agents = agents.with_local(node, *address);
     }
-    let view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
-    let reports = reports(&agents, &view.objects.cluster).await;
-    Ok((view, reports))
+    let mut view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
+    view.add(ask_all(&agents, view.inquiries(), AGENT_TIMEOUT).await);
+    Ok(view)
 }
 
 impl HostSection {
@@ -175,10 +248,34 @@ impl fmt::Display for ClusterStatus {
         for line in &self.missing_resources {
             writeln!(f, "{line}")?;
         }
-        let error = match &self.findings {
-            Ok(findings) => return write!(f, "{findings}"),
-            Err(error) => error,
+        match &self.cluster {
+            Ok(cluster) => write!(f, "{cluster}")?,
+            Err(error) => self.write_without_api(f, error)?,
+        }
+
+        let errors = self.findings.iter().filter(|finding| finding.is_error());
+        let ids: BTreeSet<FindingId> = errors.clone().map(|finding| finding.id).collect();
+        if !ids.is_empty() {
+            let ids: Vec<&str> = ids.into_iter().map(FindingId::as_str).collect();
+            writeln!(
+                f,
+                "\n{}: {} (see docs/findings.md)",
+                count(errors.count(), "error"),
+                ids.join(", ")
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl ClusterStatus {
+    fn write_without_api(&self, f: &mut fmt::Formatter<'_>, error: &anyhow::Error) -> fmt::Result {
+        let is_new = |finding: &&Finding| {
+            finding.id.section() == Section::Node
+                && ![FindingId::AgentDown, FindingId::NodePathBroken].contains(&finding.id)
         };
+        write_lines(f, self.findings.iter().filter(is_new))?;
+
         writeln!(f, "\nAPI: {error:#}")?;
         if !error.is::<AccessRefused>() && self.has_joined {
             writeln!(

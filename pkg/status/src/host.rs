@@ -12,7 +12,10 @@ use svcnet_runtime::refusals::{self, Refused};
 use svcnet_runtime::undecodable::{self, Undecodable};
 use svcnet_runtime::{Status, ops, reported};
 
+use crate::catalogue::FindingId;
+use crate::checks::agent::{self, fault_text, silent_peers};
 use crate::count;
+use crate::finding::Finding;
 
 #[derive(Debug)]
 pub struct HostStatus {
@@ -27,7 +30,7 @@ pub struct HostStatus {
     pub(crate) probes: Option<Probes>,
     /// Why no more pods can start here.
     pub(crate) no_pod_address: Option<String>,
-    leftover_token: Option<String>,
+    pub(crate) leftover_token: Option<String>,
 }
 
 /// Where the process was asked.
@@ -78,27 +81,18 @@ impl HostStatus {
     }
 
     pub fn is_healthy(&self) -> bool {
-        let has_routes = |overlay: &OverlayStatus| {
-            let mut peers = overlay
-                .wireguard
-                .iter()
-                .flat_map(|wireguard| wireguard.peers.values());
-            overlay.unreachable.is_empty()
-                && overlay.lacks_ipv6.is_none()
-                && !peers.any(|peer| peer.is_broken())
-        };
-        let packets_pass = |probes: &Probes| {
-            probes.faults.is_empty() && !probes.leftovers.iter().any(|leftover| leftover.breaks)
-        };
-        self.problem.is_none()
-            && self.overlay.as_ref().is_none_or(has_routes)
-            && self
-                .refused_watches
-                .as_ref()
-                .is_none_or(|refused| refused.0.is_empty())
-            && self.undecodable.0.is_empty()
-            && self.probes.as_ref().is_none_or(packets_pass)
-            && self.no_pod_address.is_none()
+        !self.findings("").iter().any(Finding::is_error)
+    }
+
+    /// What this host can tell without the reports of other nodes.
+    pub(crate) fn findings(&self, node: &str) -> Vec<Finding> {
+        let mut found = agent::of_roles(node, self);
+        let faults = self.probes.iter().flat_map(|probes| &probes.faults);
+        let unexplained = faults.filter(|fault| !silent_peers(fault).is_empty());
+        found.extend(
+            unexplained.map(|fault| Finding::of_node(FindingId::NodePathBroken, node, fault_text(fault))),
+        );
+        found
     }
 }
 
@@ -218,7 +212,7 @@ fn write_probes(f: &mut fmt::Formatter<'_>, probes: &Probes) -> fmt::Result {
         return probes
             .faults
             .iter()
-            .try_for_each(|fault| writeln!(f, "  {fault}"));
+            .try_for_each(|fault| writeln!(f, "  {}", fault_text(fault)));
     }
     let nodes = (probes.peers > 0).then(|| count(probes.peers, "other node"));
     let services = probes.service.map(|_| "Services".to_string());

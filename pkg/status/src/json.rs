@@ -8,20 +8,23 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::refusals::Refused;
 use svcnet_runtime::undecodable::Undecodable;
 
+use crate::checks::agent::fault_text;
 use crate::cluster::ClusterStatus;
-use crate::cluster_findings::ClusterFindings;
+use crate::cluster_findings::{ClusterFindings, Sections};
+use crate::finding::Finding;
 use crate::host::HostStatus;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report<'a> {
-    /// As the exit status: false if anything is wrong.
+    /// As the exit status: false if any finding is an error.
     healthy: bool,
+    findings: &'a [Finding],
     /// Absent on a machine that is no node.
     #[serde(skip_serializing_if = "Option::is_none")]
     host: Option<Host<'a>>,
     #[serde(flatten)]
-    cluster: Option<&'a ClusterFindings>,
+    cluster: Option<Sections<'a>>,
     /// Why there is nothing about the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     api_error: Option<String>,
@@ -83,9 +86,10 @@ pub fn json(host: &HostStatus, cluster: &ClusterStatus) -> serde_json::Result<St
     let host = cluster.host(host);
     let report = Report {
         healthy: host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
+        findings: cluster.findings(),
         host: host.map(|host| of_host(host, cluster)),
-        cluster: cluster.findings.as_ref().ok(),
-        api_error: cluster.findings.as_ref().err().map(|error| format!("{error:#}")),
+        cluster: cluster.cluster.as_ref().ok().map(ClusterFindings::sections),
+        api_error: cluster.cluster.as_ref().err().map(|error| format!("{error:#}")),
     };
     serde_json::to_string_pretty(&report)
 }
@@ -105,7 +109,7 @@ fn of_host<'a>(host: &'a HostStatus, cluster: &'a ClusterStatus) -> Host<'a> {
         overlay: host.overlay.as_ref(),
         pod_network: host.probes.as_ref().map(|probes| PodNetwork {
             other_nodes: probes.peers,
-            faults: probes.faults.iter().map(ToString::to_string).collect(),
+            faults: probes.faults.iter().map(fault_text).collect(),
             other_software: probes.leftovers.iter().map(ToString::to_string).collect(),
         }),
         proxy: cluster.proxy.as_ref().map(|proxy| Proxy {

@@ -1,36 +1,52 @@
-//! Decides what `svcnet status` reports: the health of this host's svcnet and of its cluster.
+//! The findings about a cluster: one source for `svcnet status`, `status --watch`, the dashboard and the metrics.
 //!
 //! | module | what |
 //! |---|---|
-//! | `host` | what the svcnet process of this host reports about its roles |
-//! | `cluster_view` | the objects of the API, as read |
-//! | `cluster_findings` | nodes, Services and LoadBalancer addresses with a problem: pure |
-//! | `node_report` | what an agent adds when it is asked: the kernel's rules, the disk, the pods' links |
-//! | `survey` | the API's objects with the reports of all agents; `problems` has its findings as data |
-//! | `cluster` | the same beside one node, as the command prints it |
-//! | `json` | `svcnet status -o json`; the text is how each part displays itself |
+//! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
+//! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the answers of the agents |
+//! | `evidence` | queries the agents |
+//! | `node_report`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
+//! | `checks` | derives the findings: pure |
+//! | `host` | what the svcnet process of one host reports about its roles |
+//! | `survey` | the findings of a cluster; `cluster_findings` prints them |
+//! | `cluster`, `json` | the same beside one node, as the command prints it |
+//! | `gauge` | the findings for Prometheus |
+//! | `route_audit` | the routes that new NetworkPolicies would close |
 
+mod catalogue;
+mod checks;
 mod claim_directories;
 mod cluster;
 mod cluster_findings;
 mod cluster_view;
-mod gateways;
+mod evidence;
+mod finding;
+mod gauge;
 mod host;
+mod host_inspection;
 mod json;
-mod load_balancers;
 mod missing_resources;
 mod node_report;
 mod problems;
 mod refused_udp_clients;
 mod replaced_programs;
+mod route_audit;
+mod routing_objects;
 mod split_claims;
 mod survey;
 
+pub use catalogue::FindingId;
 pub use cluster::ClusterStatus;
+pub use evidence::{Evidence, Inquiry};
+pub use finding::{Finding, ObjectRef, Severity};
+pub use gauge::FindingsGauge;
 pub use host::HostStatus;
+pub use host_inspection::serve_host_inspection;
 pub use json::json;
 pub use node_report::{NodeReport, REPORT, ReportQuestion, Reports};
 pub use problems::{Problem, ProblemKind};
+pub use route_audit::RouteAudit;
+pub use routing_objects::RoutingObjects;
 pub use survey::{Survey, survey};
 
 /// `1 operation`, `2 operations`.

@@ -10,9 +10,10 @@ use svcnet_netlink::Rtnl;
 
 /// A pod that starts or ends has no interface for less than this.
 const PASSING: Duration = Duration::from_secs(1);
+pub(crate) const DISK_PREFIX: &str = "Disk: ";
 
 pub(crate) fn disk(data_dir: &Path) -> Option<String> {
-    svcnet_check::full_disk(data_dir).map(|why| format!("Disk: {why}"))
+    svcnet_check::full_disk(data_dir).map(|why| format!("{DISK_PREFIX}{why}"))
 }
 
 /// `networks` are the pod CIDRs of this host's node.

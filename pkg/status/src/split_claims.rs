@@ -13,9 +13,10 @@ use svcnet_api::types::ObjectKey;
 use svcnet_runtime::WholeObject;
 use svcnet_why::Cluster;
 
+use crate::catalogue::FindingId;
 use crate::claim_directories;
+use crate::finding::{Finding, ObjectRef};
 use crate::node_report::Reports;
-use crate::problems::{Problem, ProblemKind};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -113,7 +114,7 @@ fn add<'a>(
 
 impl SplitClaim {
     /// One for each directory.
-    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
+    pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
         self.directories.iter().map(|(node, path)| {
             let remedy = match &self.volume_node {
                 Some(home) if home == node => "is its volume, which new pods use".to_string(),
@@ -123,7 +124,11 @@ impl SplitClaim {
                 None => "is one of several copies. Merge them on the node of the claim's PersistentVolume, then remove the others".to_string(),
             };
             let text = format!("claim {} on {node}: {} {remedy}", self.claim, path.display());
-            Problem::new(ProblemKind::Node, node, text, true)
+            let object = ObjectRef::new("PersistentVolumeClaim", &self.claim);
+            Finding {
+                node: Some(node.clone()),
+                ..Finding::new(FindingId::ClaimSplit, object, text)
+            }
         })
     }
 }
@@ -179,7 +184,7 @@ mod tests {
         };
 
         let found = find(&cluster(json!([pod("n3", "Running")])), &[volume()], &reported);
-        let texts: Vec<String> = found[0].problems().map(|problem| problem.text).collect();
+        let texts: Vec<String> = found[0].findings().map(|finding| finding.text).collect();
         let remedy = |node: &str| {
             format!(
                 "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on n1, then remove it"
@@ -198,6 +203,6 @@ mod tests {
         let at_home = ("n1".to_string(), copy);
         assert_eq!(find(&healthy, &[volume()], std::slice::from_ref(&at_home)), []);
         let without_volume = find(&healthy, &[], &[at_home, reported[0].clone()]);
-        assert_eq!(without_volume[0].problems().count(), 2);
+        assert_eq!(without_volume[0].findings().count(), 2);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::api::DynamicObject;
 use serde::de::DeserializeOwned;
 use svcnet_api::types::Pod;
@@ -76,6 +76,7 @@ pub(crate) fn all() -> Vec<Kind> {
         kind(core, "nodes", Essential, typed::<Node>),
         kind(core, "pods", Shown, typed::<Pod>),
         kind(networking, "networkpolicies", Shown, typed::<NetworkPolicy>),
+        kind(networking, "ingressclasses", Optional, typed::<IngressClass>),
         kind(networking, "ingresses", Shown, typed::<Ingress>),
         kind(&gateways, GATEWAYS.plural, Optional, gateway),
         kind(&gateways, LISTENER_SETS.plural, Optional, set),

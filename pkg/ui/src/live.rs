@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::api::networking::v1::Ingress;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
+use svcnet_ingress::gateway_view::RouteKind;
 use svcnet_inspect::Agents;
-use svcnet_status::{Reports, Survey};
+use svcnet_status::{Evidence, Reports, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};
 use svcnet_why::gather::{Lists, Objects, Settings, workloads};
@@ -18,7 +19,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::address_book::AddressBook;
 use crate::entrances::{Routing, entrances};
-use crate::kinds::WatchPriority;
+use crate::kinds::{Gateway, GatewayRoute, WatchPriority};
 use crate::node_paths::AgentRow;
 use crate::observations::observed;
 use crate::picture::Picture;
@@ -151,6 +152,7 @@ impl Builder {
     async fn update(&mut self, snapshot: Snapshot) -> anyhow::Result<Duration> {
         // What was read last is better than the empty lists that failures would give.
         let is_reachable = snapshot.failure("services").is_none();
+        let routes = routing_objects(&snapshot);
         let balancing = match self.balancing.take() {
             Some((version, known)) if version == snapshot.balancing_version || !is_reachable => {
                 (version, known)
@@ -173,7 +175,7 @@ impl Builder {
             !routing.ingresses.is_empty() || !routing.routes.is_empty(),
         );
         let (reports, old, begun) = (self.samples.reports(), self.picture.clone(), Instant::now());
-        self.picture = spawn_blocking(move || picture(objects, &routing, reports, old)).await?;
+        self.picture = spawn_blocking(move || picture(objects, &routing, routes, reports, old)).await?;
         Ok(assembling + begun.elapsed())
     }
 
@@ -301,9 +303,32 @@ fn assemble(snapshot: &Snapshot, balancing: Balancing) -> (Objects, Routing) {
     (Objects::of(lists, settings), routing)
 }
 
-fn picture(objects: Objects, routing: &Routing, reports: Reports, old: Picture) -> Picture {
-    let gateways = routing.gateways.iter().map(|gateway| &gateway.0);
-    let survey = Survey::of(objects, gateways, reports);
+/// The input of the findings about routes.
+fn routing_objects(snapshot: &Snapshot) -> RoutingObjects {
+    let is_known = |plural| !matches!(snapshot.failure(plural), Some(Failure::Refused(_)));
+    let routes = snapshot.all::<GatewayRoute>().filter_map(|route| {
+        let name = &route.0.types.as_ref()?.kind;
+        let kind = RouteKind::ALL.into_iter().find(|kind| kind.name() == name)?;
+        Some((kind, route.0.clone()))
+    });
+    let gateways = snapshot.all::<Gateway>().map(|gateway| gateway.0.clone());
+
+    let mut objects = RoutingObjects::default();
+    objects.ingresses = snapshot.all().collect();
+    objects.classes = is_known("ingressclasses").then(|| snapshot.all().collect());
+    objects.gateways = is_known("gateways").then(|| gateways.collect());
+    objects.routes = routes.collect();
+    objects
+}
+
+fn picture(
+    objects: Objects,
+    routing: &Routing,
+    routes: RoutingObjects,
+    (reports, evidence): (Reports, BTreeMap<String, Evidence>),
+    old: Picture,
+) -> Picture {
+    let survey = Survey::new(objects, routes, reports, evidence);
     let cluster = survey.cluster();
     let entrances = entrances(cluster, routing);
     let agents = survey
@@ -315,7 +340,7 @@ fn picture(objects: Objects, routing: &Routing, reports: Reports, old: Picture) 
         services: Arc::new(services::services(cluster)),
         nodes: Arc::new(services::nodes(cluster)),
         agents: Arc::new(agents.collect()),
-        problems: Arc::new(problems(survey.problems(), &entrances)),
+        problems: Arc::new(problems(survey.findings())),
         entrances: Arc::new(entrances),
         policies: Arc::new(
             matrix

@@ -4,15 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ipnet::IpNet;
 use serde::de::DeserializeOwned;
-use svcnet_api::read::node;
-use svcnet_api::types::PodCidr;
 use svcnet_ingress::responses::RESPONSES;
 use svcnet_inspect::{Agents, AskError};
 use svcnet_policy::drops::DROPS;
 use svcnet_proxy::inspect::{EndpointConnections, answers};
-use svcnet_status::{NodeReport, REPORT, ReportQuestion, Reports};
+use svcnet_status::{Evidence, Inquiry, Reports};
 use svcnet_why::Cluster;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -33,8 +30,9 @@ const RETRY_FORBIDDEN: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct Answers {
-    /// The nodes to ask, with their pod networks.
-    nodes: HashMap<String, Vec<IpNet>>,
+    /// The nodes to ask, with the questions for the findings.
+    nodes: HashMap<String, Inquiry>,
+    evidence: BTreeMap<String, Evidence>,
     /// Whether any host or path leads to a Service. Otherwise no requests are counted.
     has_routes: bool,
     reports: Reports,
@@ -82,19 +80,13 @@ impl Samples {
 
     /// Asks the nodes of this cluster from now on.
     pub(crate) fn follow(&mut self, cluster: &Cluster, has_routes: bool) {
-        let nodes = cluster.nodes.iter().map(|found| {
-            let networks = node::pod_cidrs(found).into_iter().map(PodCidr::net);
-            (
-                found.metadata.name.clone().unwrap_or_default(),
-                networks.collect(),
-            )
-        });
-        let nodes: HashMap<String, Vec<IpNet>> = nodes.collect();
+        let nodes = Inquiry::for_nodes(cluster, has_routes);
         for (_, task) in self.by_node.extract_if(|name, _| !nodes.contains_key(name)) {
             task.abort();
         }
         while self.tasks.try_join_next().is_some() {}
         let mut answers = self.shared.lock();
+        answers.evidence.retain(|name, _| nodes.contains_key(name));
         answers.reports.retain(|name, _| nodes.contains_key(name));
         answers.traffic.retain(|name, _| nodes.contains_key(name));
         answers.observations.retain(|name, _| nodes.contains_key(name));
@@ -133,10 +125,10 @@ impl Samples {
         self.shared.lock().has_new_reports
     }
 
-    pub(crate) fn reports(&self) -> Reports {
+    pub(crate) fn reports(&self) -> (Reports, BTreeMap<String, Evidence>) {
         let mut answers = self.shared.lock();
         answers.has_new_reports = false;
-        answers.reports.clone()
+        (answers.reports.clone(), answers.evidence.clone())
     }
 
     pub(crate) fn traffic(&self) -> BTreeMap<String, ServiceTraffic> {
@@ -187,18 +179,10 @@ impl Sampler {
     }
 
     async fn report(&self) {
-        let pod_cidrs = self
-            .shared
-            .lock()
-            .nodes
-            .get(&self.node)
-            .cloned()
-            .unwrap_or_default();
-        let report: Result<NodeReport, _> = self
-            .agents
-            .post(&self.node, REPORT, &ReportQuestion { pod_cidrs })
-            .await;
+        let inquiry = self.shared.lock().nodes.get(&self.node).cloned();
+        let (report, evidence) = inquiry.unwrap_or_default().ask(&self.agents, &self.node).await;
         let mut answers = self.shared.lock();
+        answers.evidence.insert(self.node.clone(), evidence);
         if report.is_err() {
             answers.traffic.remove(&self.node);
         }

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use svcnet_status::Severity;
+
 use crate::node_paths::AgentRow;
 use crate::picture::Picture;
+use crate::problems::ProblemRow;
 use crate::services::{EndpointState, ServiceRow};
 
 /// Lists in a cell are cut after this many entries.
@@ -87,11 +90,13 @@ pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
             &format!("{open}, {rate} connections/s, {requests} requests/s"),
         ));
     }
-    let mut problems: Vec<_> = picture.problems.values().collect();
-    problems.sort_by_key(|problem| (!problem.fault, problem.node.is_none()));
-    let problems = problems.into_iter().map(|problem| match problem.fault {
-        true => (Style::Fault, "✕ ", problem.text.clone()),
-        false => (Style::Warning, "! ", problem.text.clone()),
+    let problems = picture.problems.values().map(|ProblemRow { finding, .. }| {
+        let (style, mark) = match finding.severity {
+            Severity::Error => (Style::Fault, "✕ "),
+            Severity::Warning => (Style::Warning, "! "),
+            Severity::Note => (Style::Dim, "· "),
+        };
+        (style, mark, format!("{} [{}]", finding.text, finding.id))
     });
     let notices = picture
         .notices
@@ -141,7 +146,9 @@ fn style(is_broken: bool) -> Style {
 
 fn nodes(picture: &Picture) -> Vec<Line> {
     let faults = picture.problems.values().filter(|problem| problem.fault);
-    let faulty: BTreeSet<&String> = faults.filter_map(|problem| problem.node.as_ref()).collect();
+    let faulty: BTreeSet<&String> = faults
+        .filter_map(|problem| problem.finding.node.as_ref())
+        .collect();
     let rows = picture.nodes.iter().map(|(name, node)| {
         let paths = picture.agents.get(name).map(AgentRow::paths_text);
         let state = if node.ready { "Ready" } else { "NotReady" };
@@ -164,7 +171,9 @@ fn nodes(picture: &Picture) -> Vec<Line> {
 
 fn services(picture: &Picture) -> Vec<Line> {
     let faults = picture.problems.values().filter(|problem| problem.fault);
-    let faulty: BTreeSet<&String> = faults.filter_map(|problem| problem.service.as_ref()).collect();
+    let faulty: BTreeSet<&String> = faults
+        .filter_map(|problem| problem.finding.service.as_ref())
+        .collect();
     let mut services: Vec<(&String, &ServiceRow)> = picture.services.iter().collect();
     services.sort_by_key(|(key, _)| (!faulty.contains(key), !picture.entrances.contains_key(*key)));
     let rows = services.into_iter().map(|(key, service)| {

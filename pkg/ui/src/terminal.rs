@@ -7,6 +7,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
+use svcnet_status::Finding;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -49,47 +50,53 @@ pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<
 }
 
 async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()> {
-    let (mut known, mut known_summary) = (BTreeMap::new(), String::new());
+    let (mut known, mut known_summary) = (BTreeMap::<String, Option<Finding>>::new(), String::new());
     loop {
         let picture = live.next().await?;
-        let problems = picture.problems.values();
-        let problems = problems.map(|problem| {
-            (
-                problem.text.clone(),
-                if problem.fault { "problem" } else { "note" },
-            )
-        });
-        let notices = picture.notices.values().map(|text| (text.clone(), "note"));
-        let now: BTreeMap<String, &str> = problems.chain(notices).collect();
+        let findings = picture
+            .problems
+            .values()
+            .map(|row| (row.finding.text.clone(), Some(row.finding.clone())));
+        let notices = picture.notices.values().map(|text| (text.clone(), None));
+        let now: BTreeMap<_, _> = findings.chain(notices).collect();
         let summary = screen::summary(&picture);
-        let ended = known
-            .keys()
-            .filter(|text| !now.contains_key(*text))
-            .map(|text| ("ended", text));
-        let begun = now
-            .iter()
-            .filter(|(text, _)| !known.contains_key(*text))
-            .map(|(text, event)| (*event, text));
-        let time = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        for (event, text) in ended
-            .chain(begun)
-            .chain((summary != known_summary).then_some(("summary", &summary)))
-        {
-            match format {
-                WatchFormat::Text => writeln!(
-                    io::stdout(),
-                    "{time}  {event:7}  {}",
-                    Line::new(Style::Plain, text).text
-                )?,
-                WatchFormat::Json => writeln!(
-                    io::stdout(),
-                    "{}",
-                    json!({"time": time, "event": event, "text": text})
-                )?,
-            }
+
+        for (text, finding) in known.iter().filter(|(text, _)| !now.contains_key(*text)) {
+            print_event(format, "ended", text, finding.as_ref())?;
+        }
+        for (text, finding) in now.iter().filter(|(text, _)| !known.contains_key(*text)) {
+            let event = if finding.as_ref().is_some_and(Finding::is_error) {
+                "problem"
+            } else {
+                "note"
+            };
+            print_event(format, event, text, finding.as_ref())?;
+        }
+        if summary != known_summary {
+            print_event(format, "summary", &summary, None)?;
         }
         (known, known_summary) = (now, summary);
     }
+}
+
+fn print_event(format: WatchFormat, event: &str, text: &str, finding: Option<&Finding>) -> io::Result<()> {
+    let time = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let line = match format {
+        WatchFormat::Text => {
+            let id = finding
+                .map(|finding| format!(" [{}]", finding.id))
+                .unwrap_or_default();
+            format!("{time}  {event:7}  {}{id}", Line::new(Style::Plain, text).text)
+        }
+        WatchFormat::Json => {
+            let mut object = json!({"time": time, "event": event, "text": text});
+            if let Some(finding) = finding {
+                object["finding"] = json!(finding);
+            }
+            object.to_string()
+        }
+    };
+    writeln!(io::stdout(), "{line}")
 }
 
 async fn fill_screen(mut live: Live) -> anyhow::Result<()> {

@@ -15,6 +15,8 @@ use crate::process::Process;
 /// Adds the handlers for `svcnet proxy`, `status`, `ui` and `why` to the operations port.
 pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>, proxy: Option<Inspector>) {
     let routes = &process.routes;
+    process.findings.enable(ctx);
+    svcnet_status::serve_host_inspection(routes, ctx, cluster_cidrs.clone());
     routes.add(answers::RULESET, answers::ruleset);
     if let Some(proxy) = &proxy {
         let [a, b, c] = [(); 3].map(|()| proxy.clone());

@@ -1,14 +1,16 @@
 //! `svcnet policy`: what NetworkPolicies would deny.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use svcnet_api::read::node;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
-use svcnet_policy::audit::{self, Finding};
-use svcnet_policy::manifests;
-use svcnet_policy::view::View;
+use svcnet_policy::manifests::{self, Manifests};
+use svcnet_policy::{audit, planned_pods};
 use svcnet_runtime::connect;
+use svcnet_status::RouteAudit;
 use svcnet_why::gather::{ask, block_on, policy_objects, tracked_connections};
 
 use super::local_agent::InspectFlags;
@@ -28,8 +30,8 @@ enum Command {
 
 /// Show what policies would deny before you apply them
 ///
-/// With a file: the connections between pods, at their declared ports, that only the new policies would deny. Without: what the
-/// cluster's policies deny now. Both also list open connections of this host that would be cut. Exits with status 1 if anything
+/// With a file: the connections between pods, at their declared ports, and the routes of the ingress that only the new
+/// policies would deny. Without: what the cluster's policies deny now. Both also list open connections of this host that would be cut. Exits with status 1 if anything
 /// would be denied.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -53,32 +55,69 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let Command::Audit(audit) = &args.command;
     audit.from.require_cluster()?;
     let kubeconfig = audit.from.kubeconfig(Path::new(DEFAULT_DATA_DIR));
-    let objects = block_on(async {
+    let (mut objects, routes) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
-        ask(&kubeconfig, policy_objects(&client)).await
+        let objects = ask(&kubeconfig, policy_objects(&client)).await?;
+        Ok((objects, ask(&kubeconfig, RouteAudit::read(&client)).await))
     })?;
     for policy in &objects.invalid {
         eprintln!("svcnet: ignoring the invalid NetworkPolicy {policy}");
     }
-    let mut after = objects.view.clone();
-    let mut before = objects.view;
-    match &audit.filename {
-        Some(path) => apply(path, &audit.namespace, &mut after)?,
-        None => before.policies.clear(),
-    }
-    let pairs = audit::pairs(&before, &after, &objects.ports);
-    let open = audit::flows(&after, tracked_connections()?);
-    let title = if audit.filename.is_some() {
-        "would be denied between pods"
-    } else {
-        "denied between pods"
+
+    let (before, after) = match &audit.filename {
+        Some(path) => {
+            let (shown, text) = (input::name(path), input::read(path)?);
+            let manifests = read(&shown, &text, &audit.namespace)?;
+            let nodes = routes.iter().flat_map(|routes| &routes.cluster().nodes);
+            let networks: Vec<_> = nodes.flat_map(node::pod_cidrs).collect();
+            let mut planned = planned_pods::Target {
+                view: &mut objects.view,
+                ports: &mut objects.ports,
+                networks: &networks,
+            };
+            for (namespace, pods) in planned.add_new_namespaces(&manifests, &text, &audit.namespace)? {
+                eprintln!(
+                    "svcnet: the namespace {namespace} does not exist yet; assuming one pod for each of its workloads in {shown} ({pods})"
+                );
+            }
+
+            let mut after = objects.view.clone();
+            manifests.apply_to(&mut after).with_context(|| shown)?;
+            (objects.view, after)
+        }
+        None => {
+            let after = objects.view.clone();
+            objects.view.policies.clear();
+            (objects.view, after)
+        }
     };
-    print(title, &pairs);
+
+    let tense = if audit.filename.is_some() {
+        "would be denied"
+    } else {
+        "denied"
+    };
+    let pairs = audit::pairs(&before, &after, &objects.ports);
+    print(&format!("{tense} between pods"), &pairs);
+    let open = audit::flows(&after, tracked_connections()?);
     print("open connections of this host that would be cut", &open);
-    Ok(exit_code(pairs.is_empty() && open.is_empty()))
+
+    let title = format!("{tense} to the ingress");
+    let closed = routes
+        .as_ref()
+        .map(|routes| routes.denied(&before, &after))
+        .unwrap_or_default();
+    match routes.as_ref().map(RouteAudit::unread) {
+        Err(error) => println!("{title}: not checked: {error:#}"),
+        Ok(Some(why)) if closed.is_empty() => println!("{title}: not checked: {why}"),
+        Ok(_) => print(&title, &closed),
+    }
+    Ok(exit_code(
+        pairs.is_empty() && open.is_empty() && closed.is_empty(),
+    ))
 }
 
-fn print(title: &str, findings: &[Finding]) {
+fn print(title: &str, findings: &[impl Display]) {
     if findings.is_empty() {
         println!("{title}: none");
         return;
@@ -89,10 +128,8 @@ fn print(title: &str, findings: &[Finding]) {
     }
 }
 
-/// Adds the policies and namespaces of a manifest.
-fn apply(path: &Path, namespace: &str, view: &mut View) -> anyhow::Result<()> {
-    let (shown, text) = (input::name(path), input::read(path)?);
-    let manifests = manifests::read(&text, namespace).with_context(|| shown.clone())?;
+fn read(shown: &str, text: &str, namespace: &str) -> anyhow::Result<Manifests> {
+    let manifests = manifests::read(text, namespace).with_context(|| shown.to_string())?;
     if !manifests.skipped.is_empty() {
         let kinds = manifests.skipped.iter();
         let kinds: Vec<String> = kinds.map(|(kind, count)| format!("{count} {kind}")).collect();
@@ -104,5 +141,5 @@ fn apply(path: &Path, namespace: &str, view: &mut View) -> anyhow::Result<()> {
     if manifests.policies.is_empty() {
         eprintln!("svcnet: {shown} contains no NetworkPolicy");
     }
-    manifests.apply_to(view).with_context(|| shown)
+    Ok(manifests)
 }

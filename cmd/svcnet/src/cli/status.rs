@@ -9,9 +9,10 @@ use svcnet_ui::WatchFormat;
 use super::local_agent::{InspectFlags, Output};
 use super::{block_on, exit_code};
 
-/// Show the health of this host's roles and the cluster's nodes, and Services with a problem
+/// Show the health of this host's roles and the cluster's nodes, Services and routes
 ///
-/// Asks the agent of every node, so it works from any machine with a kubeconfig. Exits with status 1 if something is wrong.
+/// Asks the agent of every node, so it works from any machine with a kubeconfig. Exits with status 1 if something does not
+/// work; warnings and notes do not change the exit status.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Describe this node in place of this host

@@ -6,7 +6,7 @@ use crate::Askers;
 
 pub(crate) fn commands_agree(askers: &Askers<'_>) {
     for (arguments, wanted) in [
-        ("proxy services closed --node n2", "web on n2 (here)"),
+        ("proxy services web --node n2", "web on n2 (here)"),
         ("proxy diff --node n3", "the kernel is up to date"),
         ("proxy ruleset --node n4", "comment \"default/web\""),
         ("status --node n4 -o json", "\"missingOperations\": 0"),

@@ -16,10 +16,6 @@ fn faults_on_hosts_are_named_everywhere() {
     }
     let objects = [
         service("web", "selector: {app: web}, ports: [{port: 80}]"),
-        service(
-            "closed",
-            "selector: {app: web}, ports: [{port: 80, targetPort: 8080}]",
-        ),
         pool("far", "172.30.0.200", "n4"),
         load_balancer("owned", "far", ""),
     ];
@@ -29,6 +25,7 @@ fn faults_on_hosts_are_named_everywhere() {
     askers.reach("outside owned:80");
     access::commands_agree(&askers);
     access::only_some_may_ask(&lab);
+    one_broken_node(&lab, &askers);
     in_pods(&lab, &askers);
     on_nodes(&lab, &askers);
     with_affinity(&lab, &askers);
@@ -43,7 +40,49 @@ fn staged(askers: &Askers<'_>, member: &str, [stage, undo]: [&str; 2], question:
     shell(askers.lab, member, undo);
 }
 
+/// Every place reports the same error, whichever node has the cause.
+#[track_caller]
+fn status_reports(askers: &Askers<'_>, finding: &str) {
+    until(&format!("svcnet status reports everywhere: {finding}"), || {
+        let mut answers = askers.run("status").into_iter();
+        answers
+            .all(|ran| !ran.ok && ran.out.contains(finding))
+            .then_some(())
+    });
+}
+
+/// One node's routing rule is reported as such by all nodes, and by the gauge of another node.
+fn one_broken_node(lab: &Lab, askers: &Askers<'_>) {
+    let rule = format!("pref 77 from all to {}/32 prohibit", lab.pod_ip("web"));
+    shell(lab, "n3", &format!("ip rule add {rule}"));
+    status_reports(
+        askers,
+        &format!("[RoutingRuleConflict] n3: the routing rule `{rule}`"),
+    );
+
+    let series = r#"svcnet_findings{id="RoutingRuleConflict",severity="error",object="Node/n3"} 1"#;
+    until("the gauge has the finding", || {
+        let scrape = [
+            "curl",
+            "-s",
+            "--noproxy",
+            "*",
+            "http://127.0.0.1:10249/metrics/findings",
+        ];
+        lab.exec("n2", &scrape).out.contains(series).then_some(())
+    });
+    shell(lab, "n3", &format!("ip rule del {rule}"));
+}
+
 fn in_pods(lab: &Lab, askers: &Askers<'_>) {
+    lab.apply(&service(
+        "closed",
+        "selector: {app: web}, ports: [{port: 80, targetPort: 8080}]",
+    ));
+    status_reports(
+        askers,
+        "[ServiceNotListening] default/closed forwards to port 8080/tcp",
+    );
     askers.name(
         "visitor closed:80",
         "no process in the pod web on n2 listens on port 8080/tcp",

@@ -1,0 +1,151 @@
+//! Lets `svcnet policy audit` evaluate a chart before its namespace exists: each workload stands for one pod.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use serde_json::{Value, json};
+use svcnet_api::manifest;
+use svcnet_api::read::pod;
+use svcnet_api::types::{Pod, PodCidr};
+
+use crate::manifests::{LABEL_NAME, Manifests};
+use crate::model::{ObjectKey, Protocol};
+use crate::view::{PodFacts, View};
+
+/// The state of a cluster, to which the planned objects are added.
+pub struct Target<'a> {
+    pub view: &'a mut View,
+    /// The ports that pods declare.
+    pub ports: &'a mut BTreeMap<ObjectKey, Vec<(Protocol, u16)>>,
+    /// Planned pods get free addresses of these networks, for rules with an `ipBlock`.
+    pub networks: &'a [PodCidr],
+}
+
+impl Target<'_> {
+    /// Adds the namespaces of a manifest's policies that the cluster lacks, as `helm install --create-namespace` would, and
+    /// their workloads. Returns the number of pods in each. `default` is the namespace of objects without one.
+    pub fn add_new_namespaces(
+        &mut self,
+        manifests: &Manifests,
+        text: &str,
+        default: &str,
+    ) -> anyhow::Result<BTreeMap<String, usize>> {
+        let used = manifests.policies.iter().map(|(key, _)| &key.namespace);
+        let new: BTreeSet<&String> = used
+            .filter(|name| !self.view.namespaces.contains_key(*name))
+            .collect();
+        let mut added = BTreeMap::new();
+        for name in new {
+            let implicit = || [(LABEL_NAME.to_string(), name.clone())].into();
+            let labels = manifests.namespaces.get(name).cloned().unwrap_or_else(implicit);
+            self.view.namespaces.insert(name.clone(), labels);
+            added.insert(name.clone(), 0);
+        }
+
+        let taken: HashSet<_> = self
+            .view
+            .pods
+            .values()
+            .flat_map(|facts| facts.addresses.clone())
+            .collect();
+        let family = self
+            .networks
+            .first()
+            .map(|network| network.net().addr().is_ipv6());
+        let networks = self
+            .networks
+            .iter()
+            .filter(|network| Some(network.net().addr().is_ipv6()) == family);
+        let mut free = networks
+            .flat_map(|network| network.net().hosts().skip(2))
+            .filter(|address| !taken.contains(address));
+
+        for object in manifest::objects(text)? {
+            let Some(planned) = pod_of(object.kind(), &object.value, default) else {
+                continue;
+            };
+            let key = ObjectKey::of(&planned.metadata);
+            let Some(count) = added.get_mut(&key.namespace) else {
+                continue;
+            };
+            let Some(address) = free.next() else { break };
+
+            let facts = PodFacts {
+                addresses: vec![address],
+                ..PodFacts::of(&planned, "")
+            };
+            self.ports.insert(
+                key.clone(),
+                pod::ports(&planned)
+                    .map(|port| (port.protocol, port.number))
+                    .collect(),
+            );
+            self.view.pods.insert(key, facts);
+            *count += 1;
+        }
+        Ok(added)
+    }
+}
+
+/// A pod with the name of its workload. Policies do not apply to pods on the host's network.
+fn pod_of(kind: &str, object: &Value, default: &str) -> Option<Pod> {
+    let template = match kind {
+        "Pod" => object,
+        "CronJob" => object.pointer("/spec/jobTemplate/spec/template")?,
+        _ => object.pointer("/spec/template")?,
+    };
+    let metadata = json!({
+        "name": object["metadata"]["name"].as_str()?,
+        "namespace": object["metadata"]["namespace"].as_str().unwrap_or(default),
+        "labels": template["metadata"]["labels"],
+    });
+
+    // From text, as everywhere else: another source would add a second decoder to the binary.
+    let text = json!({"metadata": metadata, "spec": template.get("spec")?}).to_string();
+    serde_json::from_str(&text)
+        .ok()
+        .filter(|planned| !pod::is_on_host_network(planned))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{audit, manifests};
+
+    const CHART: &str = "
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: back},
+ spec: {template: {metadata: {labels: {app: back}}, spec: {containers: [{name: c, ports: [{containerPort: 80}]}]}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: front, labels: {app: front}}, spec: {containers: [{name: c}]}}
+---
+{apiVersion: batch/v1, kind: CronJob, metadata: {name: backup}, spec: {jobTemplate: {spec: {template: {spec: {containers: [{name: c}]}}}}}}
+---
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: back},
+ spec: {podSelector: {matchLabels: {app: back}}, ingress: [{from: [{podSelector: {matchLabels: {app: front}}}]}]}}
+";
+
+    #[test]
+    fn a_chart_is_audited_before_its_namespace_exists() {
+        let (mut before, mut ports) = (View::default(), BTreeMap::new());
+        let manifests = manifests::read(CHART, "shop").unwrap();
+        let mut target = Target {
+            view: &mut before,
+            ports: &mut ports,
+            networks: &["10.244.0.0/24".parse().unwrap()],
+        };
+        let added = target.add_new_namespaces(&manifests, CHART, "shop").unwrap();
+        assert_eq!(added, [("shop".to_string(), 3)].into());
+        // The pods of an existing namespace are known.
+        assert_eq!(
+            target.add_new_namespaces(&manifests, CHART, "shop").unwrap(),
+            BTreeMap::new()
+        );
+
+        let mut after = before.clone();
+        manifests.apply_to(&mut after).unwrap();
+        let denied: Vec<String> = audit::pairs(&before, &after, &ports)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        assert_eq!(denied, ["shop/backup -> shop/back tcp 80: ingress of shop/back"]);
+    }
+}

@@ -1,0 +1,309 @@
+//! LoadBalancer addresses: whether Services have one, and whether a node answers for it where clients ask.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{Node, Service};
+use svcnet_announcer::inspect::AddressState;
+use svcnet_api::metallb::{NamespaceEffect, refusal};
+use svcnet_api::read::{node, service};
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB};
+use svcnet_controller::MissingAddress;
+use svcnet_ingress::gateway_view::LABEL_GATEWAY;
+use svcnet_why::gather::Objects;
+
+use super::{ServiceIndex, some_of};
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::{Finding, ObjectRef};
+
+/// Reasons of an announcer that pass within seconds, or that make the address another implementation's.
+const NO_FAULT: [&str; 3] = ["Settling", "Probing", "OtherClass"];
+
+/// The subnets of all nodes.
+struct Networks {
+    known: BTreeSet<IpNet>,
+    /// Whether every node was inspected, and none has an interface without a subnet.
+    is_complete: bool,
+}
+
+pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding> {
+    let Objects {
+        cluster, balancing, ..
+    } = &view.objects;
+    let services = || cluster.services.iter().map(AsRef::as_ref);
+    let missing = balancing.missing_addresses(&cluster.nodes, services());
+    let missing: HashMap<&str, &MissingAddress> =
+        missing.iter().map(|one| (one.service.as_str(), one)).collect();
+    let networks = Networks::of(view);
+
+    let mut found = of_configuration(view);
+    for service in services().filter(|service| service::is_load_balancer(service)) {
+        let key = ObjectKey::of(&service.metadata);
+        let missing = missing.get(key.to_string().as_str()).copied();
+        if service::load_balancer_ingress(service).is_empty() {
+            found.push(pending(service, &key, missing));
+            continue;
+        }
+
+        if let Some(MissingAddress {
+            family: Some(family),
+            cause,
+            remedy,
+            ..
+        }) = missing
+        {
+            let predicate = format!("has no {family} LoadBalancer address: {cause}");
+            found.push(Finding::of_service(Id::AddressFamilyPending, &key, &predicate).remedy(remedy));
+        }
+        if let Some((address, why)) = cluster.unannounced.get(&key.to_string()) {
+            found.push(not_advertised(&key, *address, why, &networks));
+        } else if index.has_endpoints(&key) {
+            let addresses = service::load_balancer_ips(service);
+            let faults: Vec<Finding> = addresses
+                .filter_map(|address| of_address(view, &key, address, &networks))
+                .collect();
+            found.extend(announcer_not_ready(view, &key).filter(|_| faults.is_empty()));
+            found.extend(faults);
+        }
+    }
+
+    found.extend(pools_outside(view, &networks));
+    found
+}
+
+impl Networks {
+    fn of(view: &ClusterView) -> Self {
+        let hosts = view
+            .evidence
+            .values()
+            .filter_map(|evidence| evidence.host.as_ref());
+        Self {
+            known: hosts
+                .clone()
+                .flat_map(|host| host.networks.iter().copied())
+                .collect(),
+            is_complete: hosts.filter(|host| !host.has_unnumbered_link).count()
+                == view.objects.cluster.nodes.len(),
+        }
+    }
+
+    fn contain(&self, address: IpAddr) -> bool {
+        self.known.iter().any(|net| net.contains(&address))
+    }
+
+    fn text(&self, like: IpAddr) -> String {
+        let same_family = self
+            .known
+            .iter()
+            .filter(|net| net.addr().is_ipv6() == like.is_ipv6());
+        match some_of(same_family) {
+            text if text.is_empty() => "no node has an address of that family".to_string(),
+            text => format!("the nodes are in {text}"),
+        }
+    }
+}
+
+fn pending(service: &Service, key: &ObjectKey, missing: Option<&MissingAddress>) -> Finding {
+    let why = missing.map(|missing| missing.cause.as_str()).or(refusal(service));
+    let mut predicate = match why {
+        Some(why) => format!("has no LoadBalancer address: {why}"),
+        None => "has no LoadBalancer address yet".to_string(),
+    };
+
+    // A Gateway's conditions say whether the nodes' addresses serve it.
+    let is_of_gateway = service
+        .metadata
+        .labels
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key(LABEL_GATEWAY));
+    let is_of_ingress = *key == ObjectKey::new(svcnet_ingress::NAMESPACE, svcnet_ingress::CONTROLLER);
+    let id = if is_of_gateway || is_of_ingress {
+        predicate += ", so clients connect to the nodes' own addresses";
+        Id::IngressOnNodeAddresses
+    } else {
+        Id::AddressPending
+    };
+    Finding::of_service(id, key, &predicate).maybe_remedy(missing.map(|missing| &missing.remedy))
+}
+
+/// Clients in a node's subnet need an announcement. Any other address may be routed to the nodes.
+fn not_advertised(key: &ObjectKey, address: IpAddr, why: &str, networks: &Networks) -> Finding {
+    let is_meant_to_be_announced = why.contains("select no node");
+    let cause = format!("{key} ({address}): {why}");
+    let object = ObjectRef::new("Service", key);
+    if networks.contain(address) || is_meant_to_be_announced {
+        Finding::new(Id::AddressNotAdvertised, object, cause).remedy(Id::AddressNotAdvertised.remedy())
+    } else {
+        Finding::new(Id::AddressRouted, object, cause)
+    }
+}
+
+/// From the announcers' actual state.
+fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &Networks) -> Option<Finding> {
+    let states = view.evidence.iter().filter_map(|(node, evidence)| {
+        Some((
+            node.as_str(),
+            evidence.announcer.as_ref()?.addresses.get(&address)?,
+        ))
+    });
+    let states: Vec<(&str, &AddressState)> = states.collect();
+
+    if let Some(device) = states.iter().find_map(|(_, state)| state.foreign.as_ref()) {
+        let predicate = format!(
+            "shares its address {address} with another device, {} on {}",
+            device.mac, device.link
+        );
+        let remedy = "remove the address from its IPAddressPool, or give the device another one";
+        return Some(Finding::of_service(Id::AddressInUse, key, &predicate).remedy(remedy));
+    }
+
+    if states.iter().any(|(_, state)| !state.links.is_empty()) {
+        // A router with an address in the pool's subnet may share the link with the nodes.
+        let is_requested = states.iter().any(|(_, state)| state.is_requested);
+        if networks.contain(address) || !networks.is_complete || is_requested {
+            return None;
+        }
+        let predicate = format!(
+            "has the address {address}, which is in no node's network: {}",
+            networks.text(address)
+        );
+        let remedy = "use a pool in the nodes' network; if a router forwards the address to a node, remove the pool's L2Advertisement";
+        return Some(Finding::of_service(Id::AddressOutsideNodeNetworks, key, &predicate).remedy(remedy));
+    }
+
+    // An announcer that was not queried may be the holder.
+    let is_unknown = |node: &Node| {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        match view.reports.get(name) {
+            Some(Ok(report)) => {
+                report.roles.contains_key("announcer") && states.iter().all(|(known, _)| *known != name)
+            }
+            _ => true,
+        }
+    };
+    let reasons = states
+        .iter()
+        .filter_map(|(node, state)| Some((*node, state.not_announced.as_ref()?)));
+    let mut reasons: Vec<_> = reasons.collect();
+    if reasons.is_empty()
+        || reasons
+            .iter()
+            .any(|(_, why)| NO_FAULT.contains(&why.name.as_str()))
+        || view.objects.cluster.nodes.iter().any(is_unknown)
+    {
+        return None;
+    }
+
+    // The elected node's reason comes first.
+    reasons.sort_by_key(|(_, why)| ["LostElection", "NodeSelector"].contains(&why.name.as_str()));
+    let reasons = some_of(reasons.iter().map(|(node, why)| format!("{node} ({})", why.text)));
+    let predicate = format!("has the address {address}, but no node answers for it: {reasons}");
+    Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
+}
+
+fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
+    let name = view.objects.balancing.announcers.get(key)?;
+    let holder = view.objects.cluster.node(name)?;
+    let is_cut_off =
+        node::condition(holder, CONDITION_POD_NETWORK).is_some_and(|condition| condition.status == "False");
+    if node::is_ready(holder) && !is_cut_off {
+        return None;
+    }
+
+    let predicate =
+        format!("is announced by {name}, which is not ready: clients outside the cluster may get no answer");
+    let remedy = format!("repair {name}, or add a ready node that its L2Advertisements select");
+    Some(Finding {
+        node: Some(name.clone()),
+        ..Finding::of_service(Id::AnnouncerNotReady, key, &predicate).remedy(remedy)
+    })
+}
+
+/// Pools that are announced where no client asks for them. Their Services have findings of their own, if that is certain.
+fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
+    let balancing = &view.objects.balancing;
+    let is_inspected = view
+        .evidence
+        .values()
+        .filter(|evidence| evidence.host.is_some())
+        .count()
+        == view.objects.cluster.nodes.len();
+    let mut found = Vec::new();
+
+    for pool in balancing
+        .pools
+        .iter()
+        .filter(|_| is_inspected && !networks.known.is_empty())
+    {
+        let key = ObjectKey::of(&pool.metadata);
+        let mut advertisements = balancing.advertisements.iter().flatten();
+        let is_advertised = advertisements
+            .any(|one| one.spec.ip_address_pools.is_empty() || one.spec.ip_address_pools.contains(&key.name));
+        let mut ranges = pool.ranges().unwrap_or_default().into_iter();
+        let outside =
+            ranges.find(|range| !networks.contain(range.first()) && !networks.contain(range.last()));
+
+        if let Some(range) = outside.filter(|_| is_advertised) {
+            let (first, last) = (range.first(), range.last());
+            let cause = format!(
+                "IPAddressPool {key}: {first}-{last} is in no node's network: {}",
+                networks.text(first)
+            );
+            let remedy = format!(
+                "correct spec.addresses: kubectl -n {} edit ipaddresspool {}",
+                key.namespace, key.name
+            );
+            found.push(
+                Finding::new(
+                    Id::PoolOutsideNodeNetworks,
+                    ObjectRef::new("IPAddressPool", key),
+                    cause,
+                )
+                .remedy(remedy),
+            );
+        }
+    }
+    found
+}
+
+fn of_configuration(view: &ClusterView) -> Vec<Finding> {
+    let Objects {
+        cluster, balancing, ..
+    } = &view.objects;
+    let services = cluster.services.iter().map(AsRef::as_ref);
+    let notes = svcnet_controller::notes(
+        &balancing.pools,
+        balancing.config_map.as_ref(),
+        &cluster.nodes,
+        services,
+    );
+    let notes = notes.into_iter().map(|note| {
+        let id = if note.is_fault {
+            Id::PoolInvalid
+        } else {
+            Id::PoolMisconfigured
+        };
+        Finding::new(id, ObjectRef::leading(&note.text), note.text)
+    });
+    let mut found: Vec<Finding> = notes.collect();
+
+    for advertisement in balancing.advertisements.iter().flatten() {
+        let effect = match NamespaceEffect::of(&advertisement.metadata) {
+            NamespaceEffect::Home => continue,
+            NamespaceEffect::Older => "stays in use for the pools of its namespace until they are moved",
+            NamespaceEffect::Ignored => "has no effect",
+        };
+        let key = ObjectKey::of(&advertisement.metadata);
+        let cause = format!("L2Advertisement {key}: {effect}");
+        let finding = Finding::new(
+            Id::PoolMisconfigured,
+            ObjectRef::new("L2Advertisement", key),
+            cause,
+        );
+        found.push(finding.remedy(format!("it belongs in the namespace {NAMESPACE_METALLB:?}")));
+    }
+    found
+}

@@ -1,0 +1,160 @@
+//! What an agent reports about its own node.
+
+use svcnet_overlay::OverlayStatus;
+use svcnet_probe::{Cause, Fault, ProbeTarget};
+
+use super::some_of;
+use crate::catalogue::FindingId as Id;
+use crate::count;
+use crate::finding::Finding;
+use crate::host::HostStatus;
+use crate::missing_resources::DISK_PREFIX;
+use crate::node_report::NodeReport;
+
+/// Without the peers that do not answer for an unknown reason: [`super::paths`] compares those across nodes.
+pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut add = |id, cause: String| found.push(Finding::of_node(id, node, cause));
+
+    if let Some(problem) = &host.problem {
+        add(
+            if host.has_answered() {
+                Id::RoleNotReady
+            } else {
+                Id::AgentDown
+            },
+            problem.clone(),
+        );
+    }
+    for refusal in host.refused_watches.iter().flat_map(|refused| refused.0.values()) {
+        add(Id::WatchRefused, refusal.to_string());
+    }
+    for message in host.undecodable.messages() {
+        add(Id::ObjectUndecodable, message);
+    }
+    if let Some(why) = &host.no_pod_address {
+        add(
+            Id::PodAddressesExhausted,
+            format!("no free address for another pod: {why}"),
+        );
+    }
+    if let Some(note) = &host.leftover_token {
+        add(Id::JoinTokenLeft, note.trim_start_matches("Note: ").to_string());
+    }
+
+    if let Some(overlay) = &host.overlay {
+        found.extend(of_overlay(node, overlay));
+    }
+    if let Some(probes) = &host.probes {
+        let explained = probes
+            .faults
+            .iter()
+            .filter(|fault| silent_peers(fault).is_empty());
+        found.extend(explained.map(|fault| of_fault(node, fault)));
+        for leftover in &probes.leftovers {
+            let id = if leftover.breaks {
+                Id::ConflictingSoftware
+            } else {
+                Id::InterferingSoftware
+            };
+            let cause = format!("{}: {}", leftover.what, leftover.detail);
+            found.push(Finding::of_node(id, node, cause).command(&leftover.remedy, None));
+        }
+    }
+    found
+}
+
+/// What the agent checks only on request.
+pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
+    let mut found = Vec::new();
+    // If the kernel cannot be compared, the proxy may still work.
+    if let Some(Ok(operations @ 1..)) = report.missing_operations {
+        let cause = format!("the kernel differs by {}", count(operations, "operation"));
+        let finding = Finding::of_node(Id::ProxyOutOfSync, node, cause);
+        found.push(finding.remedy(format!("list them: svcnet proxy diff --node {node}")));
+    }
+
+    for line in &report.missing_resources {
+        let id = if line.starts_with(DISK_PREFIX) {
+            Id::DiskFull
+        } else {
+            Id::PodNetworkLost
+        };
+        found.push(Finding::of_node(id, node, line));
+    }
+    let refused = report.refused_clients.iter();
+    found.extend(refused.map(|note| Finding::of_node(Id::UdpClientsRefused, node, note)));
+    found
+}
+
+/// The peers of a fault whose cause the node has not found.
+pub(crate) fn silent_peers(fault: &Fault) -> Vec<&str> {
+    let subjects = fault.subjects.iter().filter(|_| fault.cause.is_none());
+    let peers = subjects.filter_map(|subject| match subject {
+        ProbeTarget::Peer { node } => Some(node.as_str()),
+        ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
+    });
+    peers.collect()
+}
+
+/// Unlike the agent's log, this does not refer the user to the other node: the findings include that node's report.
+pub(crate) fn fault_text(fault: &Fault) -> String {
+    match &silent_peers(fault)[..] {
+        [] => fault.to_string(),
+        [peer] => format!("{peer} does not answer pings from the pod network"),
+        peers => format!("{} do not answer pings from the pod network", some_of(peers)),
+    }
+}
+
+fn of_fault(node: &str, fault: &Fault) -> Finding {
+    let text = fault.to_string();
+    let (cause, remedy) = match text.split_once("; remedy: ") {
+        Some((cause, remedy)) => (cause, Some(remedy)),
+        None => (text.as_str(), None),
+    };
+
+    let finding = |id| Finding::of_node(id, node, cause);
+    match &fault.cause {
+        None => finding(Id::ProbeFailed),
+        Some(Cause::Firewall { obstacle }) => {
+            finding(Id::FirewallDrop).command(&obstacle.remedy, obstacle.keep.as_deref())
+        }
+        Some(Cause::Leftover { leftover }) => {
+            finding(Id::ConflictingSoftware).command(&leftover.remedy, None)
+        }
+        Some(Cause::Route { .. }) => finding(Id::PodNetworkOverlap).maybe_remedy(remedy),
+        Some(Cause::SharedAddress { .. } | Cause::AddressHere { .. }) => {
+            finding(Id::NodeAddressConflict).maybe_remedy(remedy)
+        }
+    }
+}
+
+fn of_overlay(node: &str, overlay: &OverlayStatus) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut add = |id, cause: String| found.push(Finding::of_node(id, node, cause));
+
+    for (peer, why) in &overlay.unreachable {
+        add(
+            Id::OverlayRouteMissing,
+            format!("no route to pods of {peer}: {why}"),
+        );
+    }
+    let peers = overlay.wireguard.iter().flat_map(|wireguard| &wireguard.peers);
+    for (name, peer) in peers.filter(|(_, peer)| peer.is_broken()) {
+        let why = peer.cause.as_deref().unwrap_or("no handshake");
+        // The other nodes' findings are in the same list.
+        let why = why.split(": see svcnet status").next().unwrap_or(why);
+        add(Id::WireguardNoPath, format!("no WireGuard path to {name}: {why}"));
+    }
+
+    if let Some(why) = &overlay.lacks_ipv6 {
+        add(Id::PodIpv6Unavailable, format!("no IPv6 for its pods: {why}"));
+    }
+    if let Some(why) = &overlay.lacks_wireguard {
+        add(Id::TrafficUnencrypted, format!("not encrypted: {why}"));
+    }
+    if let Some(disagreement) = &overlay.disagreement {
+        add(Id::PodCidrMismatch, disagreement.clone());
+    }
+    found
+}

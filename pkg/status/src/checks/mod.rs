@@ -1,0 +1,122 @@
+//! Derives all findings from a [`ClusterView`]. Pure: every output of findings goes through [`all`].
+
+pub(crate) mod addresses;
+pub(crate) mod agent;
+mod gateways;
+mod nodes;
+pub(crate) mod paths;
+pub(crate) mod policies;
+pub(crate) mod routes;
+mod services;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use svcnet_api::read::endpoint_slice;
+use svcnet_api::read::service::ServicePort;
+use svcnet_api::types::ObjectKey;
+use svcnet_why::Cluster;
+
+pub(crate) use self::nodes::is_guest;
+use crate::cluster_view::ClusterView;
+use crate::finding::{self, Finding};
+use crate::split_claims::SplitClaim;
+
+/// Limit of the names in one message.
+const NAMED_MAX: usize = 3;
+
+pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Finding> {
+    let cluster = &view.objects.cluster;
+    let index = ServiceIndex::of(cluster);
+    let policies = policies::Policies::of(cluster);
+
+    let mut found = nodes::check(view);
+    found.extend(paths::check(view, &found));
+    found.extend(services::check(view, &index, &policies));
+    found.extend(addresses::check(view, &index));
+    found.extend(routes::check(view, &index, &policies));
+    found.extend(split_claims.iter().flat_map(SplitClaim::findings));
+
+    finding::sort(&mut found);
+    found
+}
+
+/// Services with their EndpointSlices.
+pub(crate) struct ServiceIndex<'a>(HashMap<ObjectKey, (&'a Service, Vec<&'a EndpointSlice>)>);
+
+/// An endpoint that takes new connections.
+pub(crate) struct Endpoint<'a> {
+    pub(crate) address: SocketAddr,
+    pub(crate) pod: Option<&'a str>,
+    pub(crate) node: Option<&'a str>,
+}
+
+impl<'a> ServiceIndex<'a> {
+    pub(crate) fn of(cluster: &'a Cluster) -> Self {
+        let services = cluster.services.iter();
+        let mut index: HashMap<_, _> = services
+            .map(|service| (ObjectKey::of(&service.metadata), (&**service, Vec::new())))
+            .collect();
+
+        for slice in &cluster.slices {
+            let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+            let key = ObjectKey::new(namespace, endpoint_slice::service(slice).unwrap_or_default());
+            if let Some((_, slices)) = index.get_mut(&key) {
+                slices.push(&**slice);
+            }
+        }
+        Self(index)
+    }
+
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<&'a Service> {
+        self.0.get(key).map(|(service, _)| *service)
+    }
+
+    pub(crate) fn slices(&self, key: &ObjectKey) -> &[&'a EndpointSlice] {
+        self.0.get(key).map_or(&[], |(_, slices)| slices)
+    }
+
+    /// Whether any port of the Service has an endpoint.
+    pub(crate) fn has_endpoints(&self, key: &ObjectKey) -> bool {
+        let mut slices = self.slices(key).iter();
+        slices.any(|slice| endpoint_slice::endpoints(slice).any(|endpoint| endpoint.is_usable()))
+    }
+
+    pub(crate) fn endpoints(&self, key: &ObjectKey, port: ServicePort<'_>) -> Vec<Endpoint<'a>> {
+        let mut found = Vec::new();
+        for slice in self.slices(key) {
+            let mut ports = endpoint_slice::ports(slice);
+            let Some((.., number)) =
+                ports.find(|(name, protocol, _)| (*name, *protocol) == (port.name, port.protocol))
+            else {
+                continue;
+            };
+            for endpoint in endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.is_usable()) {
+                found.extend(endpoint.address().map(|address| Endpoint {
+                    address: SocketAddr::new(address, number),
+                    pod: endpoint.pod,
+                    node: endpoint.node,
+                }));
+            }
+        }
+        found
+    }
+}
+
+/// `a, b, c and 2 more`
+pub(crate) fn some_of<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let named: Vec<String> = items
+        .by_ref()
+        .take(NAMED_MAX)
+        .map(|item| item.to_string())
+        .collect();
+    match items.count() {
+        0 => named.join(", "),
+        rest => format!("{} and {rest} more", named.join(", ")),
+    }
+}

@@ -1,0 +1,148 @@
+//! Nodes and their agents.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Node;
+use svcnet_api::read::{node, pod};
+use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
+use svcnet_inspect::AskError;
+use svcnet_why::{Cluster, findings};
+
+use super::agent;
+use crate::catalogue::FindingId as Id;
+use crate::cluster_findings::node_state;
+use crate::cluster_view::ClusterView;
+use crate::count;
+use crate::finding::{Finding, ObjectRef};
+use crate::host::HostStatus;
+
+pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
+    let cluster = &view.objects.cluster;
+    let mut found = Vec::new();
+    let mut unchecked: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+
+    for (name, report) in &view.reports {
+        match report {
+            Ok(report) => {
+                let host = HostStatus::of_node(name, Ok(report.roles.clone()));
+                found.extend(agent::of_roles(name, &host));
+                found.extend(agent::of_report(name, report));
+            }
+            // `NodeNotReady` covers it.
+            Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
+            Err(error) if is_down(cluster, name, error) => {
+                let remedy =
+                    format!("start or restart svcnet on {name}, and check that it reaches the API server");
+                found.push(Finding::of_node(Id::AgentDown, name, error.to_string()).remedy(remedy));
+            }
+            Err(error) => unchecked.entry(error.to_string()).or_default().push(name),
+        }
+    }
+
+    for (why, nodes) in unchecked {
+        let (object, whom) = match nodes[..] {
+            [node] => (ObjectRef::new("Node", node), node.to_string()),
+            _ => (ObjectRef::cluster(), count(nodes.len(), "node")),
+        };
+        let cause = format!("{whom} not checked from the inside: {why}");
+        found.push(Finding::new(Id::AgentUnchecked, object, cause));
+    }
+
+    found.extend(cluster.nodes.iter().flat_map(|node| of_conditions(view, node)));
+    for reason in findings::former_nodes(&cluster.nodes) {
+        let object = ObjectRef::new("Node", reason.details["old"].as_str().unwrap_or_default());
+        found.push(Finding::new(Id::FormerNode, object, reason.text).maybe_remedy(reason.hint));
+    }
+    if !view.with_server_token.is_empty() {
+        let nodes = view.with_server_token.join(", ");
+        let cause = format!("joined with the server's own token, which admits any node: {nodes}");
+        let remedy = "remove it from their settings, then replace it (the nodes stay members): svcnet token revoke server";
+        found.push(Finding::new(Id::JoinedWithServerToken, ObjectRef::cluster(), cause).remedy(remedy));
+    }
+    found
+}
+
+fn of_conditions(view: &ClusterView, node: &Node) -> Vec<Finding> {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let has_report = view.reports.get(name).is_some_and(Result::is_ok);
+    let message = |type_| node::condition(node, type_).and_then(|condition| condition.message.as_deref());
+    let mut found = Vec::new();
+
+    if !node::is_ready(node) {
+        let finding = Finding::of_node(Id::NodeNotReady, name, node_state(node));
+        found.push(if has_report {
+            finding
+        } else {
+            finding.remedy(Id::NodeNotReady.remedy())
+        });
+    }
+
+    // An agent's report is newer and has the cause. The condition may outlast svcnet on the node.
+    let network = node::condition(node, CONDITION_POD_NETWORK);
+    if network.is_some_and(|condition| condition.status == "False") && !has_report && runs_agent(node) {
+        let why = message(CONDITION_POD_NETWORK).unwrap_or("its pod network is not ready");
+        found.push(Finding::of_node(Id::PodNetworkNotReady, name, why));
+    }
+
+    if node::condition(node, svcnet_proxy::CONDITION).is_some_and(|condition| condition.status != "True") {
+        let cause = format!(
+            "proxy mode: {}",
+            message(svcnet_proxy::CONDITION).unwrap_or_default()
+        );
+        found.push(Finding::of_node(Id::ProxyModeFallback, name, cause));
+    }
+    found
+}
+
+/// Whether a failed request shows that the agent does not work, rather than that it cannot be queried.
+fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
+    let is_silent = match error {
+        AskError::NoAgent { .. } => true,
+        // The response of another release may not decode.
+        AskError::Silent { why, .. } => !why.contains("another release"),
+        AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } | AskError::Failed { .. } => false,
+    };
+    let Some(node) = cluster.node(name).filter(|_| is_silent) else {
+        return false;
+    };
+
+    if is_guest(cluster) {
+        // The request passes the kubelet, which may be what fails. Readiness of the agent's Pod decides.
+        let pods = cluster.pods.iter().filter(|found| {
+            found.metadata.namespace.as_deref() == Some(svcnet_inspect::NAMESPACE)
+                && pod::node_name(found) == Some(name)
+                && pod::is_on_host_network(found)
+        });
+        let pods: Vec<_> = pods.collect();
+        return !pods.is_empty() && !pods.into_iter().any(pod::is_ready);
+    }
+    // Agents of releases without the annotation cannot be queried.
+    roles(node).is_some() || cluster.node_down(name).is_some()
+}
+
+/// Whether svcnet runs under the API server of another Kubernetes.
+pub(crate) fn is_guest(cluster: &Cluster) -> bool {
+    let is_own = |node: &Node| !node::has_kubelet(node) || has_role(node, ROLE_SERVER);
+    !cluster.nodes.iter().any(is_own)
+}
+
+fn roles(node: &Node) -> Option<&String> {
+    node.metadata.annotations.as_ref()?.get(ANNOTATION_ROLES)
+}
+
+pub(super) fn has_role(node: &Node, role: &str) -> bool {
+    roles(node).is_some_and(|roles| roles.split(',').any(|known| known == role))
+}
+
+fn runs_agent(node: &Node) -> bool {
+    roles(node).is_some() || !node::has_kubelet(node)
+}
+
+/// Whether svcnet's DNS server runs on a node: it answers at the address of the Service, which has no endpoints then. Older
+/// releases only list the roles where a kubelet runs.
+pub(super) fn answers_dns(node: &Node) -> bool {
+    match roles(node) {
+        Some(_) => has_role(node, "dns"),
+        None => node::system_info(node).is_some() && !node::has_kubelet(node),
+    }
+}

@@ -1,0 +1,173 @@
+//! Broken paths between nodes. A failed ping shows on both of its ends, so the reports of all nodes are compared to find
+//! the one node, and on it the rule, route or parameter, that is at fault.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use svcnet_api::read::node;
+use svcnet_overlay::OverlayStatus;
+use svcnet_runtime::reported;
+use svcnet_why::Cluster;
+
+use super::{agent, some_of};
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::Finding;
+use crate::host_inspection::{Certainty, Obstacle, ObstacleKind};
+
+/// Findings of a node that explain why its peers get no answer.
+const CUTS_PATHS: [Id; 13] = [
+    Id::LinkDown,
+    Id::ForwardingDisabled,
+    Id::RoutingRuleConflict,
+    Id::HostRouteConflict,
+    Id::HostRouteMissing,
+    Id::ReversePathFilter,
+    Id::FirewallDrop,
+    Id::ConflictingSoftware,
+    Id::NodeAddressConflict,
+    Id::PodNetworkOverlap,
+    Id::OverlayRouteMissing,
+    Id::WireguardNoPath,
+    Id::AgentDown,
+];
+
+/// Two nodes, in the order of their names.
+type Pair = (String, String);
+
+/// `of_nodes` are the findings from the agents' own reports.
+pub(super) fn check(view: &ClusterView, of_nodes: &[Finding]) -> Vec<Finding> {
+    let cluster = &view.objects.cluster;
+    let mut silent = silent_pairs(view);
+    let mut found = Vec::new();
+
+    for (name, evidence) in &view.evidence {
+        for obstacle in evidence.host.iter().flat_map(|host| &host.obstacles) {
+            let is_confirmed = || {
+                let mut peers = owners(cluster, obstacle);
+                peers.any(|peer| silent.contains(&pair(name, peer)))
+            };
+            if obstacle.certainty != Certainty::Suspected || is_confirmed() {
+                found.push(of_obstacle(cluster, name, obstacle));
+            }
+        }
+    }
+
+    let causes = of_nodes
+        .iter()
+        .chain(&found)
+        .filter(|finding| CUTS_PATHS.contains(&finding.id));
+    let culprits: BTreeSet<String> = causes.filter_map(|finding| finding.node.clone()).collect();
+    let is_explained = |node: &String| {
+        let has_report = view.reports.get(node).is_some_and(Result::is_ok);
+        let is_lost = !has_report && cluster.node(node).is_some_and(|node| !node::is_ready(node));
+        culprits.contains(node) || is_lost
+    };
+    silent.retain(|(a, b)| !is_explained(a) && !is_explained(b));
+
+    while let Some((node, peers)) = most_affected(&silent) {
+        silent.retain(|(a, b)| *a != node && *b != node);
+        found.push(unexplained(view, &node, &peers));
+    }
+    found
+}
+
+pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) -> Finding {
+    let id = match obstacle.kind {
+        _ if obstacle.certainty == Certainty::Harmless => Id::HostRouteRejects,
+        ObstacleKind::LinkDown => Id::LinkDown,
+        ObstacleKind::Forwarding => Id::ForwardingDisabled,
+        ObstacleKind::Rule => Id::RoutingRuleConflict,
+        ObstacleKind::Route => Id::HostRouteConflict,
+        ObstacleKind::NoRoute => Id::HostRouteMissing,
+        ObstacleKind::ReversePath => Id::ReversePathFilter,
+    };
+
+    let affected: BTreeSet<&str> = owners(cluster, obstacle).collect();
+    let cause = match (affected.is_empty(), obstacle.addresses.is_empty()) {
+        (_, true) => obstacle.cause.clone(),
+        (true, false) => format!("{} {}", obstacle.cause, some_of(&obstacle.addresses)),
+        (false, false) => format!(
+            "{} {} (on {})",
+            obstacle.cause,
+            some_of(&obstacle.addresses),
+            some_of(affected)
+        ),
+    };
+
+    let finding = Finding::of_node(id, node, cause);
+    match &obstacle.command {
+        Some(command) => finding.command(command, None),
+        None => finding.remedy(id.remedy()),
+    }
+}
+
+/// The nodes that have the obstacle's addresses, or pods with them.
+fn owners<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iterator<Item = &'a str> {
+    let owners = cluster.nodes.iter().filter(|found| {
+        let pods = node::pod_cidrs(found);
+        obstacle.addresses.iter().any(|address| {
+            node::addresses(found).any(|own| own == *address)
+                || pods.iter().any(|pods| pods.contains(*address))
+        })
+    });
+    owners.filter_map(|found| found.metadata.name.as_deref())
+}
+
+fn pair(a: &str, b: &str) -> Pair {
+    (a.min(b).to_string(), a.max(b).to_string())
+}
+
+fn silent_pairs(view: &ClusterView) -> BTreeSet<Pair> {
+    let mut pairs = BTreeSet::new();
+    for (name, report) in view.answered() {
+        let probes: svcnet_probe::Facts = reported(&report.roles, "probe").unwrap_or_default();
+        let peers = probes.faults.iter().flat_map(agent::silent_peers);
+        pairs.extend(peers.map(|peer| pair(name, peer)));
+    }
+    pairs
+}
+
+/// The node that is part of most pairs, with its peers in them.
+fn most_affected(pairs: &BTreeSet<Pair>) -> Option<(String, Vec<String>)> {
+    let mut peers: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    for (a, b) in pairs {
+        peers.entry(a).or_default().push(b.clone());
+        peers.entry(b).or_default().push(a.clone());
+    }
+    let (node, peers) = peers.into_iter().max_by_key(|(_, peers)| peers.len())?;
+    Some((node.clone(), peers))
+}
+
+fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
+    let ends = || peers.iter().map(String::as_str).chain([node]);
+    let is_inspected = |name: &&str| {
+        view.evidence
+            .get(*name)
+            .is_some_and(|evidence| evidence.host.is_some())
+    };
+    let uninspected: Vec<&str> = ends().filter(|name| !is_inspected(name)).collect();
+    let checked = match &uninspected[..] {
+        [] => "no route, routing rule or firewall of these hosts explains it".to_string(),
+        names => format!("the routes of {} were not checked", some_of(names)),
+    };
+    let cause = format!(
+        "pings between its pod network and that of {} are lost; {checked}",
+        some_of(peers)
+    );
+
+    let overlay = ends().find_map(|name| {
+        let report = view.reports.get(name)?.as_ref().ok()?;
+        reported::<OverlayStatus>(&report.roles, "overlay")
+    });
+    let traffic = match overlay {
+        Some(OverlayStatus {
+            wireguard: Some(wireguard),
+            ..
+        }) => format!("UDP port {}", wireguard.port),
+        Some(overlay) if overlay.encapsulated == 0 => "packets with pod addresses".to_string(),
+        _ => "VXLAN (UDP, --vxlan-port)".to_string(),
+    };
+    let remedy =
+        format!("check that switches, firewalls and security groups between these hosts pass {traffic}");
+    Finding::of_node(Id::NodePathBroken, node, cause).remedy(remedy)
+}

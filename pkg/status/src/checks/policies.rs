@@ -1,0 +1,107 @@
+//! Evaluates NetworkPolicies for the ingress and for the clients of Services.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::{IpAddr, SocketAddr};
+
+use svcnet_api::read::pod;
+use svcnet_api::types::{ObjectKey, Pod, Protocol};
+use svcnet_ingress::{CONTROLLER, NAMESPACE};
+use svcnet_policy::model::{Direction, Port, PortMatch};
+use svcnet_policy::verdict::{ConnectionEnd, Denied, Target, Verdict};
+use svcnet_policy::view::View;
+use svcnet_why::Cluster;
+
+#[derive(Default)]
+pub(crate) struct Policies {
+    view: View,
+    pods: HashMap<IpAddr, ObjectKey>,
+    /// The Pod of each node's ingress, with the node's addresses.
+    ingresses: Vec<(ObjectKey, Vec<IpAddr>)>,
+}
+
+impl Policies {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        if cluster.policies.is_empty() {
+            return Self::default();
+        }
+        Self::new(
+            View::of(&cluster.namespaces, &cluster.pods, &cluster.policies),
+            &cluster.pods,
+        )
+    }
+
+    pub(crate) fn new(view: View, pods: &[Pod]) -> Self {
+        let addresses = view.pods.iter().flat_map(|(key, facts)| {
+            let addresses = facts.addresses.iter();
+            addresses.map(move |address| (*address, key.clone()))
+        });
+        let ingresses = pods.iter().filter_map(|found| {
+            let key = ObjectKey::of(&found.metadata);
+            let is_ingress = key.namespace == NAMESPACE && key.name.starts_with(CONTROLLER);
+            (is_ingress && pod::is_on_host_network(found)).then(|| (key, pod::addresses(found)))
+        });
+        Self {
+            pods: addresses.collect(),
+            ingresses: ingresses.collect(),
+            view,
+        }
+    }
+
+    fn end(&self, address: IpAddr) -> ConnectionEnd<'_> {
+        let pod = self
+            .pods
+            .get(&address)
+            .and_then(|key| self.view.pods.get_key_value(key));
+        ConnectionEnd { address, pod }
+    }
+
+    /// Why no node's ingress may connect to an endpoint.
+    pub(crate) fn denies_ingress(&self, endpoint: SocketAddr) -> Option<Denied> {
+        let target = Target {
+            protocol: Some(Protocol::Tcp),
+            port: endpoint.port(),
+        };
+
+        let mut denial = None;
+        for (key, addresses) in &self.ingresses {
+            let of_family = addresses.iter().find(|own| own.is_ipv4() == endpoint.is_ipv4());
+            let Some(address) = of_family.or(addresses.first()) else {
+                continue;
+            };
+            let from = ConnectionEnd {
+                address: *address,
+                pod: self.view.pods.get_key_value(key),
+            };
+            match self.view.evaluate(from, self.end(endpoint.ip()), target) {
+                Verdict::Denied(denied) => denial = denial.or(Some(denied)),
+                Verdict::Open | Verdict::Allowed(_) => return None,
+            }
+        }
+        denial
+    }
+
+    /// The policies that isolate an endpoint, if none of their rules allows its port for any client.
+    pub(crate) fn closing(&self, endpoint: SocketAddr, protocol: Protocol) -> Option<BTreeSet<&ObjectKey>> {
+        let (key, facts) = self.end(endpoint.ip()).pod?;
+        let number = endpoint.port();
+        let matches = |port: &Port| match &port.at {
+            _ if port.protocol != protocol => false,
+            PortMatch::Any => true,
+            PortMatch::Range(first, last) => (*first..=*last).contains(&number),
+            PortMatch::Named(name) => facts
+                .ports
+                .iter()
+                .any(|own| own.name == *name && own.number == number),
+        };
+
+        let mut closing = BTreeSet::new();
+        for (name, policy) in self.view.isolating(key, facts, Direction::Ingress) {
+            let mut rules = policy.rules(Direction::Ingress).unwrap_or_default().iter();
+            if rules.any(|rule| rule.ports.as_ref().is_none_or(|ports| ports.iter().any(matches))) {
+                return None;
+            }
+            closing.insert(name);
+        }
+        (!closing.is_empty()).then_some(closing)
+    }
+}

@@ -1,0 +1,458 @@
+//! Ingresses and routes whose requests fail: by their objects, and by the ingress's recent responses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use svcnet_api::read::{node, service};
+use svcnet_api::types::ObjectKey;
+use svcnet_ingress::NAMESPACE;
+use svcnet_ingress::desired::desired;
+use svcnet_ingress::report::Objects;
+use svcnet_ingress::responses::{self, Origin, RouteResponses};
+use svcnet_ingress::table::{Backend, Endpoints, Name, Route, Unavailable};
+use svcnet_ingress::template::Template;
+use svcnet_ingress::view::{self, CONTROLLERS, ClassName, Ingress, View};
+use svcnet_policy::model::Direction;
+
+use super::policies::Policies;
+use super::{ServiceIndex, gateways, some_of};
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::{Finding, ObjectRef};
+use crate::routing_objects::RoutingObjects;
+
+/// The IngressClass that a svcnet server creates.
+const OWN_CLASS: &str = "nginx";
+
+/// One host and path of an Ingress or a route, with one of its backends.
+pub(crate) struct RouteBackend {
+    pub(crate) route: ObjectRef,
+    /// As in `shop.test/api`.
+    pub(crate) label: String,
+    pub(crate) url: Option<String>,
+    pub(crate) service: ObjectKey,
+    pub(crate) port: String,
+    /// Empty if they are not pods, as for an ExternalName.
+    pub(crate) endpoints: Result<Vec<SocketAddr>, Unavailable>,
+    /// Whether svcnet's ingress makes the connections, as the client that NetworkPolicies see.
+    pub(crate) is_proxied: bool,
+    /// Whether requests succeed without this backend.
+    pub(crate) is_optional: bool,
+}
+
+pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
+    let routing = &view.routing;
+    let ingresses = ingress_view(routing, index);
+    let mut backends = of_ingresses(&ingresses, index);
+    backends.extend(gateways::backends(routing, index));
+
+    // One finding for all paths of a route with the same cause.
+    let mut by_cause: BTreeMap<_, Vec<&RouteBackend>> = BTreeMap::new();
+    for backend in &backends {
+        if let Some(defect) = defect(backend, policies) {
+            by_cause
+                .entry((&backend.route, defect))
+                .or_default()
+                .push(backend);
+        }
+    }
+    let mut found: Vec<Finding> = by_cause
+        .into_iter()
+        .map(|((_, defect), paths)| defect.finding(&paths))
+        .collect();
+
+    if routing.classes.is_some() {
+        let own = own_addresses(view, index);
+        found.extend(
+            ingresses
+                .ingresses
+                .iter()
+                .filter_map(|(key, ingress)| missing_class(&ingresses, key, ingress, &own)),
+        );
+    }
+    found.extend(gateways::check(routing, &found));
+    found.extend(failing(view, &backends, &found));
+
+    for text in &view.certificate_problems {
+        let (cause, remedy) = text.split_once(". To create").unzip();
+        let finding = Finding::new(
+            Id::CertificateUnusable,
+            ObjectRef::leading(text),
+            cause.unwrap_or(text),
+        );
+        let finding = finding.maybe_remedy(remedy.map(|rest| format!("to create{rest}")));
+        found.push(Finding {
+            text: text.clone(),
+            ..finding
+        });
+    }
+    if let Some(why) = &routing.unread {
+        found.push(Finding::new(
+            Id::RoutesUnchecked,
+            ObjectRef::cluster(),
+            format!("routes not checked: {why}"),
+        ));
+    }
+    found
+}
+
+/// The backends of all Ingresses and routes.
+pub(crate) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
+    let mut backends = of_ingresses(&ingress_view(routing, index), index);
+    backends.extend(gateways::backends(routing, index));
+    backends
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Defect {
+    id: Id,
+    why: String,
+    remedy: String,
+}
+
+impl Defect {
+    fn finding(self, paths: &[&RouteBackend]) -> Finding {
+        let first = paths[0];
+        let labels = some_of(paths.iter().map(|path| &path.label).collect::<BTreeSet<_>>());
+        let verb = if self.id == Id::RouteDegraded {
+            "has a broken backend for"
+        } else {
+            "cannot serve"
+        };
+        let cause = format!(
+            "{} {} {verb} {labels}: {}",
+            first.route.kind, first.route.name, self.why
+        );
+        Finding {
+            service: Some(first.service.to_string()),
+            target: first.url.clone(),
+            ..Finding::new(self.id, first.route.clone(), cause).remedy(self.remedy)
+        }
+    }
+}
+
+fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
+    let RouteBackend {
+        service, port, route, ..
+    } = backend;
+    let (namespace, name) = route.name.split_once('/').unwrap_or_default();
+    let edit = format!("kubectl -n {namespace} edit {} {name}", route.kind.to_lowercase());
+
+    let (id, why, remedy) = match &backend.endpoints {
+        Err(Unavailable::NoService) => (
+            Id::RouteBackendMissing,
+            format!("the Service {service} does not exist"),
+            format!("create it, or correct the backend: {edit}"),
+        ),
+        Err(Unavailable::NoPort) => (
+            Id::RouteBackendMissing,
+            format!("the Service {service} has no port {port}"),
+            format!("correct the backend: {edit}"),
+        ),
+        Err(Unavailable::NoEndpoint) => (
+            Id::RouteNoEndpoints,
+            format!("the Service {service} has no ready endpoint"),
+            format!(
+                "find the cause: svcnet why outside {}",
+                backend
+                    .url
+                    .clone()
+                    .unwrap_or(format!("{}.{}:{port}", service.name, service.namespace))
+            ),
+        ),
+        Err(other) => (
+            Id::RouteInvalid,
+            other.to_string(),
+            format!("correct the backend: {edit}"),
+        ),
+        Ok(endpoints) if backend.is_proxied => denial(endpoints, policies)?,
+        Ok(_) => return None,
+    };
+    let id = if backend.is_optional {
+        Id::RouteDegraded
+    } else {
+        id
+    };
+    Some(Defect { id, why, remedy })
+}
+
+/// The ingress skips denied endpoints, so a route fails only if all are denied.
+fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<(Id, String, String)> {
+    let denials: Vec<_> = endpoints
+        .iter()
+        .filter_map(|endpoint| policies.denies_ingress(*endpoint))
+        .collect();
+    let first = denials.first()?;
+    let (id, which) = match denials.len() == endpoints.len() {
+        true => (Id::RouteDenied, "all"),
+        false => (Id::RouteDegraded, "some"),
+    };
+
+    let why = format!(
+        "NetworkPolicy {} denies the ingress {which} endpoints",
+        some_of(&first.policies)
+    );
+    let remedy = match first.direction {
+        Direction::Ingress => {
+            format!("add an ingress rule with namespaceSelector kubernetes.io/metadata.name={NAMESPACE}")
+        }
+        Direction::Egress => format!("add an egress rule for the backend in the namespace {NAMESPACE}"),
+    };
+    Some((id, why, remedy))
+}
+
+/// The input of the ingress's own computation, with only the Services that Ingresses refer to.
+fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
+    let mut objects = Objects::default();
+    routing
+        .ingresses
+        .iter()
+        .for_each(|ingress| objects.add_ingress(ingress));
+    routing
+        .classes
+        .iter()
+        .flatten()
+        .for_each(|class| objects.add_class(class));
+    let mut view = objects.view;
+    if routing.classes.is_none() {
+        // Kubernetes' role `view` may not list them. The API server gives most Ingresses the default class by name.
+        let class = view::Class {
+            controller: CONTROLLERS[0].to_string(),
+            is_default: false,
+        };
+        view.classes.set(ObjectKey::new("", OWN_CLASS), Some(class));
+    }
+
+    let mut services = BTreeSet::new();
+    for (key, ingress) in view.ingresses.iter() {
+        let names = written_backends(ingress).map(|(.., backend)| &backend.service);
+        let names = names.chain(&ingress.annotations.settings.default_backend);
+        services.extend(names.map(|name| ObjectKey::new(&key.namespace, name)));
+    }
+    for key in services {
+        for slice in index.slices(&key) {
+            view.slices
+                .set(ObjectKey::of(&slice.metadata), view::Slice::of(slice));
+        }
+        let service = index.get(&key).map(view::Service::of);
+        view.services.set(key, service);
+    }
+    view
+}
+
+/// Host, path and backend of each rule.
+fn written_backends(ingress: &Ingress) -> impl Iterator<Item = (&str, &str, &view::BackendRef)> {
+    let rules = ingress.rules.iter().flat_map(|rule| {
+        let paths = rule.paths.iter();
+        paths.map(|path| (rule.host.as_str(), path.path.as_str(), &path.backend))
+    });
+    rules.chain(ingress.default_backend.iter().map(|backend| ("", "/", backend)))
+}
+
+fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
+    let table = desired(view).table;
+    let hosts = table.names.iter().filter_map(|(_, name)| match name {
+        Name::Serves(host) => Some(&host.routes),
+        Name::AliasOf(_) | Name::RedirectsTo(_) => None,
+    });
+
+    let mut found = Vec::new();
+    for route in hosts
+        .flatten()
+        .chain(&table.fallback)
+        .filter(|route| needs_backend(view, route))
+    {
+        let has_tls = view
+            .ingresses
+            .get(&route.ingress)
+            .is_some_and(|ingress| !ingress.tls.is_empty());
+        let of = |ingress: &ObjectKey, backend: &Backend, is_optional| RouteBackend {
+            route: ObjectRef::new("Ingress", ingress),
+            label: label(&route.host, &route.path),
+            url: Some(url(has_tls, &route.host, &route.path)),
+            service: backend.service.clone(),
+            port: backend.port.to_string(),
+            endpoints: backend.endpoints.clone().map(|endpoints| match endpoints {
+                Endpoints::Addresses(addresses) => addresses,
+                Endpoints::Name { .. } => Vec::new(),
+            }),
+            is_proxied: true,
+            is_optional,
+        };
+
+        let has_stand_in = route
+            .default_backend
+            .as_ref()
+            .is_some_and(|backend| backend.endpoints.is_ok());
+        found.push(of(
+            &route.ingress,
+            &route.backend,
+            has_stand_in && route.backend.endpoints.is_err(),
+        ));
+        // The main backend serves the share of a canary without endpoints.
+        let canaries = route.canaries.iter();
+        found.extend(canaries.map(|canary| {
+            of(
+                &canary.ingress,
+                &canary.backend,
+                canary.backend.endpoints.is_err(),
+            )
+        }));
+    }
+
+    // Other controllers may give a backend's name another meaning, so a missing Service is only suspicious.
+    for (key, ingress) in view
+        .ingresses
+        .iter()
+        .filter(|(_, ingress)| !view.serves(&ingress.class))
+    {
+        for (host, path, backend) in written_backends(ingress) {
+            let service = ObjectKey::new(&key.namespace, &backend.service);
+            if index.get(&service).is_none() {
+                found.push(RouteBackend {
+                    route: ObjectRef::new("Ingress", key),
+                    label: label(host, path),
+                    url: None,
+                    service,
+                    port: backend.port.to_string(),
+                    endpoints: Err(Unavailable::NoService),
+                    is_proxied: false,
+                    is_optional: true,
+                });
+            }
+        }
+    }
+    found
+}
+
+/// An Ingress must have a backend even if it only redirects, so such Ingresses often refer to a Service that does not exist.
+fn needs_backend(view: &View, route: &Route) -> bool {
+    let settings = &route.settings;
+    let redirects = settings.permanent_redirect.target.is_some()
+        || settings.temporal_redirect.target.is_some()
+        || settings.rewrite_target.as_ref().is_some_and(Template::is_url);
+    let annotations = view
+        .ingresses
+        .get(&route.ingress)
+        .map(|ingress| &ingress.annotations.texts);
+    let mut snippets = annotations
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| name.ends_with("-snippet"));
+    !redirects && !snippets.any(|(_, text)| text.trim_start().starts_with("return "))
+}
+
+/// The addresses that svcnet writes into the status of an Ingress.
+fn own_addresses(view: &ClusterView, index: &ServiceIndex<'_>) -> BTreeSet<String> {
+    let service = index.get(&ObjectKey::new(NAMESPACE, svcnet_ingress::CONTROLLER));
+    let of_nodes = view.objects.cluster.nodes.iter().flat_map(node::addresses);
+    let addresses = service
+        .into_iter()
+        .flat_map(service::load_balancer_ips)
+        .chain(of_nodes);
+    addresses.map(|address| address.to_string()).collect()
+}
+
+/// Some controllers serve Ingresses without an IngressClass. They write their address into the status.
+fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet<String>) -> Option<Finding> {
+    let why = match &ingress.class {
+        ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
+            let is_claimed = ingress.addresses.iter().any(|address| !own.contains(address));
+            (name == OWN_CLASS || !is_claimed).then(|| format!("its IngressClass {name} does not exist"))?
+        }
+        ClassName::Default if ingress.addresses.is_empty() => {
+            let mut classes = view.classes.iter().map(|(_, class)| class);
+            let may_serve =
+                classes.any(|class| class.is_default || !CONTROLLERS.contains(&class.controller.as_str()));
+            (!may_serve).then(|| "it has no class, and no IngressClass is the default".to_string())?
+        }
+        ClassName::Spec(_) | ClassName::Annotation(_) | ClassName::Default => return None,
+    };
+
+    let cause = format!("Ingress {key} is not served: {why}");
+    let finding = Finding::new(Id::IngressClassMissing, ObjectRef::new("Ingress", key), cause);
+    Some(finding.remedy("set spec.ingressClassName to one of: kubectl get ingressclasses"))
+}
+
+/// Routes for which the ingress of a node has only generated errors lately, although their objects look right.
+fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> Vec<Finding> {
+    let explained = known.iter().filter(|finding| finding.is_error());
+    let explained: BTreeSet<&ObjectRef> = explained.map(|finding| &finding.object).collect();
+    let existing: BTreeSet<&ObjectRef> = backends.iter().map(|backend| &backend.route).collect();
+
+    let mut by_route: BTreeMap<_, (Vec<&str>, Vec<RouteResponses>)> = BTreeMap::new();
+    for (node, evidence) in &view.evidence {
+        let rows = evidence.responses.iter().flat_map(|recent| &recent.routes);
+        for row in rows.filter(|row| is_failing(row)) {
+            let (nodes, rows) = by_route.entry(&row.route).or_default();
+            nodes.push(node);
+            rows.push(row.clone());
+        }
+    }
+
+    let mut found = Vec::new();
+    for (id, (nodes, rows)) in by_route {
+        let object = ObjectRef::new(&id.kind, ObjectKey::new(&id.namespace, &id.name));
+        let merged = responses::merged(rows);
+        let Some(failure) = merged.first().and_then(RouteResponses::last_failure) else {
+            continue;
+        };
+        if explained.contains(&object) || !existing.contains(&object) {
+            continue;
+        }
+
+        let (path, url) = (label(&id.host, &id.path), url(false, &id.host, &id.path));
+        let error = failure.error.as_deref().unwrap_or("no details");
+        let cause = format!(
+            "{} {} responds {} to {path} on {}: {error}",
+            object.kind,
+            object.name,
+            failure.status,
+            some_of(nodes)
+        );
+        let remedy = format!("follow a request: svcnet why outside {url}");
+        found.push(Finding {
+            service: id.service.clone(),
+            target: Some(url),
+            ..Finding::new(Id::RouteFailing, object, cause).remedy(remedy)
+        });
+    }
+    found
+}
+
+/// Whether no request has reached a backend since the failures began. Causes that the objects show are left to the
+/// checks of objects, whose findings end with the repair instead of a minute later.
+fn is_failing(row: &RouteResponses) -> bool {
+    /// One failure among successes may be a pod that is being replaced.
+    const QUIET_MS: u64 = 10_000;
+
+    let Some(latest) = row.latest().filter(|latest| latest.is_failure()) else {
+        return false;
+    };
+    let is_unexplained = matches!(
+        latest.origin,
+        Origin::UpstreamFailed | Origin::InvalidRoute | Origin::ExternalAuth
+    );
+    let mut served = row
+        .outcomes
+        .iter()
+        .filter(|outcome| outcome.origin == Origin::Backend);
+    is_unexplained && served.all(|outcome| outcome.age_ms > QUIET_MS)
+}
+
+pub(super) fn label(host: &str, path: &str) -> String {
+    let host = if host.is_empty() { "*" } else { host };
+    format!("{host}{}", if path.is_empty() { "/" } else { path })
+}
+
+/// A URL that matches a rule. Of a regular expression it has the literal prefix, so it is safe in a shell.
+pub(super) fn url(has_tls: bool, host: &str, path: &str) -> String {
+    let host = if host.is_empty() {
+        "any.invalid".to_string()
+    } else {
+        host.replace('*', "any")
+    };
+    let is_literal = |c: &char| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c);
+    let path: String = path.chars().take_while(is_literal).collect();
+    format!("{}://{host}{path}", if has_tls { "https" } else { "http" })
+}

@@ -1,0 +1,180 @@
+//! Services whose connections reach no process.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::Service;
+use svcnet_api::read::service::{self, ServicePort, TargetPort};
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_why::{Reason, findings};
+
+use super::policies::Policies;
+use super::{Endpoint, ServiceIndex, nodes, some_of};
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::{Finding, ObjectRef};
+use crate::host_inspection::PodState;
+
+pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
+    let cluster = &view.objects.cluster;
+    let without_endpoints = cluster.without_endpoints().into_iter();
+    let without_endpoints: BTreeSet<ObjectKey> = without_endpoints
+        .map(|service| ObjectKey::of(&service.metadata))
+        .collect();
+    let mut found = Vec::new();
+
+    for service in &cluster.services {
+        let key = ObjectKey::of(&service.metadata);
+        let ignored = findings::without_effect(service).into_iter();
+        found.extend(ignored.map(|reason| of_reason(Id::SettingWithoutEffect, reason)));
+
+        if service::external_name(service).is_some() || is_answered_by_agents(view, service, &key) {
+            continue;
+        }
+        if without_endpoints.contains(&key) {
+            found.push(no_endpoints(view, service, &key));
+        } else if index.has_endpoints(&key) && !service::is_headless(service) {
+            let ports: Vec<Port<'_>> = service::ports(service)
+                .map(|port| (port, index.endpoints(&key, port)))
+                .collect();
+            found.extend(
+                ports
+                    .iter()
+                    .filter(|(_, endpoints)| endpoints.is_empty())
+                    .map(|(port, _)| unresolved(&key, *port)),
+            );
+            found.extend(not_listening(view, &key, &ports));
+            found.extend(denied(policies, service, &key, &ports));
+        }
+    }
+
+    // What the pods listen on is better evidence than what they declare.
+    let closed = found
+        .iter()
+        .filter(|finding| finding.id == Id::ServiceNotListening);
+    let closed: BTreeSet<ObjectRef> = closed.map(|finding| finding.object.clone()).collect();
+    let undeclared = findings::undeclared_ports(cluster).into_iter();
+    let undeclared = undeclared.map(|reason| of_reason(Id::PortNotDeclared, reason));
+    found.extend(undeclared.filter(|finding| !closed.contains(&finding.object)));
+
+    found.extend(pods_with_link_down(view));
+    found
+}
+
+type Port<'a> = (ServicePort<'a>, Vec<Endpoint<'a>>);
+
+/// The reason's text starts with the Service.
+fn of_reason(id: Id, reason: Reason) -> Finding {
+    let object = ObjectRef::new("Service", reason.details["service"].as_str().unwrap_or_default());
+    Finding::new(id, object, reason.text).maybe_remedy(reason.hint)
+}
+
+/// The agents answer at the address of the cluster's DNS, so its Service needs no endpoints.
+fn is_answered_by_agents(view: &ClusterView, service: &Service, key: &ObjectKey) -> bool {
+    let is_of_coredns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns");
+    service::cluster_ips(service).any(|ip| view.dns.contains(&ip))
+        || is_of_coredns && view.objects.cluster.nodes.iter().any(nodes::answers_dns)
+}
+
+fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Finding {
+    if view.objects.pods_refused.is_some() {
+        let predicate = "has no ready endpoint: connections to it are refused";
+        return Finding::of_service(Id::ServiceNoEndpoints, key, predicate);
+    }
+    let reason = findings::no_endpoints(&view.objects.cluster, service);
+    Finding::of_service(Id::ServiceNoEndpoints, key, &reason.text).maybe_remedy(reason.hint)
+}
+
+fn unresolved(key: &ObjectKey, port: ServicePort<'_>) -> Finding {
+    let why = match port.target {
+        TargetPort::Name(name) => format!("no container of its pods has a port named {name:?}"),
+        TargetPort::Number(_) => format!(
+            "its EndpointSlices have no {} port named {:?}",
+            port.protocol, port.name
+        ),
+    };
+    let predicate = format!("has no endpoint for port {}: {why}", port.number);
+    Finding::of_service(Id::ServicePortUnresolved, key, &predicate).remedy(Id::ServicePortUnresolved.remedy())
+}
+
+/// Ports on which none of the inspected endpoints listens.
+fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
+    let state = |endpoint: &Endpoint<'_>| -> Option<&PodState> {
+        let host = view.evidence.get(endpoint.node?)?.host.as_ref()?;
+        host.pods.get(&format!("{}/{}", key.namespace, endpoint.pod?))
+    };
+
+    let (mut closed, mut listening) = (Vec::new(), BTreeSet::new());
+    for (port, endpoints) in ports {
+        let inspected = endpoints
+            .iter()
+            .filter_map(|endpoint| Some((endpoint.address.port(), state(endpoint)?.ports(port.protocol)?)));
+        let inspected: Vec<(u16, &BTreeSet<u16>)> = inspected.collect();
+        if let Some((target, _)) = inspected.first()
+            && inspected.iter().all(|(target, open)| !open.contains(target))
+        {
+            closed.push(format!("{target}/{}", port.protocol));
+            listening.extend(inspected.iter().flat_map(|(_, open)| open.iter().copied()));
+        }
+    }
+    if closed.is_empty() {
+        return None;
+    }
+
+    // The sockets of a virtual machine or a sandboxed runtime are invisible, and charts often declare unused ports.
+    let is_certain = closed.len() == ports.len() && !listening.is_empty();
+    let id = if is_certain {
+        Id::ServiceNotListening
+    } else {
+        Id::ServicePortClosed
+    };
+    let mut predicate = format!(
+        "forwards to port {} of its pods, where no process listens",
+        some_of(closed)
+    );
+    if !listening.is_empty() {
+        predicate += &format!("; they listen on {}", some_of(listening));
+    }
+    Some(Finding::of_service(id, key, &predicate).remedy(id.remedy()))
+}
+
+/// A Service whose endpoints accept no client at all. Which clients are allowed otherwise is the user's decision.
+fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
+    let mut closing = BTreeSet::new();
+    for (port, endpoints) in ports {
+        for endpoint in endpoints {
+            closing.extend(policies.closing(endpoint.address, port.protocol)?);
+        }
+    }
+    if closing.is_empty() {
+        return None;
+    }
+
+    let is_exposed =
+        service::is_load_balancer(service) || ports.iter().any(|(port, _)| port.node_port.is_some());
+    let id = if is_exposed {
+        Id::ExposedServiceDenied
+    } else {
+        Id::ServiceDenied
+    };
+    let predicate = format!(
+        "accepts no client: NetworkPolicy {} isolates its pods, and no rule allows its ports",
+        some_of(closing)
+    );
+    Some(Finding::of_service(id, key, &predicate).remedy(id.remedy()))
+}
+
+fn pods_with_link_down(view: &ClusterView) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (node, evidence) in &view.evidence {
+        for (pod, state) in evidence.host.iter().flat_map(|host| &host.pods) {
+            let (Some(link), Some((namespace, name))) = (&state.link_down, pod.split_once('/')) else {
+                continue;
+            };
+            let cause = format!("the interface {link} of the pod {pod} is down");
+            let remedy = format!("restart the pod: kubectl -n {namespace} delete pod {name}");
+            found.push(Finding::of_node(Id::PodLinkDown, node, cause).remedy(remedy));
+        }
+    }
+    found
+}

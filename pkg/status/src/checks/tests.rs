@@ -1,0 +1,494 @@
+//! Each test changes one thing in a working cluster, and compares all findings.
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use svcnet_api::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, LABEL_SERVICE_NAME};
+use svcnet_ingress::gateway_view::RouteKind;
+use svcnet_inspect::AskError;
+use svcnet_policy::view::View;
+use svcnet_why::gather::balancing::Balancing;
+use svcnet_why::gather::{Lists, Objects, Settings};
+
+use crate::catalogue::FindingId::{self, *};
+use crate::cluster_findings::ClusterFindings;
+use crate::cluster_view::ClusterView;
+use crate::{Evidence, Finding, Reports, RouteAudit, RoutingObjects};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+const ADDRESS: &str = "172.30.0.240";
+
+/// The objects of the API by plural, and under each node's name the answers of its agent.
+struct World(Value);
+
+fn parse<T: DeserializeOwned>(value: &Value) -> T {
+    serde_json::from_value(value.clone()).unwrap()
+}
+
+fn named(namespace: &str, name: &str) -> Value {
+    json!({"namespace": namespace, "name": name})
+}
+
+impl World {
+    /// The pod `web` on n2 is behind a LoadBalancer Service that n1 announces, and behind an Ingress.
+    fn working() -> Self {
+        let nodes = [1, 2, 3].map(|number| {
+            json!({
+                "metadata": {"name": format!("n{number}"), "annotations": {"svcnet.io/roles": "overlay,announcer"}},
+                "spec": {"podCIDR": format!("10.244.{number}.0/24")},
+                "status": {
+                    "addresses": [{"type": "InternalIP", "address": format!("172.30.0.1{number}")}],
+                    "conditions": [{"type": "Ready", "status": "True"}],
+                },
+            })
+        });
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+
+        let mut world = json!({
+            "nodes": nodes,
+            "services": [{
+                "metadata": named("default", "web"),
+                "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.5", "selector": {"app": "web"}, "ports": [{"port": 80}]},
+                "status": {"loadBalancer": {"ingress": [{"ip": ADDRESS}]}},
+            }],
+            "slices": [{
+                "metadata": {"namespace": "default", "name": "web-1", "labels": {LABEL_SERVICE_NAME: "web"}},
+                "addressType": "IPv4",
+                "ports": [{"name": "", "port": 80, "protocol": "TCP"}],
+                "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "web"}}],
+            }],
+            "pods": [
+                {"metadata": named("default", "web"), "spec": {"nodeName": "n2"}, "status": {"phase": "Running", "podIP": "10.244.2.2", "podIPs": [{"ip": "10.244.2.2"}]}},
+                {
+                    "metadata": named("ingress-nginx", "ingress-nginx-controller-n1"),
+                    "spec": {"nodeName": "n1", "hostNetwork": true},
+                    "status": {"phase": "Running", "podIP": "172.30.0.11", "podIPs": [{"ip": "172.30.0.11"}]},
+                },
+            ],
+            "namespaces": [{"metadata": {"name": "default"}}, {"metadata": {"name": "ingress-nginx", "labels": {"edge": "yes"}}}],
+            "policies": [],
+            "pools": [{"metadata": named("metallb-system", "lan"), "spec": {"addresses": ["172.30.0.240/30"]}}],
+            "advertisements": [{"metadata": named("metallb-system", "lan"), "spec": {}}],
+            "classes": [{"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}}],
+            "ingresses": [{
+                "metadata": named("default", "shop"),
+                "spec": {"ingressClassName": "nginx", "rules": [{"host": "shop.test", "http": {"paths": paths}}]},
+            }],
+            "gateways": [],
+            "routes": [],
+        });
+        for node in NODES {
+            world[node] = json!({
+                "roles": {"announcer": {"ready": true}, "probe": {"ready": true}},
+                "host": {"networks": ["172.30.0.0/24"], "pods": {"default/web": {"tcp": [80]}}},
+                "announcer": {"addresses": {ADDRESS: {"notAnnounced": {"name": "LostElection", "text": "n1 is elected"}}}},
+            });
+        }
+        Self(world).with(
+            &format!("/n1/announcer/addresses/{ADDRESS}"),
+            json!({"links": ["eth0"]}),
+        )
+    }
+
+    /// Sets a field, or appends to a list with the key `-`.
+    fn with(mut self, pointer: &str, value: Value) -> Self {
+        let (parent, key) = pointer.rsplit_once('/').unwrap();
+        match self.0.pointer_mut(parent).unwrap() {
+            Value::Array(items) => items.push(value),
+            object => object[key] = value,
+        }
+        self
+    }
+
+    fn with_route(self, backend: Value, conditions: Value) -> Self {
+        let route = json!({
+            "metadata": named("default", "api"),
+            "spec": {"parentRefs": [{"name": "edge"}], "hostnames": ["api.test"], "rules": [{"backendRefs": [backend]}]},
+            "status": {"parents": [{"controllerName": svcnet_api::gateway::CONTROLLER, "parentRef": {"name": "edge"}, "conditions": conditions}]},
+        });
+        self.with("/routes/-", route)
+            .with("/gateways/-", json!({"metadata": named("default", "edge")}))
+    }
+
+    fn with_policy(self, rules: Value) -> Self {
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
+        self.with(
+            "/policies/-",
+            json!({"metadata": named("default", "shut"), "spec": spec}),
+        )
+    }
+
+    /// The pings of `node` to `peers` are lost.
+    fn with_silent(self, node: &str, peers: &[&str]) -> Self {
+        let subjects: Vec<Value> = peers
+            .iter()
+            .map(|peer| json!({"kind": "Peer", "node": peer}))
+            .collect();
+        let faults = json!([{"node": node, "subjects": subjects, "how": "no answer"}]);
+        self.with(
+            &format!("/{node}/roles/probe/facts"),
+            json!({"from": [], "peers": 2, "dns": [], "faults": faults}),
+        )
+    }
+
+    fn view(&self) -> ClusterView {
+        fn shared<T: DeserializeOwned>(value: &Value) -> Vec<Arc<T>> {
+            parse::<Vec<T>>(value).into_iter().map(Arc::new).collect()
+        }
+        let world = &self.0;
+        let lists = Lists {
+            services: shared(&world["services"]),
+            slices: shared(&world["slices"]),
+            pods: Ok(parse(&world["pods"])),
+            nodes: parse(&world["nodes"]),
+            policies: parse(&world["policies"]),
+            leases: Vec::new(),
+            announcements: Vec::new(),
+            balancing: Balancing {
+                pools: parse(&world["pools"]),
+                advertisements: Some(parse(&world["advertisements"])),
+                namespaces: parse(&world["namespaces"]),
+                ..Balancing::default()
+            },
+        };
+        let settings = Settings {
+            proxy: svcnet_proxy::Config::default(),
+            domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
+        };
+        let routes = parse::<Vec<_>>(&world["routes"]).into_iter();
+        let routing = RoutingObjects {
+            ingresses: shared(&world["ingresses"]),
+            classes: Some(shared(&world["classes"])),
+            gateways: Some(parse(&world["gateways"])),
+            routes: routes.map(|route| (RouteKind::Http, route)).collect(),
+            unread: None,
+        };
+
+        let (mut reports, mut evidence) = (Reports::new(), std::collections::BTreeMap::new());
+        for node in NODES.map(str::to_string) {
+            let agent = &world[&node];
+            let report = match agent.as_str() {
+                Some("forbidden") => Err(AskError::Forbidden),
+                Some(_) => Err(AskError::NoAgent { node: node.clone() }),
+                None => Ok(parse(&json!({"roles": agent["roles"], "missingResources": []}))),
+            };
+            let (host, announcer, responses) = (
+                parse(&agent["host"]),
+                parse(&agent["announcer"]),
+                parse(&agent["responses"]),
+            );
+            evidence.insert(
+                node.clone(),
+                Evidence {
+                    host,
+                    announcer,
+                    responses,
+                },
+            );
+            reports.insert(node, report);
+        }
+        let mut view = ClusterView::new(Objects::of(lists, settings), routing);
+        view.add((reports, evidence));
+        view
+    }
+
+    /// `words` must be in the first finding.
+    #[track_caller]
+    fn has(&self, ids: &[FindingId], words: &str) -> Vec<Finding> {
+        let found = ClusterFindings::of(&self.view()).findings;
+        assert_eq!(
+            found.iter().map(|finding| finding.id).collect::<Vec<_>>(),
+            ids,
+            "{found:#?}"
+        );
+        assert!(
+            found.first().is_none_or(|first| first.text.contains(words)),
+            "{found:#?}"
+        );
+        found
+    }
+}
+
+const BACKEND: &str = "/ingresses/0/spec/rules/0/http/paths/0/backend/service";
+
+#[test]
+fn a_working_cluster_has_no_findings() {
+    World::working().has(&[], "");
+    World::working()
+        .with_route(json!({"name": "web", "port": 80}), json!([]))
+        .has(&[], "");
+}
+
+#[test]
+fn an_ingress_without_a_pool_works_at_the_nodes() {
+    let pending = |namespace, name| {
+        let service = json!({"metadata": named(namespace, name), "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
+        let world = World::working()
+            .with("/services/0/spec/type", json!("ClusterIP"))
+            .with("/services/0/status", json!({}));
+        world.with("/pools", json!([])).with("/services/-", service)
+    };
+    let found = pending("ingress-nginx", "ingress-nginx-controller")
+        .has(&[IngressOnNodeAddresses], "the nodes' own addresses");
+    assert!(!found[0].is_error());
+    pending("default", "other").has(&[AddressPending], "default/other has no LoadBalancer address");
+}
+
+#[test]
+fn dead_ingresses_are_errors() {
+    let typo = || World::working().with(&format!("{BACKEND}/name"), json!("wbe"));
+    let found = typo().has(
+        &[RouteBackendMissing],
+        "cannot serve shop.test/: the Service default/wbe does not exist",
+    );
+    assert_eq!(
+        found[0].command.as_deref(),
+        Some("kubectl -n default edit ingress shop")
+    );
+    assert_eq!(found[0].target.as_deref(), Some("http://shop.test/"));
+
+    let world = World::working;
+    world()
+        .with(&format!("{BACKEND}/port/number"), json!(81))
+        .has(&[RouteBackendMissing], "has no port 81");
+    world().with("/slices", json!([])).has(
+        &[ServiceNoEndpoints, RouteNoEndpoints],
+        "default/web has no endpoints",
+    );
+    world()
+        .with("/classes", json!([]))
+        .has(&[IngressClassMissing], "IngressClass nginx does not exist");
+
+    let annotated = |name: &str, value| {
+        typo().with(
+            "/ingresses/0/metadata/annotations",
+            json!({format!("nginx.ingress.kubernetes.io/{name}"): value}),
+        )
+    };
+    annotated("permanent-redirect", "https://new.test").has(&[], "");
+    annotated("default-backend", "web").has(&[RouteDegraded], "default/wbe does not exist");
+    typo()
+        .with("/classes/0/spec/controller", json!("other"))
+        .has(&[RouteDegraded], "default/wbe");
+}
+
+#[test]
+fn dead_gateway_routes_are_errors() {
+    let web = || json!({"name": "web", "port": 80});
+    let failed = |type_, message| json!([{"type": type_, "status": "False", "message": message}]);
+    let route = |backend, conditions| World::working().with_route(backend, conditions);
+
+    let unresolved = || failed("ResolvedRefs", "no reference");
+    route(json!({"name": "wbe", "port": 80}), unresolved()).has(
+        &[RouteBackendMissing],
+        "HTTPRoute default/api cannot serve api.test/",
+    );
+    route(json!({"name": "wbe", "port": 80, "weight": 0}), unresolved())
+        .has(&[RouteDegraded], "no reference");
+    route(web(), unresolved()).has(&[RouteInvalid], "no reference");
+    route(web(), failed("Accepted", "no listener")).has(&[RouteNotAccepted], "no listener");
+    route(web(), json!([]))
+        .with("/gateways", json!([]))
+        .has(&[RouteNotAccepted], "default/edge does not exist");
+
+    let with_status = |status| route(web(), json!([])).with("/gateways/0/status", status);
+    with_status(json!({"conditions": failed("Programmed", "no address")}))
+        .has(&[GatewayNotProgrammed], "no address");
+    let invalid = json!({"type": "ResolvedRefs", "status": "False", "reason": "InvalidCertificateRef", "message": "no Secret a"});
+    with_status(json!({"listeners": [{"name": "https", "conditions": [invalid]}]})).has(
+        &[CertificateUnusable],
+        "Gateway default/edge: listener https: no Secret a",
+    );
+}
+
+#[test]
+fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
+    let from = |peer| World::working().with_policy(json!([{"from": [peer]}]));
+    from(json!({"namespaceSelector": {"matchLabels": {"edge": "yes"}}})).has(&[], "");
+    let closed = from(json!({"podSelector": {}})).with_route(json!({"name": "web", "port": 80}), json!([]));
+    closed.has(
+        &[RouteDenied, RouteDenied],
+        "NetworkPolicy default/shut denies the ingress all endpoints",
+    );
+
+    let audit = RouteAudit::from(closed.view());
+    let cluster = audit.cluster();
+    let [before, after] =
+        [&[][..], &cluster.policies].map(|policies| View::of(&cluster.namespaces, &cluster.pods, policies));
+    assert_eq!(
+        audit.denied(&before, &after)[1],
+        "shop.test/ (Ingress default/shop) -> default/web:80, 1 of 1 endpoints: ingress of default/shut"
+    );
+    assert_eq!(audit.denied(&after, &after), [""; 0]);
+
+    let shut = || {
+        World::working()
+            .with_policy(json!([{"ports": [{"port": 81}]}]))
+            .with("/ingresses", json!([]))
+    };
+    shut().has(&[ExposedServiceDenied], "default/shut");
+    shut()
+        .with("/services/0/spec/type", json!("ClusterIP"))
+        .has(&[ServiceDenied], "default/shut");
+}
+
+#[test]
+fn a_route_fails_while_the_ingress_only_generates_errors() {
+    let responses = |outcomes| {
+        let row = json!({"kind": "Ingress", "namespace": "default", "name": "shop", "host": "shop.test", "path": "/", "outcomes": outcomes});
+        World::working().with("/n1/responses", json!({"routes": [row]}))
+    };
+    let outcome = |status, origin, age| json!({"status": status, "origin": origin, "count": 5, "ageMs": age, "error": "timed out"});
+
+    let failing = || {
+        responses(json!([
+            outcome(200, "backend", 30_000),
+            outcome(504, "upstreamFailed", 100)
+        ]))
+    };
+    failing().has(&[RouteFailing], "responds 504 to shop.test/ on n1: timed out");
+    failing().with("/ingresses", json!([])).has(&[], "");
+    responses(json!([
+        outcome(200, "backend", 200),
+        outcome(504, "upstreamFailed", 100)
+    ]))
+    .has(&[], "");
+    responses(json!([outcome(500, "backend", 100)])).has(&[], "");
+    // The objects show that this has been repaired.
+    responses(json!([outcome(503, "policyDenied", 100)])).has(&[], "");
+}
+
+#[test]
+fn wrong_target_ports_are_found() {
+    let listening = |ports| World::working().with("/n2/host/pods", json!({"default/web": {"tcp": ports}}));
+    listening(json!([8080])).has(
+        &[ServiceNotListening],
+        "port 80/tcp of its pods, where no process listens; they listen on 8080",
+    );
+    listening(json!([])).has(&[ServicePortClosed], "port 80/tcp");
+
+    let by_name = World::working().with("/services/0/spec/ports/0/targetPort", json!("htpt"));
+    by_name
+        .with("/slices/0/ports", json!([]))
+        .has(&[ServicePortUnresolved, RouteNoEndpoints], "\"htpt\"");
+}
+
+#[test]
+fn addresses_that_clients_cannot_reach_are_errors() {
+    let holder = |state| World::working().with(&format!("/n1/announcer/addresses/{ADDRESS}"), state);
+    holder(json!({"foreign": {"mac": "02:00:00:00:00:07", "link": "eth0"}}))
+        .has(&[AddressInUse], "02:00:00:00:00:07 on eth0");
+
+    let because = |name| holder(json!({"notAnnounced": {"name": name, "text": "no link"}}));
+    because("NoLink").has(&[AddressUnanswered], "no node answers for it: n1 (no link)");
+    because("Probing").has(&[], "");
+    because("NoLink").with("/n3/announcer", Value::Null).has(&[], "");
+    World::working()
+        .with("/advertisements", json!([]))
+        .has(&[AddressNotAdvertised], "no L2Advertisement selects its pool");
+}
+
+#[test]
+fn a_pool_in_no_network_is_an_error_once_it_is_announced() {
+    let elsewhere = || {
+        let moved =
+            |world: World, node| world.with(&format!("/{node}/host/networks"), json!(["192.0.2.0/24"]));
+        NODES.into_iter().fold(World::working(), moved)
+    };
+    elsewhere().has(
+        &[AddressOutsideNodeNetworks, PoolOutsideNodeNetworks],
+        "in no node's network: the nodes are in 192.0.2.0/24",
+    );
+    let requested = elsewhere().with(
+        &format!("/n2/announcer/addresses/{ADDRESS}/isRequested"),
+        json!(true),
+    );
+    requested.has(&[PoolOutsideNodeNetworks], "lan");
+    elsewhere()
+        .with("/n3/host/hasUnnumberedLink", json!(true))
+        .has(&[PoolOutsideNodeNetworks], "172.30.0.240-172.30.0.243");
+    elsewhere()
+        .with("/advertisements", json!([]))
+        .has(&[AddressRouted], ADDRESS);
+}
+
+#[test]
+fn a_broken_path_is_attributed_to_one_node() {
+    let cut = || {
+        World::working()
+            .with_silent("n1", &["n2"])
+            .with_silent("n3", &["n2"])
+            .with_silent("n2", &["n1", "n3"])
+    };
+    let found = cut().has(
+        &[NodePathBroken],
+        "n2: pings between its pod network and that of n1, n3 are lost",
+    );
+    assert!(!found[0].text.contains("svcnet status"));
+
+    let obstacle = |certainty| json!([{"kind": "Rule", "certainty": certainty, "cause": "the rule diverts traffic of", "addresses": ["172.30.0.11"], "command": "ip rule del pref 7"}]);
+    let text = "n2: the rule diverts traffic of 172.30.0.11 (on n1); remedy: ip rule del pref 7";
+    cut()
+        .with("/n2/host/obstacles", obstacle("Suspected"))
+        .has(&[RoutingRuleConflict], text);
+    World::working()
+        .with("/n2/host/obstacles", obstacle("Suspected"))
+        .has(&[], "");
+    World::working()
+        .with("/n2/host/obstacles", obstacle("Certain"))
+        .has(&[RoutingRuleConflict], text);
+}
+
+#[test]
+fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
+    World::working()
+        .with("/n3", json!("stopped"))
+        .with_silent("n1", &["n3"])
+        .has(&[AgentDown], "n3");
+
+    let forbidden = || World::working().with("/n3", json!("forbidden"));
+    forbidden().has(&[AgentUnchecked], "n3 not checked from the inside");
+    let condition = json!({"type": CONDITION_POD_NETWORK, "status": "False", "message": "no packets pass"});
+    forbidden()
+        .with("/nodes/2/status/conditions/-", condition)
+        .has(&[PodNetworkNotReady, AgentUnchecked], "n3: no packets pass");
+}
+
+#[test]
+fn text_and_json_list_the_findings_by_section() {
+    let idle = json!({"metadata": named("default", "idle"), "spec": {"selector": {"app": "idle"}}});
+    let lost = json!([{"type": "Ready", "status": "False", "reason": "Lost"}]);
+    let world = World::working()
+        .with("/services/-", idle)
+        .with("/nodes/2/status/conditions", lost);
+    let findings = ClusterFindings::of(&world.view());
+
+    let reason = "has no endpoints: no pod of its namespace has the labels app=idle; run a pod with these labels, or correct spec.selector";
+    let text = format!(
+        "
+NODE   STATE             ADDRESS       PODS
+n1     Ready             172.30.0.11   10.244.1.0/24
+n2     Ready             172.30.0.12   10.244.2.0/24
+n3     NotReady (Lost)   172.30.0.13   10.244.3.0/24
+  [NodeNotReady] n3: NotReady (Lost)
+
+2 Services, 1 with a problem
+  [ServiceNoEndpoints] default/idle {reason}
+"
+    );
+    assert_eq!(findings.to_string(), text);
+
+    let json = json!(findings.sections());
+    assert_eq!(json["nodes"][2]["state"], "NotReady (Lost)");
+    assert_eq!(
+        json["services"],
+        json!({"total": 2, "problems": [{"service": "default/idle", "reason": reason}]})
+    );
+    assert_eq!(json["loadBalancer"], json!({"notes": [], "notAnnounced": []}));
+    assert_eq!(
+        json!(findings.findings[1])["object"],
+        json!({"kind": "Service", "name": "default/idle"})
+    );
+}

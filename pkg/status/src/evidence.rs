@@ -1,0 +1,140 @@
+//! Queries the agents.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use svcnet_announcer::inspect::{self as announcer, STATE};
+use svcnet_api::read::{endpoint_slice, node, service};
+use svcnet_api::types::PodCidr;
+use svcnet_ingress::responses::{RESPONSES, RecentResponses};
+use svcnet_inspect::{Agents, AskError};
+use svcnet_why::Cluster;
+use tokio::time::timeout;
+
+use crate::host_inspection::{HOST, HostInspection, HostQuestion, PODS_MAX};
+use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
+
+/// A report takes about a second at most, plus the comparison of the proxy's rules.
+pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Agents that are queried at the same time.
+const CONCURRENCY: usize = 16;
+/// Endpoints of an EndpointSlice whose sockets are read. The pods of a Service are usually alike.
+const ENDPOINTS_SAMPLED: usize = 3;
+
+/// What to ask the agent of one node.
+#[derive(Debug, Clone, Default)]
+pub struct Inquiry {
+    report: ReportQuestion,
+    host: HostQuestion,
+    has_addresses: bool,
+    has_routes: bool,
+}
+
+/// What an agent has observed besides its [`NodeReport`]. A part is missing if the agent lacks its role or is older.
+#[derive(Debug, Clone, Default)]
+pub struct Evidence {
+    pub(crate) host: Option<HostInspection>,
+    pub(crate) announcer: Option<announcer::State>,
+    pub(crate) responses: Option<RecentResponses>,
+}
+
+impl Inquiry {
+    /// By node. `has_routes` is whether the cluster has any Ingress or route.
+    pub fn for_nodes(cluster: &Cluster, has_routes: bool) -> HashMap<String, Self> {
+        let mut services = cluster.services.iter();
+        let has_addresses = services.any(|found| service::load_balancer_ips(found).next().is_some());
+        let inquiries = cluster.nodes.iter().map(|found| {
+            let pod_cidrs = node::pod_cidrs(found).into_iter().map(PodCidr::net).collect();
+            let inquiry = Self {
+                report: ReportQuestion { pod_cidrs },
+                host: HostQuestion::default(),
+                has_addresses,
+                has_routes,
+            };
+            (found.metadata.name.clone().unwrap_or_default(), inquiry)
+        });
+        let mut inquiries: HashMap<String, Self> = inquiries.collect();
+
+        for slice in &cluster.slices {
+            let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+            let ready = endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.ready);
+            for (node, pod) in ready
+                .filter_map(|endpoint| endpoint.node.zip(endpoint.pod))
+                .take(ENDPOINTS_SAMPLED)
+            {
+                if let Some(inquiry) = inquiries
+                    .get_mut(node)
+                    .filter(|inquiry| inquiry.host.pods.len() < PODS_MAX)
+                {
+                    inquiry.host.pods.insert(format!("{namespace}/{pod}"));
+                }
+            }
+        }
+        inquiries
+    }
+
+    /// Queries the agent of a node. Returns within 10 seconds.
+    pub async fn ask(&self, agents: &Agents, node: &str) -> (Result<NodeReport, AskError>, Evidence) {
+        self.ask_within(agents, node, AGENT_TIMEOUT).await
+    }
+
+    async fn ask_within(
+        &self,
+        agents: &Agents,
+        node: &str,
+        limit: Duration,
+    ) -> (Result<NodeReport, AskError>, Evidence) {
+        let deadline = tokio::time::Instant::now() + limit;
+        let report = timeout(limit, agents.post(node, REPORT, &self.report)).await;
+        let report = report.unwrap_or_else(|_| {
+            Err(AskError::Silent {
+                node: node.to_string(),
+                why: "no answer in time".to_string(),
+            })
+        });
+        // Each refused request would be another line in the audit log.
+        let Ok(NodeReport { roles, .. }) = &report else {
+            return (report, Evidence::default());
+        };
+
+        let everything = announcer::Question::default();
+        let state = (self.has_addresses && roles.contains_key("announcer"))
+            .then(|| agents.post(node, STATE, &everything));
+        let responses =
+            (self.has_routes && roles.contains_key("ingress")).then(|| agents.get(node, RESPONSES));
+        let (host, announcer, responses) = tokio::join!(
+            until(deadline, Some(agents.post(node, HOST, &self.host))),
+            until(deadline, state),
+            until(deadline, responses),
+        );
+        (
+            report,
+            Evidence {
+                host,
+                announcer,
+                responses,
+            },
+        )
+    }
+}
+
+async fn until<T>(
+    deadline: tokio::time::Instant,
+    request: Option<impl Future<Output = Result<T, AskError>>>,
+) -> Option<T> {
+    tokio::time::timeout_at(deadline, request?).await.ok()?.ok()
+}
+
+pub(crate) async fn ask_all(
+    agents: &Agents,
+    inquiries: HashMap<String, Inquiry>,
+    limit: Duration,
+) -> (Reports, BTreeMap<String, Evidence>) {
+    let requests = inquiries.into_iter().map(|(node, inquiry)| async move {
+        let (report, evidence) = inquiry.ask_within(agents, &node, limit).await;
+        ((node.clone(), report), (node, evidence))
+    });
+    let requests: Vec<_> = requests.collect();
+    stream::iter(requests).buffer_unordered(CONCURRENCY).unzip().await
+}

@@ -1,0 +1,247 @@
+//! The findings as a Prometheus gauge, on the operations port of an agent.
+//!
+//! They are computed when they are scraped, from lists of the whole cluster and the reports of all agents. That is too
+//! expensive for `/metrics`, which is scraped on every node, so they have a path of their own.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::get;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use svcnet_inspect::Agents;
+use svcnet_runtime::{Context, Health};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::catalogue::FindingId;
+use crate::checks::{self, agent};
+use crate::cluster_findings::ClusterFindings;
+use crate::cluster_view::ClusterView;
+use crate::evidence::ask_all;
+use crate::finding::{Finding, ObjectRef};
+use crate::host::HostStatus;
+
+const PATH: &str = "/metrics/findings";
+/// Scrapes within this time share a result, so that no local user can cause more load than that.
+const FRESH_FOR: Duration = Duration::from_secs(10);
+/// A scrape that cannot wait for the new result gets the previous one, up to this age.
+const USABLE_FOR: Duration = Duration::from_secs(600);
+/// Prometheus' default scrape timeout is 10 seconds.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(8);
+const API_TIMEOUT: Duration = Duration::from_secs(30);
+/// Short enough that the first scrape after an agent hangs already reports it.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(6);
+/// Series with their own object, for each identifier. The rest share the object `other`.
+const OBJECTS_MAX: usize = 20;
+
+type Source = Box<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
+
+/// Cheap to clone. It runs no task between scrapes.
+#[derive(Clone, Default)]
+pub struct FindingsGauge(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    /// The address of the operations port.
+    address: OnceLock<SocketAddr>,
+    source: OnceLock<Source>,
+    /// Open while a computation runs.
+    running: Mutex<Option<watch::Receiver<()>>>,
+    latest: Mutex<Option<(Instant, String)>>,
+}
+
+impl FindingsGauge {
+    /// For the operations port, which listens on `address`.
+    pub fn router(&self, address: SocketAddr) -> Router {
+        _ = self.0.address.set(address);
+        let gauge = self.clone();
+        let scrape = async move || {
+            let (status, text) = gauge.scrape().await;
+            (
+                status,
+                [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
+                text,
+            )
+        };
+        Router::new().route(PATH, get(scrape))
+    }
+
+    /// From now on, scrapes are answered with the credentials of this agent.
+    pub fn enable(&self, ctx: &Context) {
+        let mut agents = Agents::new(ctx.client.clone());
+        if let Some(address) = self.0.address.get() {
+            agents = agents.with_local(&ctx.node_name, *address);
+        }
+        let (node, health) = (ctx.node_name.clone(), ctx.health.clone());
+        let source = move || collect(agents.clone(), node.clone(), health.clone()).boxed();
+        _ = self.0.source.set(Box::new(source));
+    }
+
+    async fn scrape(&self) -> (StatusCode, String) {
+        let Some(source) = self.0.source.get() else {
+            return (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this process runs no agent, or is still starting\n".to_string(),
+            );
+        };
+        if self.latest(FRESH_FOR).is_none() {
+            _ = timeout(SCRAPE_TIMEOUT, self.refresh(source).changed()).await;
+        }
+        match self.latest(USABLE_FOR) {
+            Some(text) => (StatusCode::OK, text),
+            None => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the findings are still being computed\n".to_string(),
+            ),
+        }
+    }
+
+    fn latest(&self, age_max: Duration) -> Option<String> {
+        let latest = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let (at, text) = latest.as_ref()?;
+        (at.elapsed() < age_max).then(|| text.clone())
+    }
+
+    /// Starts a computation unless one is running. The channel closes when it is done.
+    fn refresh(&self, source: &Source) -> watch::Receiver<()> {
+        let mut running = self.0.running.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(done) = running.as_ref().filter(|done| done.has_changed().is_ok()) {
+            return done.clone();
+        }
+
+        let (sender, done) = watch::channel(());
+        let (inner, findings) = (self.0.clone(), source());
+        tokio::spawn(async move {
+            let text = render(&findings.await, Timestamp::now());
+            *inner.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), text));
+            drop(sender);
+        });
+        running.insert(done).clone()
+    }
+}
+
+async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
+    let has_ingress = health.components().contains_key("ingress");
+    let Ok(Ok(mut view)) = timeout(
+        API_TIMEOUT,
+        ClusterView::read_as_node(agents.client(), has_ingress),
+    )
+    .await
+    else {
+        let mut findings = agent::of_roles(&node, &HostStatus::of_node(&node, Ok(health.components())));
+        findings.push(Finding::new(FindingId::ApiUnreachable, ObjectRef::cluster(), ""));
+        return findings;
+    };
+
+    // Under another Kubernetes an agent may not query the others, so each one reports its own node.
+    let mut inquiries = view.inquiries();
+    if checks::is_guest(&view.objects.cluster) {
+        inquiries.retain(|name, _| *name == node);
+    }
+    view.add(ask_all(&agents, inquiries, AGENT_TIMEOUT).await);
+
+    // The roles share two worker threads.
+    let findings = tokio::task::spawn_blocking(move || ClusterFindings::of(&view).findings).await;
+    findings.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+fn render(findings: &[Finding], now: Timestamp) -> String {
+    let mut counts: BTreeMap<FindingId, BTreeMap<String, usize>> = BTreeMap::new();
+    for finding in findings {
+        let objects = counts.entry(finding.id).or_default();
+        let mut object = finding.object.to_string();
+        if objects.len() >= OBJECTS_MAX && !objects.contains_key(&object) {
+            object = "other".to_string();
+        }
+        *objects.entry(object).or_default() += 1;
+    }
+
+    let mut text =
+        "# HELP svcnet_findings Current findings of svcnet status.\n# TYPE svcnet_findings gauge\n"
+            .to_string();
+    for (id, objects) in counts {
+        for (object, count) in objects {
+            let object = object
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('\n', "\\n");
+            let severity = id.severity().as_str();
+            _ = writeln!(
+                text,
+                "svcnet_findings{{id=\"{id}\",severity=\"{severity}\",object=\"{object}\"}} {count}"
+            );
+        }
+    }
+
+    let name = "svcnet_findings_timestamp_seconds";
+    _ = writeln!(
+        text,
+        "# HELP {name} When the findings were computed.\n# TYPE {name} gauge\n{name} {}",
+        now.as_second()
+    );
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn the_number_of_series_is_bounded() {
+        let services = (0..1000).map(|number| format!("default/web{number}"));
+        let mut findings: Vec<Finding> = services
+            .map(|name| Finding::of_service(FindingId::ServiceNoEndpoints, name, ""))
+            .collect();
+        findings.push(Finding::of_node(FindingId::ProxyModeFallback, "n\"1", ""));
+
+        let text = render(&findings, Timestamp::UNIX_EPOCH);
+        let series: Vec<&str> = text
+            .lines()
+            .filter(|line| line.starts_with("svcnet_findings{"))
+            .collect();
+        assert_eq!(series.len(), OBJECTS_MAX + 2);
+        for line in [
+            r#"svcnet_findings{id="ServiceNoEndpoints",severity="error",object="Service/default/web0"} 1"#,
+            r#"svcnet_findings{id="ServiceNoEndpoints",severity="error",object="other"} 980"#,
+            r#"svcnet_findings{id="ProxyModeFallback",severity="warning",object="Node/n\"1"} 1"#,
+        ] {
+            assert!(series.contains(&line), "{line} is not in {text}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scrapes_share_a_computation_and_outlast_one_that_hangs() {
+        let (gauge, runs) = (FindingsGauge::default(), Arc::new(AtomicUsize::new(0)));
+        let counter = runs.clone();
+        let source = move || match counter.fetch_add(1, Ordering::Relaxed) {
+            0 => async { vec![Finding::of_node(FindingId::AgentDown, "n2", "")] }.boxed(),
+            _ => std::future::pending().boxed(),
+        };
+        assert!(gauge.0.source.set(Box::new(source)).is_ok());
+        tokio::time::sleep(USABLE_FOR).await;
+        assert_eq!(runs.load(Ordering::Relaxed), 0);
+
+        let (first, second) = tokio::join!(gauge.scrape(), gauge.scrape());
+        assert!(
+            first.0 == StatusCode::OK && first.1.contains("AgentDown"),
+            "{first:?}"
+        );
+        assert_eq!((&second, &gauge.scrape().await), (&first, &first));
+        assert_eq!(runs.load(Ordering::Relaxed), 1);
+
+        tokio::time::sleep(FRESH_FOR).await;
+        assert_eq!(gauge.scrape().await, first);
+        tokio::time::sleep(USABLE_FOR).await;
+        assert_eq!(gauge.scrape().await.0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(runs.load(Ordering::Relaxed), 2);
+    }
+}

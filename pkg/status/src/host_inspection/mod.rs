@@ -1,0 +1,179 @@
+//! What an agent reads from its kernel for the findings: routing, and the sockets of pods. It sends no packets.
+
+mod routing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use svcnet_api::types::Protocol;
+use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_inspect::Routes;
+use svcnet_netlink::link::Kind;
+use svcnet_netlink::netns::NetNs;
+use svcnet_netlink::{Rtnl, listeners};
+use svcnet_overlay::OverlayStatus;
+use svcnet_proxy::inspect::Facts;
+use svcnet_runtime::{Context, reported};
+
+/// Takes a [`HostQuestion`], and returns a [`HostInspection`].
+pub(crate) const HOST: &str = "/inspect/host";
+/// Each pod costs a thread that enters its network namespace.
+pub(crate) const PODS_MAX: usize = 256;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HostQuestion {
+    /// As `namespace/name`.
+    pub(crate) pods: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct HostInspection {
+    pub(crate) obstacles: Vec<Obstacle>,
+    /// The subnets of the host's own interfaces.
+    pub(crate) networks: Vec<IpNet>,
+    /// Whether an interface is connected to a network whose subnet is unknown.
+    pub(crate) has_unnumbered_link: bool,
+    /// Those of the question that svcnet has attached.
+    pub(crate) pods: BTreeMap<String, PodState>,
+}
+
+/// A setting of the host that stops the cluster's packets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Obstacle {
+    pub(crate) kind: ObstacleKind,
+    pub(crate) certainty: Certainty,
+    /// A sentence that `addresses` complete, if there are any.
+    pub(crate) cause: String,
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    pub(crate) command: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ObstacleKind {
+    LinkDown,
+    Forwarding,
+    Rule,
+    NoRoute,
+    ReversePath,
+    /// Also the kinds of newer releases.
+    #[serde(other)]
+    Route,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Certainty {
+    Certain,
+    /// It affects only hosts outside the cluster, which may not be clients.
+    Harmless,
+    /// An unusual path, which is the cause only if probes along it fail.
+    #[serde(other)]
+    Suspected,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodState {
+    /// Ports with a listening socket.
+    pub(crate) tcp: BTreeSet<u16>,
+    pub(crate) udp: BTreeSet<u16>,
+    /// The name of its interface, if that is down.
+    pub(crate) link_down: Option<String>,
+}
+
+impl PodState {
+    pub(crate) fn ports(&self, protocol: Protocol) -> Option<&BTreeSet<u16>> {
+        match protocol {
+            Protocol::Tcp => Some(&self.tcp),
+            Protocol::Udp => Some(&self.udp),
+            Protocol::Sctp => None,
+        }
+    }
+
+    fn read(netns: &Path, interface: &str) -> Option<Self> {
+        let read = || {
+            let link = Rtnl::open().ok()?.link(interface).ok()?;
+            let mut state = Self {
+                link_down: link.filter(|link| !link.up).map(|link| link.name),
+                ..Self::default()
+            };
+            for listener in listeners::list().ok()? {
+                match listener.protocol {
+                    listeners::Protocol::Tcp => state.tcp.insert(listener.port),
+                    listeners::Protocol::Udp => state.udp.insert(listener.port),
+                };
+            }
+            Some(state)
+        };
+        NetNs::open_path(netns).ok()?.run(read).ok()?
+    }
+}
+
+/// Adds the handler that inspects this host for `svcnet status`.
+pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<IpNet>) {
+    let (health, data_dir) = (ctx.health.clone(), ctx.data_dir.clone());
+    routes.add(HOST, move |question: HostQuestion| {
+        let roles = health.components();
+        let mut rtnl = Rtnl::open()?;
+        let mut inspection = networks(&mut rtnl)?;
+        inspection.pods = pods(&data_dir, &question.pods);
+
+        // Without the overlay, another program routes the pods' packets.
+        if let Some(overlay) = reported::<OverlayStatus>(&roles, "overlay") {
+            let services = reported::<Facts>(&roles, "proxy").map(|facts| facts.config.service_cidrs);
+            inspection.obstacles =
+                routing::obstacles(&mut rtnl, &overlay, &cluster_cidrs, &services.unwrap_or_default())?;
+        }
+        Ok(inspection)
+    });
+}
+
+fn networks(rtnl: &mut Rtnl) -> anyhow::Result<HostInspection> {
+    let (links, addresses) = (rtnl.links()?, rtnl.addresses(None)?);
+    let mut inspection = HostInspection::default();
+
+    for link in links
+        .iter()
+        .filter(|link| link.master.is_none() && !link.loopback && !link.no_arp)
+    {
+        let is_inner = link.is_inner_bridge(&links) || matches!(link.kind, Kind::Vxlan(_));
+        if OWN_LINKS.contains(&link.name.as_str()) {
+            continue;
+        }
+        let own = addresses.iter().filter(|address| address.link == link.index);
+        let is_link_local = |net: &IpNet| matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let subnets: Vec<IpNet> = own
+            .map(|address| address.net.trunc())
+            .filter(|net| !is_link_local(net))
+            .collect();
+
+        let has_subnet = subnets.iter().any(|net| net.prefix_len() < net.max_prefix_len());
+        inspection.has_unnumbered_link |= link.lower_up && !has_subnet && !is_inner;
+        inspection.networks.extend(subnets);
+    }
+    Ok(inspection)
+}
+
+fn pods(data_dir: &Path, wanted: &BTreeSet<String>) -> BTreeMap<String, PodState> {
+    if wanted.is_empty() {
+        return BTreeMap::new();
+    }
+
+    // A restarted sandbox may leave an older lease behind; the newest one replaces it here.
+    let mut leases = svcnet_cni::ipam::leases_of(data_dir);
+    leases.sort_by_key(|lease| lease.serial);
+    let named = leases.iter().filter_map(|lease| {
+        let pod = lease.pod.as_ref()?;
+        Some((format!("{}/{}", pod.namespace, pod.name), lease))
+    });
+    let named: BTreeMap<String, _> = named.filter(|(name, _)| wanted.contains(name)).collect();
+
+    let states = named.into_iter().take(PODS_MAX);
+    states
+        .filter_map(|(name, lease)| Some((name, PodState::read(&lease.netns, lease.attachment.ifname())?)))
+        .collect()
+}

@@ -1,0 +1,647 @@
+//! Asks the kernel where the cluster's packets would go, and finds the rule, route or parameter that stops them.
+//!
+//! The destinations come from the overlay's own routes and forwarding entries, so this works without the API server. Besides
+//! one address of each pod CIDR, it tries one of each prefix that another program's route or rule selects.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use svcnet_api::types::nth_host;
+use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
+use svcnet_netlink::fib::{AnyRoute, AnyRule, Decision, Flow, Kind, Lookup, NextHop};
+use svcnet_netlink::link::Link;
+use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET};
+use svcnet_netlink::{Rtnl, rt, sysctl};
+use svcnet_overlay::{OverlayStatus, WireguardPath};
+
+use super::{Certainty, Obstacle, ObstacleKind};
+
+/// Limit of the prefixes of other programs that are tried. A host with a BGP daemon may have a million routes.
+const PREFIXES_MAX: usize = 256;
+/// Limit of the flows that are explained: each explanation lists all routes.
+const EXPLANATIONS_MAX: usize = 24;
+/// The first address of a pod CIDR that a pod can have.
+const FIRST_POD: u32 = 2;
+/// Any source port will do for a rule that selects by destination port.
+const SOURCE_PORT: u16 = 40_000;
+
+type Transport = Option<(u8, u16, u16)>;
+
+/// An address that a pod may have, with svcnet's route to it.
+#[derive(Clone, Copy)]
+struct Sample<'a> {
+    address: IpAddr,
+    transport: Transport,
+    route: &'a AnyRoute,
+}
+
+struct Inspector<'a> {
+    rtnl: &'a mut Rtnl,
+    links: Vec<Link>,
+    explanations: usize,
+    found: Vec<Obstacle>,
+}
+
+pub(super) fn obstacles(
+    rtnl: &mut Rtnl,
+    overlay: &OverlayStatus,
+    pods: &[IpNet],
+    services: &[IpNet],
+) -> Result<Vec<Obstacle>, rt::Error> {
+    let links = rtnl.links()?;
+    let uplink = links
+        .iter()
+        .find(|link| link.name == overlay.link)
+        .map(|link| link.index);
+    let addresses = rtnl.addresses(None)?.into_iter();
+    let lan: Vec<IpNet> = addresses
+        .filter(|own| Some(own.link) == uplink)
+        .map(|own| own.net.trunc())
+        .collect();
+
+    let relevant = || pods.iter().chain(services).chain(&lan);
+    let routes = rtnl.any_routes(|route| {
+        route.table != LOCAL && relevant().any(|net| overlaps(*net, route.destination))
+    })?;
+    let is_to_pods = |route: &AnyRoute| {
+        let is_own =
+            route.protocol == PROTOCOL_SVCNET || route.protocol == PROTOCOL_KERNEL && is_local(route);
+        is_own
+            && route.table == MAIN
+            && route.link.is_some()
+            && pods.iter().any(|net| net.contains(&route.destination))
+    };
+    let (own, foreign): (Vec<AnyRoute>, Vec<AnyRoute>) = routes.into_iter().partition(is_to_pods);
+    let prefixes = prefixes(&foreign, &rtnl.any_rules()?);
+
+    let mut inspector = Inspector {
+        rtnl,
+        links,
+        explanations: 0,
+        found: Vec::new(),
+    };
+    inspector.check_links(overlay);
+    inspector.check_forwarding(overlay, &own);
+    inspector.check_pods(&own, &prefixes)?;
+    let peers = inspector.peers(overlay, &own)?;
+    for peer in &peers {
+        inspector.check_peer(*peer, overlay.address, uplink, &lan)?;
+    }
+
+    for (networks, certainty) in [(services, Certainty::Certain), (&lan[..], Certainty::Harmless)] {
+        for (network, (prefix, _)) in networks
+            .iter()
+            .flat_map(|net| prefixes.iter().map(move |prefix| (net, prefix)))
+        {
+            if let Some(address) = sample(*network, *prefix).filter(|address| !peers.contains(address)) {
+                inspector.check_rejection(address, certainty)?;
+            }
+        }
+    }
+    Ok(inspector.finish())
+}
+
+/// What the routes and rules of other programs select.
+fn prefixes(routes: &[AnyRoute], rules: &[AnyRule]) -> Vec<(IpNet, Transport)> {
+    let mut found = Vec::new();
+    for rule in rules
+        .iter()
+        .filter(|rule| !rule.is_builtin() && rule.protocol != PROTOCOL_SVCNET)
+    {
+        let port = rule.ports.as_ref().map_or(SOURCE_PORT, |ports| *ports.start());
+        let transport = rule.ip_protocol.map(|protocol| (protocol, SOURCE_PORT, port));
+        found.extend(
+            [rule.from, rule.to]
+                .into_iter()
+                .flatten()
+                .map(|prefix| (prefix, transport)),
+        );
+    }
+
+    let routes = routes
+        .iter()
+        .filter(|route| ![PROTOCOL_SVCNET, PROTOCOL_KERNEL].contains(&route.protocol));
+    found.extend(routes.map(|route| (route.destination, None)));
+    found.truncate(PREFIXES_MAX);
+    found
+}
+
+/// A host address that is in both networks.
+fn sample(network: IpNet, prefix: IpNet) -> Option<IpAddr> {
+    if !overlaps(network, prefix) {
+        return None;
+    }
+    let first = nth_host(network, FIRST_POD).filter(|first| prefix.contains(first));
+    first.or(Some(prefix.network()).filter(|start| ![network.network(), network.broadcast()].contains(start)))
+}
+
+fn overlaps(a: IpNet, b: IpNet) -> bool {
+    a.contains(&b) || b.contains(&a)
+}
+
+fn is_local(route: &AnyRoute) -> bool {
+    route.link.as_ref().is_some_and(|(_, name)| name == BRIDGE_NAME)
+}
+
+fn link_of(route: &AnyRoute) -> Option<u32> {
+    route.link.as_ref().map(|(index, _)| *index)
+}
+
+fn read_number(name: &str) -> Option<u8> {
+    sysctl::read(name).ok()?.parse().ok()
+}
+
+/// Link names may contain dots, which sysctl(8) writes as slashes.
+fn dotted(name: &str) -> String {
+    name.split('/')
+        .map(|part| part.replace('.', "/"))
+        .collect::<Vec<_>>()
+        .join(".")
+}
+
+impl Inspector<'_> {
+    fn add(
+        &mut self,
+        kind: ObstacleKind,
+        certainty: Certainty,
+        cause: String,
+        command: Option<String>,
+        address: Option<IpAddr>,
+    ) {
+        let is_same = |known: &&mut Obstacle| {
+            known.certainty == certainty
+                && if command.is_some() {
+                    known.command == command
+                } else {
+                    known.cause == cause
+                }
+        };
+        match self.found.iter_mut().find(is_same) {
+            Some(known) => known.addresses.extend(address),
+            None => self.found.push(Obstacle {
+                kind,
+                certainty,
+                cause,
+                addresses: address.into_iter().collect(),
+                command,
+            }),
+        }
+    }
+
+    /// A rule, route or link that stops packets also fails the reverse path check of their replies.
+    fn finish(mut self) -> Vec<Obstacle> {
+        let is_primary = |found: &Obstacle| {
+            found.certainty == Certainty::Certain && found.kind != ObstacleKind::ReversePath
+        };
+        if self.found.iter().any(is_primary) {
+            self.found.retain(|found| found.kind != ObstacleKind::ReversePath);
+        }
+        if self
+            .found
+            .iter()
+            .any(|found| found.kind == ObstacleKind::LinkDown)
+        {
+            self.found.retain(|found| found.kind != ObstacleKind::NoRoute);
+        }
+        self.found
+    }
+
+    fn name(&self, index: u32) -> &str {
+        let link = self.links.iter().find(|link| link.index == index);
+        link.map_or("", |link| &link.name)
+    }
+
+    fn check_links(&mut self, overlay: &OverlayStatus) {
+        for link in self.links.clone() {
+            let (name, is_uplink) = (&link.name, link.name == overlay.link);
+            let (state, command) =
+                if !link.up && (is_uplink || [BRIDGE_NAME, VXLAN_NAME].contains(&name.as_str())) {
+                    ("is down", Some(format!("ip link set {name} up")))
+                } else if is_uplink && !link.lower_up {
+                    ("has no carrier", None)
+                } else {
+                    continue;
+                };
+            let cause = format!("the interface {name} {state}");
+            self.add(ObstacleKind::LinkDown, Certainty::Certain, cause, command, None);
+        }
+    }
+
+    fn check_forwarding(&mut self, overlay: &OverlayStatus, own: &[AnyRoute]) {
+        let has_pods = |is_ipv6| {
+            own.iter()
+                .any(|route| is_local(route) && route.destination.addr().is_ipv6() == is_ipv6)
+        };
+        let is_off = |name: &String| read_number(name) == Some(0);
+        let mut names = Vec::new();
+
+        if has_pods(false) {
+            let links = own
+                .iter()
+                .filter_map(|route| route.link.as_ref().map(|(_, name)| name));
+            let links: BTreeSet<&String> = links.chain([&overlay.link]).collect();
+            let of_links = links
+                .into_iter()
+                .map(|link| format!("net/ipv4/conf/{link}/forwarding"));
+            names.extend(of_links.filter(is_off));
+
+            // Writing the global parameter sets those of all links, but only theirs have an effect.
+            let global = "net/ipv4/ip_forward".to_string();
+            if !names.is_empty() && is_off(&global) {
+                names = vec![global];
+            }
+        }
+        if has_pods(true) {
+            names.extend(Some("net/ipv6/conf/all/forwarding".to_string()).filter(is_off));
+        }
+
+        for name in names.iter().map(|name| dotted(name)) {
+            let cause = format!("{name} is 0, so the host does not forward the packets of pods");
+            self.add(
+                ObstacleKind::Forwarding,
+                Certainty::Certain,
+                cause,
+                Some(format!("sysctl -w {name}=1")),
+                None,
+            );
+        }
+    }
+
+    /// Tries each sample from and to this host, a local pod and, if it is local itself, a remote pod.
+    fn check_pods(&mut self, own: &[AnyRoute], prefixes: &[(IpNet, Transport)]) -> Result<(), rt::Error> {
+        let mut samples = Vec::new();
+        for route in own {
+            let selected = prefixes
+                .iter()
+                .filter_map(|(prefix, transport)| Some((sample(route.destination, *prefix)?, *transport)));
+            let usual = nth_host(route.destination, FIRST_POD).map(|address| (address, None));
+            for (address, transport) in usual.into_iter().chain(selected).collect::<BTreeSet<_>>() {
+                // The bridge and the relays have addresses in the pod CIDR.
+                if !matches!(
+                    self.rtnl.fib_lookup(&Flow::to(address))?,
+                    Lookup::Found(NextHop { local: true, .. })
+                ) {
+                    samples.push(Sample {
+                        address,
+                        transport,
+                        route,
+                    });
+                }
+            }
+        }
+
+        let partner = |of: &Sample<'_>, local| {
+            let mut candidates = samples
+                .iter()
+                .filter(|other| other.address.is_ipv6() == of.address.is_ipv6());
+            candidates
+                .find(|other| is_local(other.route) == local && other.address != of.address)
+                .copied()
+        };
+        for sample in &samples {
+            self.check_flow(None, *sample, sample)?;
+            let remote = partner(sample, false).filter(|_| is_local(sample.route));
+            for other in partner(sample, true).into_iter().chain(remote) {
+                self.check_flow(Some(other), *sample, sample)?;
+                self.check_flow(Some(*sample), other, sample)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `from` is `None` for this host. `subject` is the end that is being tried.
+    fn check_flow(
+        &mut self,
+        from: Option<Sample<'_>>,
+        to: Sample<'_>,
+        subject: &Sample<'_>,
+    ) -> Result<(), rt::Error> {
+        let flow = Flow {
+            source: from.map(|from| from.address),
+            in_link: from.and_then(|from| link_of(from.route)),
+            transport: subject.transport,
+            ..Flow::to(to.address)
+        };
+        let lookup = self.rtnl.fib_lookup(&flow)?;
+        if let Lookup::Found(hop) = lookup {
+            let is_expected = Some(hop.link) == link_of(to.route) && hop.gateway == to.route.gateway;
+            // WireGuard's rules choose among its links.
+            let is_tunnel = !is_local(to.route)
+                && hop.link != link_of(to.route).unwrap_or_default()
+                && OWN_LINKS.contains(&self.name(hop.link));
+            if is_expected || is_tunnel {
+                return Ok(());
+            }
+        }
+
+        let Some(decision) = self.decide(&flow)? else {
+            return Ok(());
+        };
+        let is_own = decision
+            .route
+            .as_ref()
+            .is_some_and(|route| route == to.route || route.protocol == PROTOCOL_SVCNET);
+        if !is_own {
+            // A rule that selects by source is about the sender.
+            let selects_source = decision
+                .rule
+                .as_ref()
+                .is_some_and(|rule| rule.from.is_some() && rule.to.is_none());
+            let address = flow.source.filter(|_| selects_source).unwrap_or(to.address);
+            self.blame(&decision, Certainty::Certain, address);
+        } else if lookup == Lookup::Rejected {
+            self.blame_reverse_path(&flow, Certainty::Certain);
+        }
+        Ok(())
+    }
+
+    /// The addresses to which the overlay sends.
+    fn peers(&mut self, overlay: &OverlayStatus, own: &[AnyRoute]) -> Result<BTreeSet<IpAddr>, rt::Error> {
+        let direct = own.iter().filter(|route| {
+            route
+                .link
+                .as_ref()
+                .is_some_and(|(_, name)| !OWN_LINKS.contains(&name.as_str()))
+        });
+        let mut peers: BTreeSet<IpAddr> = direct.filter_map(|route| route.gateway).collect();
+
+        if let Some(vxlan) = self
+            .links
+            .iter()
+            .find(|link| link.name == VXLAN_NAME && overlay.encapsulated > 0)
+        {
+            peers.extend(
+                self.rtnl
+                    .fdb(vxlan.index)?
+                    .into_iter()
+                    .map(|entry| entry.destination),
+            );
+        }
+        for peer in overlay
+            .wireguard
+            .iter()
+            .flat_map(|wireguard| wireguard.peers.values())
+        {
+            if let WireguardPath::Direct {
+                endpoint: Some(endpoint),
+            } = peer.path
+            {
+                peers.insert(endpoint.ip().to_canonical());
+            }
+        }
+        // Such an address is only valid together with its link.
+        peers.retain(|peer| !matches!(peer, IpAddr::V6(ip) if ip.is_unicast_link_local()));
+        Ok(peers)
+    }
+
+    fn check_peer(
+        &mut self,
+        peer: IpAddr,
+        own: Option<IpAddr>,
+        uplink: Option<u32>,
+        lan: &[IpNet],
+    ) -> Result<(), rt::Error> {
+        let own = own.filter(|own| own.is_ipv6() == peer.is_ipv6());
+        let flow = Flow {
+            source: own,
+            ..Flow::to(peer)
+        };
+        let hop = match self.rtnl.fib_lookup(&flow)? {
+            // The probes report a peer's address on this host.
+            Lookup::Found(hop) if hop.local => return Ok(()),
+            Lookup::Found(hop) => Some(hop),
+            Lookup::Rejected => None,
+        };
+
+        let is_neighbour = lan.iter().any(|net| net.contains(&peer));
+        let is_usual =
+            hop.is_some_and(|hop| Some(hop.link) == uplink && (hop.gateway.is_none() || !is_neighbour));
+        if !is_usual && let Some(decision) = self.decide(&flow)? {
+            let is_by_rule = decision.rule.as_ref().is_some_and(|rule| !rule.is_builtin());
+            if decision.route.as_ref().is_none_or(|route| route.kind.rejects()) {
+                self.blame(&decision, Certainty::Certain, peer);
+            } else if is_by_rule || is_neighbour {
+                self.blame(&decision, Certainty::Suspected, peer);
+            }
+        }
+
+        if let (Some(own), Some(_)) = (own, hop) {
+            let reply = Flow {
+                source: Some(peer),
+                in_link: uplink,
+                ..Flow::to(own)
+            };
+            if self.rtnl.fib_lookup(&reply)? == Lookup::Rejected {
+                self.blame_reverse_path(&reply, Certainty::Suspected);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a rule or route that explicitly rejects this host's packets.
+    fn check_rejection(&mut self, address: IpAddr, certainty: Certainty) -> Result<(), rt::Error> {
+        let flow = Flow::to(address);
+        if self.rtnl.fib_lookup(&flow)? == Lookup::Rejected
+            && let Some(decision) = self.decide(&flow)?
+            && decision.rule.is_some()
+            && decision
+                .route
+                .as_ref()
+                .is_none_or(|route| route.kind.rejects() && route.protocol != PROTOCOL_SVCNET)
+        {
+            self.blame(&decision, certainty, address);
+        }
+        Ok(())
+    }
+
+    fn decide(&mut self, flow: &Flow) -> Result<Option<Decision>, rt::Error> {
+        self.explanations += 1;
+        let is_affordable = self.explanations <= EXPLANATIONS_MAX;
+        is_affordable.then(|| self.rtnl.fib_decision(flow)).transpose()
+    }
+
+    fn blame(&mut self, decision: &Decision, certainty: Certainty, address: IpAddr) {
+        let effect = |route: &AnyRoute| {
+            if route.kind.rejects() {
+                "rejects"
+            } else {
+                "diverts"
+            }
+        };
+        let is_fallback =
+            |route: &AnyRoute| route.kind == Kind::Unicast && route.destination.prefix_len() == 0;
+
+        let (kind, cause, command) = match (&decision.rule, &decision.route) {
+            (Some(rule), None) => (
+                ObstacleKind::Rule,
+                format!("the routing rule `{rule}` rejects traffic of"),
+                Some(rule.delete_command()),
+            ),
+            (Some(rule), Some(route)) if !rule.is_builtin() => {
+                let cause = format!(
+                    "the routing rule `{rule}` selects `{route}`, which {} traffic of",
+                    effect(route)
+                );
+                (ObstacleKind::Rule, cause, Some(rule.delete_command()))
+            }
+            (Some(_), Some(route)) if is_fallback(route) => (
+                ObstacleKind::NoRoute,
+                format!("only `{route}` matches, instead of a direct route to"),
+                None,
+            ),
+            (Some(_), Some(route)) => (
+                ObstacleKind::Route,
+                format!("the route `{route}` {} traffic to", effect(route)),
+                Some(route.delete_command()),
+            ),
+            (None, _) => (
+                ObstacleKind::NoRoute,
+                "the host has no route to".to_string(),
+                None,
+            ),
+        };
+        self.add(kind, certainty, cause, command, Some(address));
+    }
+
+    /// The kernel uses the larger of the values for all links and for the incoming one; 1 is strict, 2 is loose.
+    fn blame_reverse_path(&mut self, flow: &Flow, certainty: Certainty) {
+        let Some(link) = flow.in_link.filter(|_| flow.destination.is_ipv4()) else {
+            return;
+        };
+        let link = self.name(link).to_string();
+        let names = ["all", &link].map(|link| format!("net/ipv4/conf/{link}/rp_filter"));
+        let strictest = names.iter().max_by_key(|name| read_number(name));
+
+        if let Some(name) = strictest.filter(|name| read_number(name) == Some(1)) {
+            let cause = format!(
+                "{} is 1 and replies leave through another interface, so {link} drops packets from",
+                dotted(name)
+            );
+            let command = format!("sysctl -w {}=2", dotted(&names[1]));
+            self.add(
+                ObstacleKind::ReversePath,
+                certainty,
+                cause,
+                Some(command),
+                flow.source,
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use svcnet_netlink::netns::NetNs;
+
+    use super::*;
+
+    /// A node with one peer, 172.30.0.12, whose pods are in 10.244.2.0/24.
+    const NODE: &str = "
+        ip link set lo up; echo 1 >/proc/sys/net/ipv4/ip_forward; echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter
+        ip link add eth0 up type veth peer name lan; ip link set lan up; ip address add 172.30.0.11/24 dev eth0
+        ip link add eth1 up type veth peer name other; ip link set other up; ip address add 192.0.2.11/24 dev eth1
+        ip link add svcnet0 up type bridge; ip address add 10.244.1.1/24 dev svcnet0
+        ip link add svcnet.1 up type vxlan id 1 dstport 8472; ip address add 10.244.1.0/32 dev svcnet.1
+        bridge fdb add 02:00:00:00:00:02 dev svcnet.1 dst 172.30.0.12
+        ip route add 10.244.2.0/24 via 10.244.2.0 dev svcnet.1 onlink proto 115";
+
+    fn shell(script: &str) {
+        let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+    }
+
+    fn inspect() -> Vec<Obstacle> {
+        let overlay = OverlayStatus {
+            link: "eth0".to_string(),
+            address: Some([172, 30, 0, 11].into()),
+            encapsulated: 1,
+            ..OverlayStatus::default()
+        };
+        let [pods, services] = ["10.244.0.0/16", "10.96.0.0/12"].map(|net| [net.parse().unwrap()]);
+        obstacles(&mut Rtnl::open().unwrap(), &overlay, &pods, &services).unwrap()
+    }
+
+    fn on_node(work: impl FnOnce() + Send) {
+        let work = || {
+            shell(NODE);
+            work();
+        };
+        NetNs::unnamed().unwrap().run(work).unwrap();
+    }
+
+    #[test]
+    fn each_obstacle_is_named_with_the_command_that_removes_it() {
+        use Certainty::{Certain, Harmless, Suspected};
+        use ObstacleKind::{Forwarding, LinkDown, ReversePath, Route, Rule};
+
+        #[rustfmt::skip]
+        let cases = [
+            ("ip route add blackhole 10.244.2.7", Route, Certain, "`blackhole 10.244.2.7` rejects"),
+            ("ip route add 10.244.1.128/25 via 172.30.0.99", Route, Certain, "via 172.30.0.99 dev eth0` diverts"),
+            ("ip route add prohibit 172.30.0.12", Route, Certain, "`prohibit 172.30.0.12` rejects"),
+            ("ip route add 172.30.0.12 via 192.0.2.1", Route, Suspected, "via 192.0.2.1"),
+            ("ip route add unreachable 10.96.0.10", Route, Certain, "unreachable 10.96.0.10"),
+            ("ip route add blackhole 172.30.0.100", Route, Harmless, "blackhole 172.30.0.100"),
+            ("ip rule add pref 50 from 10.244.1.9 prohibit", Rule, Certain, "pref 50 from 10.244.1.9/32 prohibit"),
+            ("ip rule add pref 50 ipproto tcp dport 80 to 10.244.2.9 blackhole", Rule, Certain, "dport 80"),
+            ("ip route add default via 192.0.2.1 table 7; ip rule add pref 50 iif svcnet0 lookup 7", Rule, Certain, "lookup 7"),
+            ("echo 0 >/proc/sys/net/ipv4/ip_forward", Forwarding, Certain, "net.ipv4.ip_forward is 0"),
+            ("echo 0 >/proc/sys/net/ipv4/conf/svcnet.1/forwarding", Forwarding, Certain, "conf.svcnet/1.forwarding"),
+            ("ip link set eth0 down", LinkDown, Certain, "eth0 is down"),
+            ("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; ip route add 172.30.0.12 dev eth1", ReversePath, Suspected, "rp_filter is 1"),
+        ];
+        for (fault, kind, certainty, words) in cases {
+            on_node(|| {
+                shell(fault);
+                let found = inspect();
+                let obstacle = found
+                    .iter()
+                    .find(|found| (found.kind, found.certainty) == (kind, certainty));
+                let obstacle = obstacle.unwrap_or_else(|| panic!("{fault}: {found:?}"));
+                assert!(obstacle.cause.contains(words), "{fault}: {found:?}");
+                assert!(found.len() == 1 || kind == ReversePath, "{fault}: {found:?}");
+
+                shell(obstacle.command.as_ref().unwrap());
+                assert!(inspect().iter().all(|left| left.kind != kind), "{fault}");
+            });
+        }
+    }
+
+    #[test]
+    fn a_missing_route_to_a_peer_is_an_obstacle() {
+        on_node(|| {
+            shell("ip route del 172.30.0.0/24");
+            let found = inspect();
+            let [
+                Obstacle {
+                    kind,
+                    certainty,
+                    addresses,
+                    ..
+                },
+            ] = &found[..]
+            else {
+                panic!("{found:?}")
+            };
+            assert_eq!((*kind, *certainty), (ObstacleKind::NoRoute, Certainty::Certain));
+            assert_eq!(*addresses, [[172, 30, 0, 12].into()].into());
+        });
+    }
+
+    #[test]
+    fn harmless_routes_and_rules_are_not_reported() {
+        on_node(|| {
+            assert_eq!(inspect(), []);
+            shell(
+                "ip route add default via 172.30.0.1; ip route add blackhole 198.51.100.0/24; ip route add blackhole 10.244.0.0/16
+                 ip rule add pref 5270 lookup 52; ip rule add pref 60 fwmark 7 to 10.244.2.0/24 prohibit
+                 ip route add default via 192.0.2.1 table 8; ip rule add pref 70 lookup main suppress_prefixlength 0
+                 ip rule add pref 71 not fwmark 8 lookup 8; echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter",
+            );
+            assert_eq!(inspect(), []);
+        });
+    }
+}

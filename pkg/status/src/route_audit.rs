@@ -1,0 +1,67 @@
+//! The routes that NetworkPolicies close, for `svcnet policy audit`.
+
+use std::collections::BTreeSet;
+
+use svcnet_policy::view::View;
+
+use crate::checks::policies::Policies;
+use crate::checks::{ServiceIndex, routes, some_of};
+use crate::cluster_view::ClusterView;
+
+/// The routes of a cluster, with their endpoints.
+pub struct RouteAudit(ClusterView);
+
+impl RouteAudit {
+    pub async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
+        ClusterView::read_as_node(client, true).await.map(Self)
+    }
+
+    pub fn cluster(&self) -> &svcnet_why::Cluster {
+        &self.0.objects.cluster
+    }
+
+    /// Why some routes were not read.
+    pub fn unread(&self) -> Option<&str> {
+        self.0.routing.unread.as_deref()
+    }
+
+    /// One line for each route with endpoints to which the ingress may connect in `before`, but not in `after`.
+    pub fn denied(&self, before: &View, after: &View) -> Vec<String> {
+        let cluster = self.cluster();
+        let [before, after] = [before, after].map(|view| Policies::new(view.clone(), &cluster.pods));
+        let backends = routes::backends(&self.0.routing, &ServiceIndex::of(cluster));
+
+        let mut lines = BTreeSet::new();
+        for backend in backends.iter().filter(|backend| backend.is_proxied) {
+            let endpoints = backend.endpoints.as_deref().unwrap_or_default();
+            let allowed = endpoints
+                .iter()
+                .filter(|endpoint| before.denies_ingress(**endpoint).is_none());
+            let denials: Vec<_> = allowed
+                .filter_map(|endpoint| after.denies_ingress(*endpoint))
+                .collect();
+            let Some(first) = denials.first() else { continue };
+
+            let (route, policies) = (&backend.route, some_of(&first.policies));
+            lines.insert(format!(
+                "{} ({} {}) -> {}:{}, {} of {} endpoints: {} of {policies}",
+                backend.label,
+                route.kind,
+                route.name,
+                backend.service,
+                backend.port,
+                denials.len(),
+                endpoints.len(),
+                first.direction
+            ));
+        }
+        lines.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+impl From<ClusterView> for RouteAudit {
+    fn from(view: ClusterView) -> Self {
+        Self(view)
+    }
+}
