@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
-use svcnet_lab::names::{LabName, Member};
+use svcnet_lab::names::Member;
 use svcnet_lab::state::LabDir;
 use svcnet_netlink::netns::NetNs;
 use svcnet_why::gather::{self, ClientHost, ObservationSources, Query, ask, block_on};
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         let name = Member::Client.to_string();
         let is_free = cluster.pod("default", &name).is_none() && cluster.node(&name).is_none();
         if let Some(client) = (is_free && args.source.to_string() == name)
-            .then(lab_client)
+            .then(|| lab_client(&kubeconfig))
             .flatten()
         {
             query.start_at(client);
@@ -109,9 +109,10 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     Ok(exit_code(!report.has_fault()))
 }
 
-/// The client of the lab in whose shell the command runs.
-fn lab_client() -> Option<ClientHost> {
-    let lab: LabName = std::env::var("SVCNET_LAB").ok()?.parse().ok()?;
+/// The client of the lab that has this kubeconfig.
+fn lab_client(kubeconfig: &Path) -> Option<ClientHost> {
+    let mut labs = svcnet_lab::state::labs().into_iter();
+    let lab = labs.find(|lab| LabDir::of(lab).kubeconfig() == kubeconfig)?;
     let addresses = LabDir::of(&lab)
         .record()
         .ok()?
