@@ -130,7 +130,7 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     until("the command is in the clipboard", || {
         (browser.evaluate("navigator.clipboard.readText()") == command).then_some(())
     });
-    browser.sees(".followed .verdict.good", "Reaches a backend");
+    browser.sees(".followed .verdict.good", "Works Reaches web");
     browser.click(&lane("web", ".endpoints a"), "web2");
     browser.sees(".followed .verdict.good", "web2 on n3");
 
