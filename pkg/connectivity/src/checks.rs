@@ -1,9 +1,11 @@
 //! The connections that the test tries, and what each should do. Pure.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
+use svcnet_overlay::wireguard::Path;
 use svcnet_why::trace::DnsExpected;
 
 use crate::agent::{Attempt, PodRole};
@@ -51,8 +53,8 @@ impl CheckKind {
 pub(crate) struct TestNode {
     pub(crate) node: String,
     pub(crate) addresses: Vec<IpAddr>,
-    /// The outer address of the router that it is behind.
-    pub(crate) router: Option<IpAddr>,
+    /// Its WireGuard paths, by peer. Empty with other overlays.
+    pub(crate) paths: BTreeMap<String, Path>,
     pub(crate) client: Vec<IpAddr>,
     pub(crate) server: Vec<IpAddr>,
 }
@@ -127,6 +129,18 @@ impl TestNode {
         }
     }
 
+    /// Whether this node can be expected to reach the addresses of another one. Other overlays require that. WireGuard does not:
+    /// behind NAT or a relay, the peer's address may be unreachable here, or belong to a different machine.
+    fn reaches(&self, other: &Self) -> bool {
+        match self.paths.get(&other.node) {
+            None | Some(Path::Unencrypted) => true,
+            Some(Path::Direct { endpoint }) => {
+                endpoint.is_some_and(|endpoint| other.addresses.contains(&endpoint.ip().to_canonical()))
+            }
+            Some(Path::Relayed { .. } | Path::Connecting | Path::None) => false,
+        }
+    }
+
     fn server_name(&self) -> String {
         format!("the server pod on {}", self.node)
     }
@@ -171,6 +185,12 @@ impl Targets {
             .collect()
     }
 
+    /// Whether some nodes are not expected to reach each other's node ports.
+    pub(crate) fn spans_networks(&self) -> bool {
+        let reaches_all = |site: &TestNode| self.sites.iter().all(|other| site.reaches(other));
+        !self.sites.iter().all(reaches_all)
+    }
+
     fn checks_from(&self, kind: CheckKind, site: &TestNode, next: &TestNode) -> Vec<Check> {
         let (pod, host) = (site.source(Some(PodRole::Client)), site.source(None));
         let from_both = |to: &str, addresses| -> Vec<Check> {
@@ -194,14 +214,12 @@ impl Targets {
                 .map(|server| self.dns(&pod, *server))
                 .collect(),
             CheckKind::NodePort => {
-                // Behind another router, a node's address may belong to a different machine here.
                 let ring = self
                     .sites
                     .iter()
                     .skip_while(|other| *other != next)
                     .chain(&self.sites);
-                let mut reachable =
-                    ring.filter(|other| other.router.is_none() || other.router == site.router);
+                let mut reachable = ring.filter(|other| site.reaches(other));
                 let next = reachable.next().unwrap_or(site);
                 let served = self
                     .cluster_ips
@@ -268,7 +286,7 @@ mod tests {
         let site = |n: u8| TestNode {
             node: format!("n{n}"),
             addresses: vec![[192, 0, 2, n].into()],
-            router: None,
+            paths: BTreeMap::new(),
             client: vec![[10, 244, n, 2].into()],
             server: vec![[10, 244, n, 3].into()],
         };
@@ -292,16 +310,48 @@ mod tests {
         );
     }
 
+    /// The node whose node port each node tries, if `path` gives the path between two nodes by their numbers.
+    fn node_ports_tried(nodes: u8, path: impl Fn(u8, u8) -> Path) -> Vec<String> {
+        let mut targets = targets(nodes);
+        assert!(!targets.spans_networks());
+        for (from, site) in (1..).zip(&mut targets.sites) {
+            let peers = (1..=nodes).filter(|to| *to != from);
+            site.paths = peers.map(|to| (format!("n{to}"), path(from, to))).collect();
+        }
+        assert!(targets.spans_networks());
+
+        let checks = targets.checks(CheckKind::NodePort);
+        let names = checks.iter().step_by(2).map(|check| check.to.split(' ').nth(4));
+        names.map(|name| name.unwrap().to_string()).collect()
+    }
+
+    fn direct(address: [u8; 4]) -> Path {
+        Path::Direct {
+            endpoint: Some((address, 51820).into()),
+        }
+    }
+
     #[test]
     fn node_ports_behind_other_routers_are_left_out() {
-        let mut targets = targets(4);
-        for (site, router) in targets.sites[1..].iter_mut().zip([1, 1, 2]) {
-            site.router = Some([203, 0, 113, router].into());
-        }
-        let checks = targets.checks(CheckKind::NodePort);
-        for (check, node) in checks.iter().step_by(2).zip(["n1", "n3", "n1", "n1"]) {
-            assert!(check.to.contains(node), "{check:?}");
-        }
+        // n1 is public, n2 and n3 share a router, and n4 has its own.
+        let tried = node_ports_tried(4, |from, to| match (from, to) {
+            (_, 1) | (2, 3) | (3, 2) => direct([192, 0, 2, to]),
+            _ => direct([203, 0, 113, to]),
+        });
+        assert_eq!(tried, ["n1", "n3", "n1", "n1"]);
+    }
+
+    #[test]
+    fn node_ports_beside_a_server_behind_forwarded_ports_are_left_out() {
+        // n1 and n2 share a router that forwards ports to n1. n3 is public.
+        let tried = node_ports_tried(3, |from, to| match (from, to) {
+            (3, 1) => direct([203, 0, 113, 1]),
+            (3, 2) => Path::Relayed {
+                relay: "n1".to_string(),
+            },
+            _ => direct([192, 0, 2, to]),
+        });
+        assert_eq!(tried, ["n2", "n3", "n3"]);
     }
 
     #[test]

@@ -11,10 +11,10 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use svcnet_api::read::{node, service};
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DOMAIN, NAMESPACE_SYSTEM};
-use svcnet_api::wireguard::Announcement;
 use svcnet_inspect::Agents;
-use svcnet_runtime::Status;
+use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::lenient::Lenient as _;
+use svcnet_runtime::{Status, reported};
 use svcnet_why::Outcome;
 use svcnet_why::gather::{LocalNode, answer, domain};
 use tokio::time::sleep;
@@ -192,7 +192,7 @@ impl Test<'_> {
                 let name = found.name_any();
                 Some(TestNode {
                     addresses: node::internal_ips(found).collect(),
-                    router: None,
+                    paths: BTreeMap::new(),
                     client: fixture.addresses(&pods, &name, PodRole::Client)?,
                     server: fixture.addresses(&pods, &name, PodRole::Server)?,
                     node: name,
@@ -268,14 +268,12 @@ impl Test<'_> {
                 return skip("svcnet does not run the role policy");
             }
             CheckKind::Policy => self.fixture.create_policy().await?,
-            // A relay knows the router of a new node only once their path works.
+            // The paths of a new node are known only once its pods have reached the others.
             CheckKind::NodePort => {
-                let nodes = self.nodes().await?;
-                let relays = nodes.iter().filter_map(|node| Announcement::of(node)?.relay);
-                let seen: BTreeMap<String, SocketAddr> = relays.flat_map(|relay| relay.seen).collect();
-                for site in &mut targets.sites {
-                    site.router = seen.get(&site.node).map(SocketAddr::ip);
-                }
+                let sites = stream::iter(&mut targets.sites);
+                sites
+                    .for_each_concurrent(PARALLEL, |site| self.read_paths(site))
+                    .await;
             }
             CheckKind::LoadBalancer => match self.fixture.load_balancer().await? {
                 Ok(addresses) => targets.load_balancer_ips = addresses,
@@ -284,6 +282,14 @@ impl Test<'_> {
             _ => {}
         }
         Ok(None)
+    }
+
+    /// An agent that does not respond fails its checks anyway.
+    async fn read_paths(&self, site: &mut TestNode) {
+        let roles: Status = self.agents.get(&site.node, "/status").await.unwrap_or_default();
+        let wireguard = reported::<OverlayStatus>(&roles, "overlay").and_then(|overlay| overlay.wireguard);
+        let peers = wireguard.into_iter().flat_map(|wireguard| wireguard.peers);
+        site.paths = peers.map(|(node, peer)| (node, peer.path)).collect();
     }
 
     async fn check(&self, kind: CheckKind, targets: &Targets) -> KindResult {
@@ -320,6 +326,9 @@ impl Test<'_> {
         }
         let note = match targets.load_balancer_ips.first() {
             Some(address) if kind == CheckKind::LoadBalancer => Some(from_here(*address).await),
+            _ if kind == CheckKind::NodePort && targets.spans_networks() => {
+                Some("not tried between nodes that are connected only through NAT or a relay".to_string())
+            }
             _ => None,
         };
         KindResult {
