@@ -13,6 +13,7 @@ mod config;
 pub mod desired;
 mod engine;
 mod error;
+mod external_ips;
 #[cfg(test)]
 mod fake;
 mod grace_period;

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::engine::{Engine, Update};
+use crate::external_ips::RefusedExternalIps;
 use crate::health::{self, Checks, ProxyHealth};
 use crate::inspect::{Facts, Inspector, Reply, Snapshot};
 use crate::mode::{CONDITION, Choice, ConfigMapWatch, KubeProxyConfig, Modes, keep_condition, report_mode};
@@ -126,11 +127,8 @@ impl Proxy {
         // Aborted when this function returns.
         let mut tasks = JoinSet::new();
         let (recorder, notices) = Recorder::new("svcnet-proxy");
-        let (client, data_dir) = (self.ctx.client.clone(), &self.ctx.data_dir);
-        let (config_map, mut configs) = ConfigMapWatch::new(client.clone(), data_dir, recorder.clone());
-        tasks.spawn(config_map.follow());
-        // Without an API server, only flags apply.
-        _ = timeout(FIRST_CONFIG, configs.wait_for(Option::is_some)).await;
+        let client = self.ctx.client.clone();
+        let mut configs = follow_config_map(&self.ctx, &mut tasks, &recorder).await;
         let first = configs.borrow_and_update().clone().unwrap_or_default();
         let (choice, desired) = watch::channel(None);
         let [relayed, ingress] = uplinks::start(&mut tasks, &self.ctx.run_dir);
@@ -141,6 +139,7 @@ impl Proxy {
         let proxy_health = ProxyHealth::default();
         let checks = self.serve_health(&mut tasks, &proxy_health);
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+        let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
         let out = Outputs {
             health: self.health.clone(),
             proxy_health: proxy_health.clone(),
@@ -164,6 +163,7 @@ impl Proxy {
                 _ = &mut has_ended => bail!(ENDED),
                 Some(change) = self.services.recv() => {
                     count_changes("service", &change);
+                    refused.update(&change);
                     Message::Update(Update::Services(change))
                 }
                 Some(change) = self.slices.recv() => {
@@ -295,6 +295,18 @@ fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<Message>, ne
             _ = sender.try_send(Message::Touched);
         }
     }
+}
+
+/// Starts the watch, and waits briefly for the first version. Without an API server, only flags apply.
+async fn follow_config_map(
+    ctx: &Context,
+    tasks: &mut JoinSet<()>,
+    recorder: &Recorder,
+) -> watch::Receiver<Option<KubeProxyConfig>> {
+    let (config_map, mut configs) = ConfigMapWatch::new(ctx.client.clone(), &ctx.data_dir, recorder.clone());
+    tasks.spawn(config_map.follow());
+    _ = timeout(FIRST_CONFIG, configs.wait_for(Option::is_some)).await;
+    configs
 }
 
 /// The worker's outputs.

@@ -82,8 +82,8 @@ impl Ipvs {
 
 impl KubeProxyConfig {
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
-        let file: Option<File> =
-            serde_saphyr::from_str(text).map_err(|error| Error::Yaml(error.to_string()))?;
+        let file: Option<File> = serde_saphyr::from_str(text)
+            .map_err(|error| Error::Yaml(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))?;
         let file = file.unwrap_or_default();
         let given = |text: Option<String>| {
             text.map(|text| text.trim().to_string())
