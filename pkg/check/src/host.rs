@@ -4,7 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use svcnet_api::wellknown::{API_PORT, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, VXLAN_NAME};
+use svcnet_api::wellknown::{
+    API_PORT, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_LINKS,
+    WIREGUARD_NAME,
+};
 use svcnet_firewall::{Settings, leftovers};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::Kind;
@@ -40,8 +43,9 @@ pub fn full_disk(dir: &Path) -> Option<String> {
 }
 
 /// Ports, and software that interferes with svcnet. If it runs and all packets pass, none of that keeps it from working.
-pub(crate) fn network(settings: &Settings, passes: bool) -> Vec<Finding> {
-    let mut findings = vec![api_port(), vxlan_port(settings.vxlan.1)];
+pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: bool) -> Vec<Finding> {
+    let mut findings = vec![api_port()];
+    findings.extend(overlay_ports);
     let what = "other software";
     match leftovers(settings) {
         Ok(found) if found.is_empty() => {
@@ -110,7 +114,7 @@ fn api_port() -> Finding {
     }
 }
 
-fn vxlan_port(port: u16) -> Finding {
+pub(crate) fn vxlan_port(port: u16) -> Finding {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
     let what = format!("UDP port {port}");
     let Err(error) = UdpSocket::bind(address) else {
@@ -131,6 +135,47 @@ fn vxlan_port(port: u16) -> Finding {
     let by = by(&others(address, "udp").unwrap_or_default());
     let detail = format!("{error}{by}; stop that program, or choose another --vxlan-port on all nodes");
     Finding::new(what, Verdict::Missing, detail)
+}
+
+/// `--wireguard-port`, and the next two.
+pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
+    let links = Rtnl::open().and_then(|mut rtnl| rtnl.links()).unwrap_or_default();
+    let foreign = links.iter().filter(|link| {
+        matches!(&link.kind, Kind::Other(kind) if kind == "wireguard")
+            && !WIREGUARD_LINKS.contains(&link.name.as_str())
+    });
+    let foreign: Vec<&str> = foreign.map(|link| link.name.as_str()).collect();
+    let channels = [
+        (WIREGUARD_NAME, "for WireGuard", Verdict::Missing),
+        (
+            RELAYED_NAME,
+            "for relayed WireGuard paths, except on servers",
+            Verdict::Optional,
+        ),
+        (VPN_NAME, "for svcnet vpn", Verdict::Optional),
+    ];
+
+    let check = |(port, (own, purpose, verdict)): (u16, (&str, &str, Verdict))| {
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let what = format!("UDP port {port}");
+        let Err(error) = UdpSocket::bind(address) else {
+            return Finding::fine(what, purpose);
+        };
+        // The sockets of the kernel's WireGuard belong to no process.
+        let processes = others(address, "udp").unwrap_or_default();
+        if processes.is_empty() && links.iter().any(|link| link.name == own) {
+            return Finding::fine(what, format!("used by the overlay's interface {own}"));
+        }
+        let by = if processes.is_empty() && !foreign.is_empty() {
+            format!(", probably by the interface {}", foreign.join(" or "))
+        } else {
+            by(&processes)
+        };
+        let detail =
+            format!("{error}{by}; needed {purpose}: free the port, or choose another --wireguard-port");
+        Finding::new(what, verdict, detail)
+    };
+    (first..=u16::MAX).zip(channels).map(check).collect()
 }
 
 /// The processes on a port, without svcnet's own; none if no process is known to hold it.

@@ -7,8 +7,31 @@ use svcnet_netlink::link::{Port, VethEnd, Vxlan};
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::nft::{Batch, Chain, ChainKind, Family, Hook, PRIORITY_DSTNAT, Socket, Table};
 use svcnet_netlink::{Rtnl, conntrack, sysctl, tun};
+use svcnet_overlay::Mode;
 
 use crate::finding::{Finding, Verdict};
+
+const VXLAN: &str = "VXLAN";
+const WIREGUARD: &str = "WireGuard";
+
+/// A missing kind of tunnel is a problem only for the modes that use it.
+pub(crate) fn require_for(mode: Mode, findings: &mut [Finding]) {
+    for finding in findings
+        .iter_mut()
+        .filter(|finding| finding.verdict != Verdict::Fine)
+    {
+        let is_needed = match finding.what.as_str() {
+            VXLAN => matches!(mode, Mode::Vxlan | Mode::Auto),
+            WIREGUARD => mode == Mode::Wireguard,
+            _ => continue,
+        };
+        finding.verdict = if is_needed {
+            Verdict::Missing
+        } else {
+            Verdict::Optional
+        };
+    }
+}
 
 pub(crate) fn kernel_features() -> Vec<Finding> {
     let what = "network namespaces";
@@ -68,7 +91,7 @@ fn in_namespace() -> Vec<Finding> {
             "Linux 4.18 or later is needed",
         ),
         Finding::tried(
-            "VXLAN",
+            VXLAN,
             rtnl.add_vxlan("probe3", &vxlan, None, 1450),
             "connects pods of different nodes",
             "load the module vxlan",
@@ -86,7 +109,7 @@ fn in_namespace() -> Vec<Finding> {
 }
 
 fn wireguard(rtnl: &mut Rtnl) -> Finding {
-    let what = "WireGuard";
+    let what = WIREGUARD;
     if rtnl.add_wireguard("probe4").is_ok() {
         return Finding::fine(what, "in the kernel, for --overlay wireguard");
     }

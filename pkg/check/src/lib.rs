@@ -15,7 +15,9 @@ mod kernel_features;
 mod pod_network;
 pub mod range_overlaps;
 
+use svcnet_api::wellknown::WIREGUARD_PORT;
 use svcnet_firewall::Settings;
+use svcnet_overlay::Mode;
 use svcnet_runtime::Status;
 
 pub use finding::{Finding, Verdict};
@@ -29,7 +31,26 @@ pub fn lab() -> Vec<Finding> {
 
 /// Everything, in the order in which svcnet needs it. `status` is that of the agent of this host, if one runs.
 pub fn host(settings: &Settings, status: &Status) -> Vec<Finding> {
-    all(|| host::network(settings, pod_network::passes(status)))
+    host_with_overlay(settings, status, Mode::Vxlan, WIREGUARD_PORT)
+}
+
+/// Like [`host`], for any mode of the overlay.
+pub fn host_with_overlay(
+    settings: &Settings,
+    status: &Status,
+    mode: Mode,
+    wireguard_port: u16,
+) -> Vec<Finding> {
+    let mut findings = all(|| {
+        let ports = match mode {
+            Mode::Vxlan | Mode::Auto => vec![host::vxlan_port(settings.vxlan.1)],
+            Mode::Direct => Vec::new(),
+            Mode::Wireguard => host::wireguard_ports(wireguard_port),
+        };
+        host::network(settings, ports, pod_network::passes(status))
+    });
+    kernel_features::require_for(mode, &mut findings);
+    findings
 }
 
 fn all(network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
@@ -63,5 +84,52 @@ mod tests {
         let left = svcnet_netlink::netns::list().unwrap();
         let own = format!("svcnet-check-{}", std::process::id());
         assert!(!left.iter().any(|name| name.starts_with(&own)), "{left:?}");
+    }
+
+    #[test]
+    fn only_the_ports_of_the_chosen_overlay_must_be_free() {
+        let settings = Settings {
+            pods: Vec::new(),
+            dns: Vec::new(),
+            vxlan: (1, 8472),
+            cni_conf_dir: "/nonexistent".into(),
+            cni_conf_file: String::new(),
+            links: Vec::new(),
+        };
+        let netns = svcnet_netlink::netns::OwnedNetNs::unique("check-ports").unwrap();
+        let blocked = netns.run(|| {
+            let _taken =
+                [8472, 51820, 51822].map(|port| std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap());
+            [Mode::Vxlan, Mode::Direct, Mode::Wireguard].map(|mode| {
+                let findings = host_with_overlay(&settings, &Status::default(), mode, WIREGUARD_PORT);
+                let blocked = findings
+                    .iter()
+                    .filter(|f| f.what.starts_with("UDP") && f.verdict != Verdict::Fine);
+                blocked
+                    .map(|f| format!("{} {:?}", f.what, f.verdict))
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            })
+        });
+        assert_eq!(
+            blocked.unwrap(),
+            [
+                "UDP port 8472 Missing",
+                "",
+                "UDP port 51820 Missing, UDP port 51822 Optional"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_kernel_without_a_tunnel_fails_only_the_modes_that_use_it() {
+        let verdicts = |mode| {
+            let mut findings = ["VXLAN", "WireGuard"].map(|what| Finding::new(what, Verdict::Optional, ""));
+            kernel_features::require_for(mode, &mut findings);
+            findings.map(|finding| finding.verdict)
+        };
+        assert_eq!(verdicts(Mode::Auto), [Verdict::Missing, Verdict::Optional]);
+        assert_eq!(verdicts(Mode::Direct), [Verdict::Optional, Verdict::Optional]);
+        assert_eq!(verdicts(Mode::Wireguard), [Verdict::Optional, Verdict::Missing]);
     }
 }

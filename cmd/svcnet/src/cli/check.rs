@@ -10,12 +10,13 @@ use serde_json::json;
 use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{
     DEFAULT_CLUSTER_CIDR, DEFAULT_CLUSTER_DNS, DEFAULT_DATA_DIR, DEFAULT_SERVICE_CIDR, OWN_LINKS, VXLAN_PORT,
-    VXLAN_VNI,
+    VXLAN_VNI, WIREGUARD_PORT,
 };
 use svcnet_check::range_overlaps::Ranges;
 use svcnet_check::{Finding, Verdict};
 use svcnet_firewall::Settings;
-use svcnet_runtime::{Status, ops};
+use svcnet_overlay::{Mode, OverlayStatus};
+use svcnet_runtime::{Status, ops, reported};
 use svcnet_why::gather::{LocalNode, block_on};
 
 use super::agent::OPS_PORT;
@@ -56,6 +57,12 @@ pub(crate) struct Args {
     /// Addresses of the cluster DNS
     #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
+    /// Mode of the overlay to check for: vxlan, direct, auto or wireguard [default: wireguard if this host's agent uses it, else vxlan]
+    #[arg(long, value_name = "MODE", conflicts_with = "lab")]
+    overlay: Option<Mode>,
+    /// UDP port of WireGuard [default: that of this host's agent, else 51820]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65533))]
+    wireguard_port: Option<u16>,
     /// UDP port of VXLAN
     #[arg(long, value_name = "PORT", default_value_t = VXLAN_PORT)]
     vxlan_port: u16,
@@ -83,7 +90,8 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
             cni_conf_file: svcnet_cni::conflist::FILE_NAME.to_string(),
             links: OWN_LINKS.map(str::to_string).to_vec(),
         };
-        svcnet_check::host(&settings, &status)
+        let (mode, wireguard_port) = overlay(args, &status);
+        svcnet_check::host_with_overlay(&settings, &status, mode, wireguard_port)
     };
     if !args.lab {
         findings.extend(svcnet_check::ranges(&ranges));
@@ -114,6 +122,19 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         _ => writeln!(out, "svcnet cannot run here; problems marked MISSING: {problems}"),
     };
     Ok(exit_code(problems == 0))
+}
+
+/// The mode and WireGuard port that were given, else those of the svcnet that runs here.
+fn overlay(args: &Args, status: &Status) -> (Mode, u16) {
+    let wireguard = reported::<OverlayStatus>(status, "overlay").and_then(|overlay| overlay.wireguard);
+    let running = wireguard
+        .filter(|wireguard| !wireguard.is_leaving)
+        .map(|wireguard| wireguard.port);
+    let mode = args.overlay.or(running.map(|_| Mode::Wireguard));
+    (
+        mode.unwrap_or_default(),
+        args.wireguard_port.or(running).unwrap_or(WIREGUARD_PORT),
+    )
 }
 
 /// The ranges that were given, else those of the svcnet that runs here, else those of the cluster that this host has joined.
