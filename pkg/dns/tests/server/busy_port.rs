@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
-use svcnet_dns::Config;
+use svcnet_dns::{Config, NFT_TABLE};
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, Rule, Ruleset, Socket, Table};
 
 use crate::fixture::{Running, config, isolated, question, until};
@@ -132,5 +132,44 @@ fn clients_that_keep_their_socket_are_answered_again() {
         drop(other);
         let _server = start();
         clients.iter().for_each(is_answered);
+    });
+}
+
+#[test]
+fn the_redirect_is_restored_after_another_program_changes_it() {
+    isolated(|| {
+        let addresses: Vec<IpAddr> = vec!["10.96.0.10".parse().unwrap(), "fd00:96::a".parse().unwrap()];
+        let _other = OtherProgram::start();
+        let _server = Running::start(Config {
+            addresses: addresses.clone(),
+            extra_listen: Vec::new(),
+            bind_interface: "lo".parse().ok(),
+            ..config(&[])
+        });
+
+        for (address, any, family) in [(addresses[0], "0.0.0.0:0", "ip"), (addresses[1], "[::]:0", "ip6")] {
+            // A new socket each time, because connection tracking would keep the translation of an earlier one.
+            let new_client_is_answered = || {
+                let client = UdpSocket::bind(any).unwrap();
+                client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+                until("the server has its address", || {
+                    client.connect((address, 53)).ok()
+                });
+                is_answered(&client);
+            };
+            new_client_is_answered();
+            for damage in [
+                format!("flush map {family} {NFT_TABLE} ports"),
+                format!("flush chain {family} {NFT_TABLE} output"),
+                format!("delete table {family} {NFT_TABLE}"),
+                "flush ruleset".to_string(),
+            ] {
+                assert!(
+                    Command::new("nft").arg(&damage).status().unwrap().success(),
+                    "{damage}"
+                );
+                new_client_is_answered();
+            }
+        }
     });
 }

@@ -11,6 +11,7 @@ mod faults;
 mod isolated;
 mod load;
 mod process;
+mod readiness;
 mod releases;
 mod shared;
 mod whole;
