@@ -20,9 +20,11 @@ mod plan;
 mod restart;
 mod role;
 mod roles;
+mod server_label;
 
 pub use clone_guard::wait_for_other_host;
 pub use desired::Machine;
 pub use node_name::NodeName;
 pub use role::{Config, Facts, NodeRole};
 pub use roles::RolesNote;
+pub use server_label::ServerLabel;

@@ -7,8 +7,10 @@ use std::fmt;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt as _;
 use svcnet_api::read::node;
 use svcnet_api::types::canonical_quantity;
+use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
 
 use super::desired::Group;
 use super::model::{Endpoint, Family, Hints};
@@ -72,14 +74,21 @@ pub(super) struct NodeZone {
 
 impl NodeZone {
     pub(super) fn of(node: &Node) -> Self {
-        let labels = node.metadata.labels.as_ref();
-        let is_excluded = labels.is_some_and(|l| LABELS_EXCLUDED.iter().any(|label| l.contains_key(*label)));
+        let is_excluded = is_excluded(node);
         let cpu = node::allocatable(node).and_then(|all| millicpus(&all.get("cpu")?.0));
         Self {
             zone: node::zone(node).map(str::to_string),
             millicpus: (node::is_ready(node) && !is_excluded).then_some(cpu.unwrap_or_default()),
         }
     }
+}
+
+/// svcnet's servers run workloads like other nodes, so the label that they set on their own Nodes does not count.
+fn is_excluded(node: &Node) -> bool {
+    let roles = node.annotations().get(ANNOTATION_ROLES);
+    let is_server = roles.is_some_and(|roles| roles.split(',').any(|role| role == ROLE_SERVER));
+    let [control_plane, master] = LABELS_EXCLUDED.map(|label| node.labels().get(label));
+    master.is_some() || control_plane.is_some_and(|value| !(is_server && value == "true"))
 }
 
 fn millicpus(quantity: &str) -> Option<u64> {
@@ -344,5 +353,23 @@ mod tests {
             place("c", "4", "False", &[]),
         ];
         assert_eq!(ZoneCapacity::of(&left), ZoneCapacity(Err(NoHints::OneZone)));
+    }
+
+    #[test]
+    fn the_label_that_a_server_sets_does_not_exclude_it() {
+        for (roles, value, excluded) in [
+            ("proxy,server", "true", false),
+            ("proxy,server", "", true),
+            ("proxy", "true", true),
+        ] {
+            let node = serde_json::json!({"metadata": {
+                "labels": {LABELS_EXCLUDED[0]: value}, "annotations": {ANNOTATION_ROLES: roles},
+            }});
+            assert_eq!(
+                is_excluded(&serde_json::from_value(node).unwrap()),
+                excluded,
+                "{roles} {value}"
+            );
+        }
     }
 }
