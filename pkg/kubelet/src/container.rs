@@ -95,6 +95,11 @@ pub struct Exit {
 pub trait ContainerRuntime: Send + Sync + 'static {
     async fn start(&self, spec: &ContainerSpec) -> anyhow::Result<Arc<dyn Container>>;
 
+    /// Like [`Self::start`], in the PID namespace of a running container of the same pod (`kubectl debug --target`).
+    async fn start_beside(&self, _spec: &ContainerSpec, target: &str) -> anyhow::Result<Arc<dyn Container>> {
+        anyhow::bail!("this runtime cannot share the processes of container {target}")
+    }
+
     /// Containers that an earlier process of this program started, as long as their pods are not removed. Those that have ended since
     /// then return at once from [`Container::wait`].
     async fn running(&self) -> anyhow::Result<Vec<(ContainerSpec, Arc<dyn Container>)>>;

@@ -3,11 +3,15 @@
 use std::path::PathBuf;
 
 use super::reference::Reference;
-use super::{ImageRequest, PATH, SVCNET};
+use super::stand_in::Flags;
+use super::{ImageRequest, OtherPorts, PATH, SVCNET};
 use crate::container::{ImageFile, User};
 
 /// Ports of an unknown image that declares none: most web servers use one of them.
 const USUAL_PORTS: [u16; 2] = [80, 8080];
+
+/// Flags with which charts choose the ports of a server.
+const PORT_FLAGS: [&str; 5] = ["port", "http-port", "grpc-port", "metrics-port", "port-metrics"];
 
 /// For images that serve nothing.
 pub const PROGRAMS: &str = "its commands are the programs of this machine";
@@ -93,6 +97,22 @@ const ECHOED: &str = "\n\nHostname: {host}\n\nRequest Information:\n\tclient_add
 
 /// What stands in for an image.
 pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -> Image {
+    image_with_ports(reference, request, &OtherPorts::default(), add_command)
+}
+
+/// Whether a container's command names the server of a known image, as `./podinfo` does. This machine lacks that program.
+pub(super) fn is_own_program(reference: &Reference, program: &str) -> bool {
+    let name = reference.name();
+    let is_known = GREETERS.iter().any(|(_, known, ..)| *known == name);
+    is_known && program.rsplit('/').next() == Some(name)
+}
+
+pub(super) fn image_with_ports(
+    reference: &Reference,
+    request: &ImageRequest,
+    other: &OtherPorts,
+    add_command: &str,
+) -> Image {
     let name = reference.name();
     let name = name.strip_suffix("-alpine").unwrap_or(name);
     let owner = reference.owner();
@@ -111,7 +131,12 @@ pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -
         let text = text
             .replace("{host}", &request.hostname)
             .replace("{tag}", tag.trim_start_matches('v'));
-        return greeter(&[*port], &text, format!("svcnet answers on port {port}"));
+        let more = more_ports(&[*port], request, &[], &other.of_neighbours);
+        let does = format!(
+            "svcnet answers on port {}",
+            numbers(&[&[*port], &more[..]].concat())
+        );
+        return greeter(&[*port], &more, &text, does);
     }
     match name {
         "nginx" if owner.starts_with("bitnami") => nginx(&[8080], "/app", 1001),
@@ -140,7 +165,7 @@ pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -
             does: PROGRAMS.to_string(),
             ..Image::empty()
         },
-        _ => unknown(reference, request, add_command),
+        _ => unknown(reference, request, other, add_command),
     }
 }
 
@@ -286,20 +311,35 @@ fn curl() -> Image {
     }
 }
 
-/// Answers every path with 200, so that probes succeed.
-fn greeter(ports: &[u16], text: &str, does: String) -> Image {
+/// Answers every path with 200, so that probes succeed. It skips those of `more` that another process has taken.
+fn greeter(ports: &[u16], more: &[u16], text: &str, does: String) -> Image {
     let mut entrypoint = words(&[SVCNET, "stand-in", "answer"]);
     entrypoint.extend(ports.iter().map(|port| format!("--port={port}")));
-    entrypoint.push(format!("--text={text}"));
+    entrypoint.extend(more.iter().map(|port| format!("--optional-port={port}")));
+    // The container's arguments follow. They are meant for another program.
+    entrypoint.extend([format!("--text={text}"), "--".to_string()]);
     Image {
         entrypoint,
-        ports: ports.to_vec(),
+        ports: [ports, more].concat(),
         does,
         ..Image::empty()
     }
 }
 
-fn unknown(reference: &Reference, request: &ImageRequest, add_command: &str) -> Image {
+/// The ports besides `known` that the container's arguments or probes name, unless they belong to another container.
+fn more_ports(known: &[u16], request: &ImageRequest, probed: &[u16], of_neighbours: &[u16]) -> Vec<u16> {
+    let flags = Flags(&request.args);
+    let in_flags = PORT_FLAGS
+        .iter()
+        .flat_map(|name| flags.ports(name, &[]).unwrap_or_default());
+    let mut ports: Vec<u16> = in_flags.chain(probed.iter().copied()).collect();
+    ports.retain(|port| *port != 0 && !known.contains(port) && !of_neighbours.contains(port));
+    ports.sort_unstable();
+    ports.dedup();
+    ports
+}
+
+fn unknown(reference: &Reference, request: &ImageRequest, other: &OtherPorts, add_command: &str) -> Image {
     let ports = match (request.ports.as_slice(), request.has_neighbours) {
         ([], false) => &USUAL_PORTS[..],
         (declared, _) => declared,
@@ -309,12 +349,13 @@ fn unknown(reference: &Reference, request: &ImageRequest, add_command: &str) -> 
         "{reference} in pod {}: {{method}} {{uri}}\nThis is a stand-in. {remedy}\n",
         request.hostname
     );
-    let does = match ports {
+    let more = more_ports(ports, request, &other.probed, &other.of_neighbours);
+    let does = match [ports, &more].concat().as_slice() {
         [] => format!("it declares no port, and svcnet only waits. {remedy}"),
         ports => format!(
             "svcnet answers with its name on port {}. {remedy}",
             numbers(ports)
         ),
     };
-    greeter(ports, &text, does)
+    greeter(ports, &more, &text, does)
 }

@@ -46,7 +46,28 @@ pub struct ImageRequest {
     pub has_neighbours: bool,
 }
 
+/// Ports that a container does not declare.
+#[derive(Debug, Default)]
+pub(crate) struct OtherPorts {
+    /// Those that its probes and hooks connect to.
+    pub(crate) probed: Vec<u16>,
+    /// Those on which the pod's other containers listen.
+    pub(crate) of_neighbours: Vec<u16>,
+}
+
 impl ImageRequest {
+    /// The same request, with the image's own program in place of a command that names it.
+    fn normalized(&self, reference: &Reference) -> Self {
+        let mut request = self.clone();
+        if let Some((program, arguments)) = self.command.split_first()
+            && catalog::is_own_program(reference, program)
+        {
+            request.command.clear();
+            request.args = [arguments, &self.args].concat();
+        }
+        request
+    }
+
     /// Program and arguments, given those of the image. As in Kubernetes, a command without arguments drops the image's.
     fn command_line(&self, entrypoint: Vec<String>, arguments: Vec<String>) -> Vec<String> {
         match (self.command.is_empty(), self.args.is_empty()) {
@@ -105,11 +126,20 @@ impl Images {
 
     /// What a container runs. Reads and starts nothing.
     pub fn program(&self, request: &ImageRequest) -> Result<ImageProgram, InvalidReference> {
+        self.program_with_ports(request, &OtherPorts::default())
+    }
+
+    pub(crate) fn program_with_ports(
+        &self,
+        request: &ImageRequest,
+        other: &OtherPorts,
+    ) -> Result<ImageProgram, InvalidReference> {
         let reference: Reference = request.image.parse()?;
         if let Some(own) = self.own.find(&reference) {
             return Ok(own.program(request, self.tools.clone()));
         }
-        let image = catalog::image(&reference, request, &self.add_command);
+        let request = &request.normalized(&reference);
+        let image = catalog::image_with_ports(&reference, request, other, &self.add_command);
         let is_replaced = !request.command.is_empty();
         let command = request.command_line(image.entrypoint, image.arguments);
         let name = &request.image;
@@ -288,5 +318,45 @@ mod tests {
         assert!(images.program(&request).unwrap().ports.is_empty());
         request.image = "Shop".to_string();
         assert!(images.program(&request).is_err());
+    }
+
+    #[test]
+    fn stand_ins_listen_on_the_ports_of_flags_and_probes() {
+        let images = Images::read(Path::new("/nonexistent"), "").unwrap();
+        let other = OtherPorts {
+            probed: vec![7000, 7001, 80],
+            of_neighbours: vec![80],
+        };
+        for (image, command, args, ports) in [
+            ("shop/till", "", "--port=7000 --text=x", vec![7000, 7001]),
+            (
+                "shop/till",
+                "",
+                "--port http --metrics-port :9090 --http-port=80",
+                vec![7000, 7001, 9090],
+            ),
+            // Probes of a known image fail on the wrong port, as with the real one.
+            (
+                "podinfo",
+                "./podinfo --port=9898",
+                "--grpc-port=9999",
+                vec![9898, 9999],
+            ),
+            ("nginx", "", "", vec![80]),
+        ] {
+            let request = ImageRequest {
+                image: image.to_string(),
+                command: words(command),
+                args: words(args),
+                ports: vec![7000],
+                ..ImageRequest::default()
+            };
+            let program = images.program_with_ports(&request, &other).unwrap();
+            assert_eq!(
+                (program.command[0].as_str(), program.ports),
+                (SVCNET, ports),
+                "{image} {args}"
+            );
+        }
     }
 }

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::view::{Container as ContainerView, Grpc, Handler, HttpGet};
+use super::view::{Container as ContainerView, Handler, HttpGet};
 use crate::container::{Container, Io};
 
 const AGENT: &str = "kube-probe/1.33";
@@ -68,7 +68,7 @@ impl Target {
             return connect(address).await.map(drop);
         }
         match &handler.grpc {
-            Some(grpc) => self.check(grpc).await,
+            Some(grpc) => check_health(self.address("", Some(grpc.port)).await?, &grpc.service).await,
             None => Ok(()),
         }
     }
@@ -130,38 +130,37 @@ impl Target {
         }
         Err(format!("stopped after {REDIRECTIONS_MAX} redirects"))
     }
+}
 
-    /// Asks as grpc.health.v1 describes it.
-    async fn check(&self, grpc: &Grpc) -> Result<(), String> {
-        let address = self.address("", Some(grpc.port)).await?;
-        let io = TokioIo::new(connect(address).await?);
-        let text = |error: hyper::Error| error.to_string();
-        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
-        let (mut sender, connection) = handshake.map_err(text)?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
-            .header(CONTENT_TYPE, "application/grpc")
-            .header(TE, "trailers")
-            .header(USER_AGENT, AGENT)
-            .body(Full::new(health_request(&grpc.service)));
-        let request = request.map_err(|error| error.to_string())?;
-        let response = sender.send_request(request).await.map_err(text)?;
-        let (parts, body) = response.into_parts();
-        let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
-        let body = body.map_err(|error| error.to_string())?;
-        let code = |headers: &http::HeaderMap| headers.get("grpc-status").cloned();
-        let code = body.trailers().and_then(code).or_else(|| code(&parts.headers));
-        match code.as_ref().map(HeaderValue::as_bytes) {
-            None | Some(b"0") => {}
-            Some(b"12") => return Err("this server does not implement the grpc health protocol".to_string()),
-            Some(code) => return Err(format!("grpc status {}", String::from_utf8_lossy(code))),
-        }
-        let answer = body.to_bytes();
-        // The prefix of 5 bytes, then field 1 of the message.
-        match answer.get(5..) {
-            Some([0x08, SERVING, ..]) => Ok(()),
-            _ => Err("service unhealthy (responded with \"NOT_SERVING\")".to_string()),
-        }
+/// Calls the health check of grpc.health.v1.
+pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(), String> {
+    let io = TokioIo::new(connect(address).await?);
+    let text = |error: hyper::Error| error.to_string();
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
+    let (mut sender, connection) = handshake.map_err(text)?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
+        .header(CONTENT_TYPE, "application/grpc")
+        .header(TE, "trailers")
+        .header(USER_AGENT, AGENT)
+        .body(Full::new(health_request(service)));
+    let request = request.map_err(|error| error.to_string())?;
+    let response = sender.send_request(request).await.map_err(text)?;
+    let (parts, body) = response.into_parts();
+    let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
+    let body = body.map_err(|error| error.to_string())?;
+    let code = |headers: &http::HeaderMap| headers.get("grpc-status").cloned();
+    let code = body.trailers().and_then(code).or_else(|| code(&parts.headers));
+    match code.as_ref().map(HeaderValue::as_bytes) {
+        None | Some(b"0") => {}
+        Some(b"12") => return Err("this server does not implement the grpc health protocol".to_string()),
+        Some(code) => return Err(format!("grpc status {}", String::from_utf8_lossy(code))),
+    }
+    let answer = body.to_bytes();
+    // The prefix of 5 bytes, then field 1 of the message.
+    match answer.get(5..) {
+        Some([0x08, SERVING, ..]) => Ok(()),
+        _ => Err("service unhealthy (responded with \"NOT_SERVING\")".to_string()),
     }
 }
 
@@ -187,7 +186,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
 }
 
 /// Returns the status, and where it redirects to.
-async fn request(
+pub(crate) async fn request(
     address: SocketAddr,
     is_tls: bool,
     path: &str,

@@ -20,7 +20,7 @@ mod entry;
 mod environment;
 mod files;
 mod first_list;
-mod handler;
+pub(crate) mod handler;
 mod job;
 mod payload;
 mod plan;

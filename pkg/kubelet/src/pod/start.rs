@@ -19,7 +19,7 @@ use crate::confined_path::ConfinedPath;
 use crate::container::{Container, ContainerSpec, Limits, Mount, User};
 use crate::images::engine::{Engine, PullError, RealImage};
 use crate::images::reference::Reference;
-use crate::images::{ImageProgram, ImageRequest, Images};
+use crate::images::{ImageProgram, ImageRequest, Images, OtherPorts};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
@@ -59,7 +59,10 @@ impl Job {
             Some(image) => image.program(&self.request(container, &own)),
             None => self.stand_in(container, &own)?,
         };
-        let (image_id, note) = (program.image_id.clone(), program.note.clone());
+        let (image_id, mut note) = (program.image_id.clone(), program.note.clone());
+        if self.view.spec.share_process_namespace || self.view.spec.host_pid {
+            note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own processes";
+        }
         // Kept open until the container has them.
         let (mounts, _places) = self.mounts(container, &program, &own).map_err(refused)?;
         let spec = ContainerSpec {
@@ -70,7 +73,11 @@ impl Job {
         };
         let log = self.files.begin_log(&name, attempt);
         log.map_err(|error| StartError::Failed(format!("create the log {}: {error}", spec.log.display())))?;
-        match self.shared.runtime.start(&spec).await {
+        let started = match container.target_container_name.as_str() {
+            "" => self.shared.runtime.start(&spec).await,
+            target => self.shared.runtime.start_beside(&spec, target).await,
+        };
+        match started {
             Ok(container) => Ok(StartedProgram {
                 container,
                 image_id,
@@ -185,12 +192,42 @@ impl Job {
         own: &[(String, String)],
     ) -> Result<ImageProgram, StartError> {
         let images = self.images().map_err(|error| refused(format!("{error:#}")))?;
-        images.program(&self.request(container, own)).map_err(|error| {
-            StartError::Refused(StartRejection {
-                reason: "InvalidImageName".to_string(),
-                message: format!("Failed to apply default image tag {:?}: {error}", container.image),
+        let other = OtherPorts {
+            probed: probed_ports(container),
+            of_neighbours: self.ports_of_neighbours(container, &images),
+        };
+        images
+            .program_with_ports(&self.request(container, own), &other)
+            .map_err(|error| {
+                StartError::Refused(StartRejection {
+                    reason: "InvalidImageName".to_string(),
+                    message: format!("Failed to apply default image tag {:?}: {error}", container.image),
+                })
             })
-        })
+    }
+
+    /// The ports that the pod's other containers declare, or that their stand-ins always use.
+    fn ports_of_neighbours(&self, container: &ContainerView, images: &Images) -> Vec<u16> {
+        let mut ports = Vec::new();
+        for (_, other) in self
+            .view
+            .spec
+            .all()
+            .filter(|(_, other)| other.name != container.name)
+        {
+            let request = ImageRequest {
+                args: Vec::new(),
+                ..self.request(other, &[])
+            };
+            ports.extend(
+                images
+                    .program(&request)
+                    .map(|program| program.ports)
+                    .unwrap_or_default(),
+            );
+            ports.extend(request.ports);
+        }
+        ports
     }
 
     /// How to add the program of a container, if the machine does not have it.
@@ -357,6 +394,35 @@ impl Job {
         });
         Ok(mounts)
     }
+}
+
+/// The ports of the pod that the container's probes and hooks connect to.
+fn probed_ports(container: &ContainerView) -> Vec<u16> {
+    let probes = [
+        &container.startup_probe,
+        &container.liveness_probe,
+        &container.readiness_probe,
+    ];
+    let hooks = [&container.lifecycle.post_start, &container.lifecycle.pre_stop];
+    let handlers = probes.into_iter().flatten().map(|probe| &probe.handler);
+
+    let mut ports = Vec::new();
+    for handler in handlers.chain(hooks.into_iter().flatten()) {
+        ports.extend(handler.grpc.as_ref().map(|grpc| grpc.port));
+        ports.extend(
+            handler
+                .http_get
+                .as_ref()
+                .and_then(|get| container.port(&get.port)),
+        );
+        ports.extend(
+            handler
+                .tcp_socket
+                .as_ref()
+                .and_then(|socket| container.port(&socket.port)),
+        );
+    }
+    ports
 }
 
 /// The variables of the image, and then those of the container.

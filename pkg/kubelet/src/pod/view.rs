@@ -50,6 +50,8 @@ pub(crate) struct PodSpec {
     pub(crate) ephemeral_containers: Vec<Container>,
     pub(crate) host_aliases: Vec<HostAlias>,
     pub(crate) host_network: bool,
+    #[serde(rename = "hostPID")]
+    pub(crate) host_pid: bool,
     pub(crate) hostname: String,
     pub(crate) init_containers: Vec<Container>,
     pub(crate) node_name: String,
@@ -59,6 +61,7 @@ pub(crate) struct PodSpec {
     pub(crate) service_account_name: String,
     #[serde(rename = "setHostnameAsFQDN")]
     pub(crate) set_hostname_as_fqdn: bool,
+    pub(crate) share_process_namespace: bool,
     pub(crate) subdomain: String,
     pub(crate) termination_grace_period_seconds: Option<i64>,
     pub(crate) volumes: Vec<Volume>,
@@ -104,6 +107,8 @@ pub(crate) struct Container {
     pub(crate) startup_probe: Option<Probe>,
     pub(crate) stdin: bool,
     pub(crate) stdin_once: bool,
+    /// Only of ephemeral containers.
+    pub(crate) target_container_name: String,
     pub(crate) termination_message_path: String,
     pub(crate) termination_message_policy: String,
     pub(crate) tty: bool,

@@ -35,6 +35,9 @@ pub(super) struct Record {
     pub(super) id: String,
     pub(super) spec: ContainerSpec,
     pub(super) cgroup: Cgroup,
+    /// The directory of the container whose PID namespace this one joins.
+    #[serde(default)]
+    pub(super) target: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone)]

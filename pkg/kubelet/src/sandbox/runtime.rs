@@ -73,10 +73,11 @@ impl SandboxRuntime {
         child(&self.directory, pod_uid)
     }
 
-    fn start_blocking(&self, spec: &ContainerSpec) -> anyhow::Result<Sandbox> {
+    fn start_blocking(&self, spec: &ContainerSpec, target: Option<String>) -> anyhow::Result<Sandbox> {
         let pod = self.directory_of(&spec.pod_uid)?;
         svcnet_files::private_directory(&self.directory)?;
         let directory = Directory::new(child(&pod, &spec.name)?);
+        let target = target.map(|name| child(&pod, &name)).transpose()?;
         // An earlier attempt.
         remove(&directory)?;
         fs::create_dir_all(directory.path())
@@ -101,6 +102,7 @@ impl SandboxRuntime {
                 ..spec.clone()
             },
             cgroup,
+            target,
         };
         let started = directory
             .write_record(&record)
@@ -160,7 +162,13 @@ impl SandboxRuntime {
 impl ContainerRuntime for SandboxRuntime {
     async fn start(&self, spec: &ContainerSpec) -> anyhow::Result<Arc<dyn Container>> {
         let (runtime, spec) = (self.clone(), spec.clone());
-        let sandbox = spawn_blocking(move || runtime.start_blocking(&spec)).await??;
+        let sandbox = spawn_blocking(move || runtime.start_blocking(&spec, None)).await??;
+        Ok(Arc::new(sandbox))
+    }
+
+    async fn start_beside(&self, spec: &ContainerSpec, target: &str) -> anyhow::Result<Arc<dyn Container>> {
+        let (runtime, spec, target) = (self.clone(), spec.clone(), target.to_string());
+        let sandbox = spawn_blocking(move || runtime.start_blocking(&spec, Some(target))).await??;
         Ok(Arc::new(sandbox))
     }
 

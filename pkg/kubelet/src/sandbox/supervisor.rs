@@ -13,10 +13,11 @@ use anyhow::{Context as _, bail};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::socket::{getsockopt, sockopt};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, setsid};
 use svcnet_netlink::netns::NetNs;
@@ -309,6 +310,10 @@ impl<'a> Supervisor<'a> {
     }
 
     fn end(mut self, code: i32) -> anyhow::Result<()> {
+        if self.record.target.is_some() {
+            // The kernel does this only for process 1 of a namespace.
+            self.record.cgroup.kill();
+        }
         for at in 0..self.outputs.len() {
             // All its processes are gone, so what is there is all.
             while !self.outputs[at].is_closed && self.copy(at) {}
@@ -353,7 +358,10 @@ fn block_signals() -> nix::Result<SignalFd> {
 
 /// Starts the first process. All later children of this process are in its process namespace too.
 fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pid, StdioEnds)> {
-    unshare(CloneFlags::CLONE_NEWPID).context("create a process namespace")?;
+    match &record.target {
+        None => unshare(CloneFlags::CLONE_NEWPID).context("create a process namespace")?,
+        Some(target) => join_pid_namespace(&Directory::new(target.clone()))?,
+    }
     let (errors, report) = pipe2(OFlag::O_CLOEXEC)?;
     let (streams, ends) = StdioEnds::new(record.spec.terminal, record.spec.stdin)?;
     let program = Program {
@@ -374,4 +382,17 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         bail!(error);
     }
     Ok((first, ends))
+}
+
+/// Makes later children of this process start among the processes of another container.
+fn join_pid_namespace(target: &Directory) -> anyhow::Result<()> {
+    let name = target.path().file_name().unwrap_or_default().display();
+    let connection = Request::Wait.send(target, &[]);
+    let connection = connection.map_err(|_| anyhow::anyhow!("the target container {name} is not running"))?;
+
+    // The peer is the target's supervisor, whose children are in that namespace.
+    let supervisor = getsockopt(&connection, sockopt::PeerCredentials)?.pid();
+    let failed = || format!("join the processes of container {name}");
+    let namespace = File::open(format!("/proc/{supervisor}/ns/pid_for_children")).with_context(failed)?;
+    setns(namespace, CloneFlags::CLONE_NEWPID).with_context(failed)
 }

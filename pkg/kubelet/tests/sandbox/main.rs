@@ -51,6 +51,10 @@ const TESTS: &[harness::Test] = &[
         a_program_that_does_not_exist_is_an_error,
     ),
     ("limits_hold", limits_hold),
+    (
+        "a_debug_container_sees_its_target",
+        a_debug_container_sees_its_target,
+    ),
     ("containers_outlive_the_agent", containers_outlive_the_agent),
     (
         "nothing_remains_of_a_killed_supervisor",
@@ -128,6 +132,36 @@ fn on_node(test: impl AsyncFnOnce(&Node)) {
         let node = Node::new();
         test(&node).await;
         node.runtime.remove_pod("pod").await.unwrap();
+    });
+}
+
+fn a_debug_container_sees_its_target() {
+    on_node(async |node| {
+        let debug = ContainerSpec {
+            name: "debug".to_string(),
+            ..node.shell("sleep 1001 & cat /proc/1/comm")
+        };
+        let refused = node.runtime.start_beside(&debug, "main").await.err().unwrap();
+        assert_eq!(refused.to_string(), "the target container main is not running");
+
+        let target = node.start(&node.spec(&["sleep", "1000"])).await;
+        let container = node.runtime.start_beside(&debug, "main").await.unwrap();
+        assert_eq!(container.wait().await, exited(0));
+        let log = fs::read_to_string(node.log()).unwrap();
+        assert!(log.ends_with(" stdout F sleep\n"), "{log}");
+
+        // Its background process exits with it. Its next run exits with the target.
+        let processes = fs::read_dir("/proc").unwrap().flatten();
+        let mut commands = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
+        assert!(!commands.any(|command| command.ends_with(b"1001\0")));
+        let waiting = ContainerSpec {
+            command: ["sleep", "1002"].map(str::to_string).to_vec(),
+            ..debug
+        };
+        let container = node.runtime.start_beside(&waiting, "main").await.unwrap();
+        target.signal(Signal::SIGKILL).await.unwrap();
+        assert_eq!(container.wait().await, exited(137));
+        assert_eq!(target.wait().await, exited(137));
     });
 }
 

@@ -1,6 +1,6 @@
 //! Serves all connections of a stand-in on one thread. While no client is connected, it waits without a timer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -32,6 +32,9 @@ pub(super) trait Protocol {
         Vec::new()
     }
 
+    /// Takes a connection for which [`Self::next`] returned [`Next::Detach`], with the input so far.
+    fn adopt(&mut self, _stream: std::net::TcpStream, _input: Vec<u8>, _peer: Peer) {}
+
     /// SIGHUP.
     fn reload(&mut self) {}
 }
@@ -48,6 +51,8 @@ pub(super) enum Next {
     /// Incomplete; the client waits for this before it sends the rest.
     Interim(&'static [u8]),
     Reply(Reply),
+    /// The connection leaves the event loop: see [`Protocol::adopt`].
+    Detach,
 }
 
 #[derive(Debug)]
@@ -70,10 +75,9 @@ pub(super) struct Sockets {
 impl Sockets {
     pub(super) fn listen(tcp: &[u16], udp: &[u16]) -> io::Result<Self> {
         let mut sockets = Self::default();
-        for port in tcp {
-            let listener = bind(*port, std::net::TcpListener::bind)?;
-            listener.set_nonblocking(true)?;
-            sockets.tcp.push(TcpListener::from_std(listener));
+        // A container may declare a port twice, under different names.
+        for port in BTreeSet::from_iter(tcp) {
+            sockets.add_tcp(*port)?;
         }
         for port in udp {
             let socket = bind(*port, std::net::UdpSocket::bind)?;
@@ -81,6 +85,13 @@ impl Sockets {
             sockets.udp.push(UdpSocket::from_std(socket));
         }
         Ok(sockets)
+    }
+
+    pub(super) fn add_tcp(&mut self, port: u16) -> io::Result<()> {
+        let listener = bind(port, std::net::TcpListener::bind)?;
+        listener.set_nonblocking(true)?;
+        self.tcp.push(TcpListener::from_std(listener));
+        Ok(())
     }
 }
 
@@ -102,6 +113,7 @@ struct Connection {
     close: bool,
     /// Whether the client got its interim answer.
     is_told: bool,
+    is_detached: bool,
     /// When it last sent or received something.
     active: Instant,
 }
@@ -165,8 +177,11 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
             } else if let Some(connection) = connections.get_mut(&token)
                 // A broken connection ends like a closed one.
                 && !connection.serve(protocol).unwrap_or(false)
+                && let Some(mut connection) = connections.remove(&token)
+                && connection.is_detached
             {
-                connections.remove(&token);
+                registry.deregister(&mut connection.stream)?;
+                protocol.adopt(connection.stream.into(), connection.input, connection.peer);
             }
         }
         if swept.elapsed() > IDLE_MAX {
@@ -209,6 +224,7 @@ fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) 
                     file: None,
                     close: false,
                     is_told: false,
+                    is_detached: false,
                     active: Instant::now(),
                 });
             }
@@ -250,7 +266,7 @@ fn receive(socket: &UdpSocket, protocol: &mut dyn Protocol) {
 }
 
 impl Connection {
-    /// Does what is possible without waiting. Returns false when the connection has ended.
+    /// Does what is possible without waiting. Returns false when the connection has ended or is detached.
     fn serve(&mut self, protocol: &mut dyn Protocol) -> io::Result<bool> {
         self.active = Instant::now();
         loop {
@@ -274,6 +290,10 @@ impl Connection {
                     self.file = reply.file;
                     self.close = reply.close;
                     self.is_told = false;
+                }
+                Next::Detach => {
+                    self.is_detached = true;
+                    return Ok(false);
                 }
                 Next::Interim(text) if !self.is_told => {
                     self.output = text.to_vec();
@@ -333,10 +353,15 @@ mod tests {
 
     use super::super::answers::{Agnhost, Answer};
     use super::super::http::{Handler, Http};
+    use super::super::threaded::AnyProtocol;
     use super::*;
 
     /// Serves until the test ends. Returns its addresses.
     fn start(handler: impl Handler + Send + 'static) -> (SocketAddr, SocketAddr) {
+        start_protocol(Http(handler))
+    }
+
+    fn start_protocol(mut protocol: impl Protocol + Send + 'static) -> (SocketAddr, SocketAddr) {
         let sockets = Sockets::listen(&[0], &[0]).unwrap();
         let local = |address: io::Result<SocketAddr>| {
             SocketAddr::from((Ipv4Addr::LOCALHOST, address.unwrap().port()))
@@ -345,7 +370,7 @@ mod tests {
             local(sockets.tcp[0].local_addr()),
             local(sockets.udp[0].local_addr()),
         );
-        std::thread::spawn(move || run(sockets, &mut Http(handler)).unwrap());
+        std::thread::spawn(move || run(sockets, &mut protocol).unwrap());
         addresses
     }
 
@@ -414,5 +439,19 @@ mod tests {
         let mut answer = [0; 10];
         let length = client.recv(&mut answer).unwrap();
         assert_eq!(&answer[..length], b"hi");
+    }
+
+    #[tokio::test]
+    async fn one_port_passes_http_https_and_grpc_probes() {
+        let (address, _) = start_protocol(AnyProtocol::new("hi"));
+        // More than the limit of threads, which must be released.
+        for _ in 0..40 {
+            crate::pod::handler::check_health(address, "").await.unwrap();
+        }
+        let get = serde_json::from_value(serde_json::json!({"port": 1})).unwrap();
+        for is_tls in [true, false] {
+            let response = crate::pod::handler::request(address, is_tls, "/healthz", &get).await;
+            assert_eq!(response.unwrap().0, 200);
+        }
     }
 }

@@ -8,6 +8,7 @@
 //! | [`http`] | requests, responses and the access log |
 //! | [`site`], [`nginx_config`] | files of a directory, as nginx and httpd serve them |
 //! | [`answers`] | texts about the request and the pod |
+//! | [`threaded`] | TLS and gRPC, for the probes of unknown images |
 //! | [`redis`] | a small Redis, and `redis-cli` |
 
 mod answers;
@@ -16,6 +17,7 @@ mod http;
 mod nginx_config;
 mod redis;
 mod site;
+mod threaded;
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -30,6 +32,7 @@ use self::event_loop::Sockets;
 use self::http::Http;
 use self::redis::Redis;
 use self::site::{Server, Site};
+use self::threaded::AnyProtocol;
 
 /// `arguments` follow `stand-in`.
 pub fn main(arguments: &[String]) -> ExitCode {
@@ -56,11 +59,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
             );
             serve(&[80], &[], site)
         }
-        "answer" => serve(
-            &flags.ports("port", &[])?,
-            &[],
-            Answer::template(flags.last("text").unwrap_or_default()),
-        ),
+        "answer" => answer(arguments),
         "http-echo" => {
             let text = flags.last("text").map(str::to_string);
             let text = text
@@ -110,6 +109,19 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
 fn serve(tcp: &[u16], udp: &[u16], handler: impl http::Handler) -> anyhow::Result<()> {
     let sockets = Sockets::listen(tcp, udp)?;
     Ok(event_loop::run(sockets, &mut Http(handler))?)
+}
+
+/// Arguments after `--` are those of the container, for the program that this one replaces.
+fn answer(arguments: &[String]) -> anyhow::Result<()> {
+    let flags = Flags(arguments.split(|word| word == "--").next().unwrap_or_default());
+    let mut sockets = Sockets::listen(&flags.ports("port", &[])?, &[])?;
+    for port in flags.ports("optional-port", &[])? {
+        if let Err(error) = sockets.add_tcp(port) {
+            eprintln!("svcnet, standing in: {error}");
+        }
+    }
+    let mut protocol = AnyProtocol::new(flags.last("text").unwrap_or_default());
+    Ok(event_loop::run(sockets, &mut protocol)?)
 }
 
 /// Waits for a signal.
@@ -169,7 +181,7 @@ fn agnhost(flags: &Flags<'_>) -> anyhow::Result<()> {
 }
 
 /// Flags as Go's programs take them: `-name value`, `--name=value`.
-struct Flags<'a>(&'a [String]);
+pub(super) struct Flags<'a>(pub(super) &'a [String]);
 
 impl<'a> Flags<'a> {
     fn all(&self, name: &str) -> impl Iterator<Item = &'a str> {
@@ -192,7 +204,7 @@ impl<'a> Flags<'a> {
     }
 
     /// Port numbers, also as `:5678` or `0.0.0.0:5678`.
-    fn ports(&self, name: &str, default: &[u16]) -> anyhow::Result<Vec<u16>> {
+    pub(super) fn ports(&self, name: &str, default: &[u16]) -> anyhow::Result<Vec<u16>> {
         let number = |text: &str| {
             let digits = text.rsplit_once(':').map_or(text, |(_, port)| port);
             digits
