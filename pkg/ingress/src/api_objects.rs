@@ -23,6 +23,7 @@ impl Objects {
         {
             self.add_class(&class);
         }
+        self.has_all_classes = true;
         for config in Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE)
             .list_leniently(&all)
             .await?

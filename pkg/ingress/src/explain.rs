@@ -6,14 +6,12 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use http::{HeaderMap, Method, StatusCode, Uri};
-use svcnet_api::types::ObjectKey;
 
 use crate::assumed_secrets::assume_valid;
-use crate::built_in::INGRESS_CLASS;
 use crate::desired::{Desired, desired};
 use crate::gateway::{self, Entrance};
 use crate::problem::shown;
-use crate::report::Objects;
+use crate::report::{Objects, missing_class};
 use crate::request::{Request, Scheme};
 use crate::routing::{Answer, Reason, RouteMatch};
 use crate::table::routes::pick;
@@ -351,25 +349,14 @@ fn admitted(
 
 /// Why svcnet does not serve the Ingresses of a class.
 fn unserved_class(view: &View, class: &ClassName) -> String {
+    if let Some(why) = missing_class(view, class) {
+        return why;
+    }
     match class {
-        ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
-            if name == INGRESS_CLASS {
-                format!(
-                    "its class {name} does not exist: svcnet's server creates it, and elsewhere `svcnet manifest` has it"
-                )
-            } else {
-                format!(
-                    "its class {name} belongs to another controller, if any: no IngressClass has this name"
-                )
-            }
-        }
         ClassName::Spec(name) | ClassName::Annotation(name) => {
             format!("its class {name} belongs to another controller")
         }
-        ClassName::Default if view.classes.iter().any(|(_, class)| class.is_default) => {
-            "the default class belongs to another controller".to_string()
-        }
-        ClassName::Default => "no IngressClass is the default: set spec.ingressClassName".to_string(),
+        ClassName::Default => "the default class belongs to another controller".to_string(),
     }
 }
 

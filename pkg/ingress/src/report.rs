@@ -12,6 +12,7 @@ use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
 
 use crate::annotations::{Effect, Finding};
+use crate::built_in::INGRESS_CLASS;
 use crate::defaults::Defaults;
 use crate::desired::desired;
 use crate::path::PathMatch;
@@ -19,11 +20,16 @@ use crate::problem::{Problem, shown};
 use crate::view::{Class, ClassName, Ingress, PathType, SECOND_CONTROLLER, View};
 use crate::{CONTROLLER, NAMESPACE};
 
+/// The kinds that a report reads.
+const KINDS: [&str; 3] = ["Ingress", "IngressClass", "ConfigMap"];
+
 #[derive(Debug, Default)]
 pub struct Report {
     pub ingresses: BTreeMap<ObjectKey, Item>,
     /// Ingresses of other controllers.
     pub others: usize,
+    /// Ingresses of a cluster that has no IngressClass for them, with the remedy.
+    pub without_class: BTreeMap<ObjectKey, String>,
     /// Options of the ConfigMap that are not served.
     pub config: Vec<Finding>,
     /// Those of them that restrict access.
@@ -48,6 +54,8 @@ pub struct Objects {
     unread: Vec<String>,
     /// Those that the user may not read.
     pub(crate) forbidden_secrets: Vec<ObjectKey>,
+    /// Whether the IngressClasses are those of a cluster. Manifests usually rely on classes that they do not contain.
+    pub(crate) has_all_classes: bool,
 }
 
 impl Objects {
@@ -73,7 +81,11 @@ impl Objects {
     pub fn add_manifest(&mut self, text: &str) -> Result<(), ManifestError> {
         for object in manifest::objects(text)? {
             let kind = object.kind().to_string();
-            if !["Ingress", "IngressClass", "ConfigMap"].contains(&kind.as_str()) {
+            if !KINDS.contains(&kind.as_str()) {
+                let version = object.api_version();
+                self.unread.extend(intended_kind(version, &kind).map(|intended| {
+                    format!("no matches for kind {kind:?} in version {version:?}: did you mean {intended}?")
+                }));
                 continue;
             }
             let Some(known) = registry::by_kind(object.api_version(), &kind) else {
@@ -91,6 +103,11 @@ impl Objects {
         Ok(())
     }
 
+    /// Notes a file that could not be read, which makes the report incomplete.
+    pub fn add_unread(&mut self, error: String) {
+        self.unread.push(error);
+    }
+
     fn add(&mut self, kind: &str, value: Value) {
         fn typed<K: DeserializeOwned>(value: Value) -> Result<K, String> {
             serde_json::from_value(value).map_err(|error| error.to_string())
@@ -103,15 +120,29 @@ impl Objects {
         self.unread.extend(added.err());
     }
 
-    pub fn report(mut self) -> Report {
-        if self.view.classes.is_empty() {
-            // Manifests of applications usually contain no IngressClass.
+    /// Adds the class that svcnet's server creates, unless the manifests define it.
+    fn assume_own_class(&mut self) {
+        let (key, classes) = (ObjectKey::new("", INGRESS_CLASS), &mut self.view.classes);
+        if classes.get(&key).is_none() {
             let class = Class {
                 controller: "k8s.io/ingress-nginx".to_string(),
-                is_default: true,
+                is_default: !classes.iter().any(|(_, class)| class.is_default),
             };
-            self.view.classes.set(ObjectKey::new("", "nginx"), Some(class));
+            classes.set(key, Some(class));
         }
+    }
+
+    fn without_class(&self) -> BTreeMap<ObjectKey, String> {
+        let all = self.view.ingresses.iter().filter(|_| self.has_all_classes);
+        all.filter_map(|(key, ingress)| Some((key.clone(), missing_class(&self.view, &ingress.class)?)))
+            .collect()
+    }
+
+    pub fn report(mut self) -> Report {
+        if !self.has_all_classes {
+            self.assume_own_class();
+        }
+        let without_class = self.without_class();
         let view = &self.view;
         let mut ingresses = BTreeMap::new();
         for (key, problems) in desired(view).problems {
@@ -149,13 +180,42 @@ impl Objects {
             ingresses.entry(key).or_default().differences.push(difference);
         }
         Report {
-            others: view.ingresses.len() - ingresses.len(),
+            others: view.ingresses.len() - ingresses.len() - without_class.len(),
+            without_class,
             ingresses,
             config: self.view.defaults.findings,
             refused: self.view.defaults.restrictions.refused,
             unread: self.unread,
         }
     }
+}
+
+/// Why an Ingress has no IngressClass, with the remedy. The annotation needs none.
+pub(crate) fn missing_class(view: &View, class: &ClassName) -> Option<String> {
+    match class {
+        ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
+            let remedy = if name == INGRESS_CLASS {
+                "svcnet's server creates it, and elsewhere `svcnet manifest` has it"
+            } else {
+                "set spec.ingressClassName to one that `kubectl get ingressclass` lists"
+            };
+            Some(format!("its class {name} does not exist: {remedy}"))
+        }
+        ClassName::Default if !view.classes.iter().any(|(_, class)| class.is_default) => {
+            Some("no IngressClass is the default: set spec.ingressClassName".to_string())
+        }
+        ClassName::Spec(_) | ClassName::Annotation(_) | ClassName::Default => None,
+    }
+}
+
+/// The kind that a misspelt one resembles. Other API groups may have kinds with any name.
+fn intended_kind(api_version: &str, kind: &str) -> Option<&'static str> {
+    let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
+    if !["", "networking.k8s.io", "extensions"].contains(&group) {
+        return None;
+    }
+    let distance = |known: &str| strsim::damerau_levenshtein(&known.to_lowercase(), &kind.to_lowercase());
+    KINDS.into_iter().find(|known| distance(known) <= 2)
 }
 
 /// A report reads no Secrets and ConfigMaps, and annotations have findings.
@@ -238,7 +298,10 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
 impl Report {
     /// Whether everything that the manifests request is served.
     pub fn is_complete(&self) -> bool {
-        self.unread.is_empty() && self.refused.is_empty() && self.ingresses.values().all(Item::is_complete)
+        self.unread.is_empty()
+            && self.without_class.is_empty()
+            && self.refused.is_empty()
+            && self.ingresses.values().all(Item::is_complete)
     }
 }
 
@@ -284,6 +347,9 @@ impl fmt::Display for Report {
                 .iter()
                 .try_for_each(|difference| writeln!(f, "  differs: {difference}"))?;
         }
+        for (key, why) in &self.without_class {
+            writeln!(f, "{key}\n  not served: {why}")?;
+        }
         if !self.config.is_empty() {
             writeln!(f, "ConfigMap {NAMESPACE}/{CONTROLLER}")?;
             self.config
@@ -299,11 +365,12 @@ impl fmt::Display for Report {
         write!(
             f,
             "{complete} of {} Ingresses are served in full",
-            self.ingresses.len()
+            self.ingresses.len() + self.without_class.len()
         )?;
         for (count, text) in [
             (partly, "in part"),
             (closed, "closed"),
+            (self.without_class.len(), "not served"),
             (self.others, "left to other controllers"),
         ] {
             if count > 0 {
@@ -374,5 +441,68 @@ not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is se
 1 of 2 Ingresses are served in full, 1 closed
 "
         );
+    }
+
+    fn ingress(name: &str, class: &str) -> String {
+        format!(
+            "---\napiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{name: {name}}}\n\
+             spec: {{{class}defaultBackend: {{service: {{name: a, port: {{number: 80}}}}}}}}\n"
+        )
+    }
+
+    #[test]
+    fn only_manifests_may_lack_their_class() {
+        let manifest = [
+            ingress("a", "ingressClassName: nginx, "),
+            ingress("b", "ingressClassName: traefik, "),
+            ingress("c", "ingressClassName: ngnix, "),
+            "---\napiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: traefik}\n\
+             spec: {controller: traefik.io/ingress-controller}\n"
+                .to_string(),
+        ];
+        let report = |has_all_classes| {
+            let mut objects = Objects {
+                has_all_classes,
+                ..Objects::default()
+            };
+            objects.add_manifest(&manifest.concat()).unwrap();
+            objects.report()
+        };
+        assert_eq!(
+            report(false).to_string(),
+            "default/a\n1 of 1 Ingresses are served in full, 2 left to other controllers\n"
+        );
+        assert!(!report(true).is_complete());
+        assert_eq!(
+            report(true).to_string(),
+            "\
+default/a
+  not served: its class nginx does not exist: svcnet's server creates it, and elsewhere `svcnet manifest` has it
+default/c
+  not served: its class ngnix does not exist: set spec.ingressClassName to one that `kubectl get ingressclass` lists
+0 of 2 Ingresses are served in full, 2 not served, 1 left to other controllers
+"
+        );
+    }
+
+    #[test]
+    fn misspelt_kinds_are_not_skipped() {
+        for (version, kind, intended) in [
+            ("networking.k8s.io/v1", "ingress", Some("Ingress")),
+            ("networking.k8s.io/v1", "Ingres", Some("Ingress")),
+            ("networking.k8s.io/v1", "Ingressclass", Some("IngressClass")),
+            ("v1", "Configmap", Some("ConfigMap")),
+            ("networking.k8s.io/v1", "NetworkPolicy", None),
+            ("example.test/v1", "Egress", None),
+        ] {
+            let mut objects = Objects::default();
+            objects
+                .add_manifest(&format!("apiVersion: {version}\nkind: {kind}\n"))
+                .unwrap();
+            let expected = intended.map(|intended| {
+                format!("no matches for kind \"{kind}\" in version \"{version}\": did you mean {intended}?")
+            });
+            assert_eq!(objects.report().unread, Vec::from_iter(expected));
+        }
     }
 }

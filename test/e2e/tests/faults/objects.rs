@@ -59,7 +59,7 @@ const FAULTS: [(&str, &str); 27] = [
     ("outside silent:80", "the nodeSelectors of its pool's L2Advertisements select no node"),
     ("outside http://shop.tset/", "no Ingress has the host shop.tset; similar: shop.test"),
     ("outside http://shop.test/ap", "the host has only the paths /api"),
-    ("outside http://class.test/", "its class traefik belongs to another controller"),
+    ("outside http://class.test/", "its class traefik does not exist"),
     ("outside http://lost.test/", "503 Service Unavailable: the Service does not exist"),
     ("outside https://old.test/", "the certificate for old.test expired at 2020-01-02"),
     ("outside http://vault.test/", "denied by NetworkPolicy default/closed"),
