@@ -23,12 +23,18 @@ use crate::handshake::Handshake;
 
 /// The name in ingress-nginx's default certificate, which users recognise.
 const DEFAULT_NAME: &str = "ingress.local";
+/// Browsers and curl show it when they reject the certificate.
+const DEFAULT_SUBJECT: &str = "svcnet ingress default certificate";
 static ONLY_LATEST: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// A self-signed certificate for hosts without one.
 pub fn self_signed() -> Result<Certificate, rcgen::Error> {
-    let pair = rcgen::generate_simple_self_signed([DEFAULT_NAME.to_string()])?;
-    let (certificate, key) = (pair.cert.pem(), pair.signing_key.serialize_pem());
+    let mut params = rcgen::CertificateParams::new([DEFAULT_NAME.to_string()])?;
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, DEFAULT_SUBJECT);
+    let key = rcgen::KeyPair::generate()?;
+    let (certificate, key) = (params.self_signed(&key)?.pem(), key.serialize_pem());
     Certificate::parse(certificate.as_bytes(), key.as_bytes())
         .map_err(|_| rcgen::Error::CouldNotParseCertificate)
 }

@@ -72,7 +72,7 @@ fn certificates_are_chosen_by_name_and_renewed_at_once() {
             w.apply();
         };
         w.serve(&[]);
-        assert_eq!(names(w), "CN=rcgen self signed cert");
+        assert_eq!(names(w), "CN=svcnet ingress default certificate");
         certificate(w, "one");
         assert_eq!(names(w), "CN=one");
         certificate(w, "two");
