@@ -80,6 +80,11 @@ pub const CONTROLLER: &str = "ingress-nginx-controller";
 /// The prefix of all files in the run directory.
 const FILE_PREFIX: &str = "ingress-";
 
+/// The name of the Pod in [`NAMESPACE`] that represents the ingress of a node.
+pub fn pod_name(node: &str) -> String {
+    pod::name(node)
+}
+
 /// The files of the ingress in a run directory.
 pub fn files(run_dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(run_dir).into_iter().flatten().flatten();

@@ -134,6 +134,11 @@ static FIELDS: &[(&str, Field)] = &[
     }),
 ];
 
+/// As nginx's `$time_local`.
+pub(crate) fn local_time(time: Timestamp) -> String {
+    time.strftime("%d/%b/%Y:%H:%M:%S +0000").to_string()
+}
+
 /// Empty if svcnet itself responded.
 fn of_backend(entry: &Entry, value: String) -> String {
     entry.endpoint.map_or_else(String::new, |_| value)
@@ -235,7 +240,9 @@ impl fmt::Display for Entry {
             seconds,
             ..
         } = self;
-        let user = if user.is_empty() { "-" } else { user };
+        // Clients choose these, and must not be able to forge lines or fields.
+        let [user, uri, referer, user_agent] =
+            [user, uri, referer, user_agent].map(|text| Escaping::Default.apply(text));
         write!(
             f,
             "{client} - {user} [{time}] \"{method} {uri} {protocol}\" {status} {sent} \"{referer}\" \"{user_agent}\" {received} \

@@ -149,6 +149,11 @@ impl IngressRole {
         self.server.responses()
     }
 
+    /// The log of the Pod that represents this ingress.
+    pub fn recent_lines(&self) -> wire::RecentLines {
+        self.server.access_log().recent().clone()
+    }
+
     /// Serves until shutdown. Then the keeper continues, or the role completes the requests in flight.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let (component, shutdown) = (self.component.clone(), self.shutdown.clone());

@@ -5,6 +5,7 @@
 //! | `agents` | the client: finds a node's agent and sends it a request |
 //! | `exchange` | one request over a connection |
 //! | `routes` | the agent's handlers, below `/inspect/` |
+//! | `logs` | the request for the log of a Pod without a kubelet |
 //! | `peer` | which user of this host has opened a connection |
 //! | `standby` | the connection that an agent keeps open to svcnet's own API server |
 //!
@@ -15,6 +16,7 @@
 
 mod agents;
 mod exchange;
+pub mod logs;
 mod peer;
 mod routes;
 mod standby;

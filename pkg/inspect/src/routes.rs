@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use axum::Router;
-use axum::body::to_bytes;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
+use bytes::Bytes;
+use futures::stream::BoxStream;
 use http::{Method, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,7 +26,7 @@ const RUNNING_MAX: usize = 8;
 const QUESTION_MAX: usize = 4 << 20;
 
 type Refusal = (StatusCode, String);
-type Handler = Arc<dyn Fn(&[u8]) -> Result<Vec<u8>, Refusal> + Send + Sync>;
+type Handler = Arc<dyn Fn(&[u8]) -> Result<Response, Refusal> + Send + Sync>;
 
 /// The parameters of a handler that takes none.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -73,11 +75,35 @@ impl Routes {
         needs: Access,
         handler: impl Fn(P) -> anyhow::Result<A> + Send + Sync + 'static,
     ) {
+        self.insert_raw(path, needs, move |parameters| {
+            let json = serde_json::to_vec(&handler(parameters)?)?;
+            Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
+        });
+    }
+
+    /// Like [`Self::add_for_administrators`], for a handler that responds with a stream of text. The API server calls it for
+    /// users whom it has authorized itself.
+    pub fn add_stream<P: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        handler: impl Fn(P) -> anyhow::Result<BoxStream<'static, std::io::Result<Bytes>>> + Send + Sync + 'static,
+    ) {
+        self.insert_raw(path, Access::Full, move |parameters| {
+            let body = Body::from_stream(handler(parameters)?);
+            Ok(([(header::CONTENT_TYPE, "text/plain")], body).into_response())
+        });
+    }
+
+    fn insert_raw<P: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        needs: Access,
+        handler: impl Fn(P) -> anyhow::Result<Response> + Send + Sync + 'static,
+    ) {
         let handler = move |body: &[u8]| {
             let parameters = serde_json::from_slice(body);
             let invalid = |error| (StatusCode::BAD_REQUEST, format!("invalid parameters: {error}"));
             let answer = handler(parameters.map_err(invalid)?);
-            let answer = answer.and_then(|answer| Ok(serde_json::to_vec(&answer)?));
             answer.map_err(|error| (StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
         };
         let mut handlers = self.handlers.write().unwrap_or_else(PoisonError::into_inner);
@@ -111,12 +137,12 @@ impl Routes {
 
     async fn answer(&self, request: Request, access: Access) -> Response {
         match self.try_answer(request, access).await {
-            Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
+            Ok(response) => response,
             Err((status, why)) => (status, format!("{why}\n")).into_response(),
         }
     }
 
-    async fn try_answer(&self, request: Request, access: Access) -> Result<Vec<u8>, Refusal> {
+    async fn try_answer(&self, request: Request, access: Access) -> Result<Response, Refusal> {
         let (needs, handler) = self.handler(request.uri().path())?;
         if needs == Access::Full && access != Access::Full {
             // Not 403, which clients report as a local user who is not root.

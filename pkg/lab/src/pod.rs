@@ -7,6 +7,7 @@
 
 pub mod cleanup_record;
 pub mod object;
+mod output;
 mod program;
 pub mod readiness;
 pub mod responder;
@@ -14,6 +15,7 @@ pub mod spec;
 pub mod supervisor;
 mod teardown;
 
+pub use output::PodLogs;
 pub use responder::Responder;
 pub use spec::{ContainerPort, PodSpec};
 pub use supervisor::{remove, run};

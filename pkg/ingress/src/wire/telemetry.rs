@@ -17,10 +17,11 @@ use super::balance;
 use super::body::Progress;
 use super::forward::ConnectTime;
 use super::limits::Permit;
+use super::recent::{Compact, RecentLines, Stored};
 use super::response_window::{Window, route_id};
 use crate::NAMESPACE;
 use crate::defaults::{AccessLogOptions, Defaults};
-use crate::log_format::{Entry, PartialLine};
+use crate::log_format::{Entry, PartialLine, local_time};
 use crate::regex::Captures;
 use crate::request::{Request, credentials};
 use crate::responses::Origin;
@@ -90,7 +91,10 @@ pub(super) struct Record {
 /// A line of the access log, before the request has ended.
 pub(super) struct Line {
     log: AccessLog,
-    entry: Box<Entry>,
+    /// For the recent lines, unless the log has a custom format.
+    compact: Option<Compact>,
+    /// Only for subscribers and custom formats: it takes many allocations.
+    entry: Option<Box<Entry>>,
     format: Option<PartialLine>,
 }
 
@@ -107,9 +111,14 @@ pub(super) struct Trace<'t> {
     pub(super) permit: Option<Permit>,
 }
 
-/// Distributes lines to readers; costs nothing without one. Cheap to clone.
+/// Keeps the recent lines, and distributes new ones to subscribers. Cheap to clone.
 #[derive(Clone)]
-pub struct AccessLog(broadcast::Sender<Arc<Entry>>);
+pub struct AccessLog(Arc<Readers>);
+
+struct Readers {
+    subscribers: broadcast::Sender<Arc<Entry>>,
+    recent: RecentLines,
+}
 
 impl Trace<'_> {
     pub(super) fn new(started: Instant, peer: IpAddr) -> Self {
@@ -127,16 +136,23 @@ impl Trace<'_> {
 
 impl Default for AccessLog {
     fn default() -> Self {
-        Self(broadcast::Sender::new(LINES_MAX))
+        Self(Arc::new(Readers {
+            subscribers: broadcast::Sender::new(LINES_MAX),
+            recent: RecentLines::default(),
+        }))
     }
 }
 
 impl AccessLog {
     pub fn subscribe(&self) -> broadcast::Receiver<Arc<Entry>> {
-        self.0.subscribe()
+        self.0.subscribers.subscribe()
     }
 
-    /// The line for a request, if the log has readers and the options include it.
+    pub fn recent(&self) -> &RecentLines {
+        &self.0.recent
+    }
+
+    /// The line for a request, if the options include it.
     pub(super) fn line(
         &self,
         options: &AccessLogOptions,
@@ -150,9 +166,22 @@ impl AccessLog {
                 || route.is_some_and(|route| route.settings.no_access_log)
                 || options.skipped.iter().any(|pattern| pattern.matches(request.uri))
         };
-        if self.0.receiver_count() == 0 || is_skipped() {
+        if is_skipped() {
             return None;
         }
+
+        let backend = trace.backend.map(Arc::as_ref);
+        let compact = || Compact::new((request, version), responded.status, backend, trace.endpoint);
+        let mut line = Line {
+            log: self.clone(),
+            compact: options.format.is_none().then(compact),
+            entry: None,
+            format: None,
+        };
+        if options.format.is_none() && self.0.subscribers.receiver_count() == 0 {
+            return Some(line);
+        }
+
         let captures = Captures::new();
         let variables = Matched {
             request,
@@ -160,11 +189,11 @@ impl AccessLog {
             route,
         };
         let header = |name| request.header(name).unwrap_or("-").to_string();
-        let entry = Box::new(Entry {
+        line.entry = Some(Box::new(Entry {
             client: request.client,
             user: credentials(request.headers).map_or_else(String::new, |(user, _)| user),
             protocol: format!("{version:?}"),
-            time: Timestamp::now().strftime("%d/%b/%Y:%H:%M:%S +0000").to_string(),
+            time: local_time(Timestamp::now()),
             method: request.method.to_string(),
             host: request.host.to_string(),
             uri: request.uri.to_string(),
@@ -179,12 +208,27 @@ impl AccessLog {
             reason: responded.reason.map(ToString::to_string),
             request_id: request.id.to_string(),
             formatted: None,
-        });
-        Some(Line {
-            log: self.clone(),
-            entry,
-            format: options.format.as_ref().map(|format| format.begin(&variables)),
-        })
+        }));
+        line.format = options.format.as_ref().map(|format| format.begin(&variables));
+        Some(line)
+    }
+}
+
+impl Line {
+    fn finish(self, sent: u64, received: u64, seconds: f64) {
+        let Readers { subscribers, recent } = &*self.log.0;
+        if let Some(mut compact) = self.compact {
+            (compact.sent, compact.received, compact.seconds) = (sent, received, seconds);
+            recent.push(Stored::Compact(compact));
+        }
+        let Some(mut entry) = self.entry else { return };
+        (entry.sent, entry.received, entry.seconds) = (sent, received, seconds);
+        entry.formatted = self.format.map(|format| format.finish(&entry));
+        if let Some(text) = &entry.formatted {
+            recent.push(Stored::Formatted(text.clone()));
+        }
+        // There may be no subscriber.
+        _ = subscribers.send(Arc::from(entry));
     }
 }
 
@@ -432,16 +476,8 @@ impl Drop for Record {
         self.series.request_bytes.record(received as f64);
         self.series.response_bytes.record(self.sent as f64);
         self.series.sent_bytes.record(self.sent as f64);
-        if let Some(Line {
-            log,
-            mut entry,
-            format,
-        }) = self.line.take()
-        {
-            (entry.sent, entry.received, entry.seconds) = (self.sent, received, seconds);
-            entry.formatted = format.map(|format| format.finish(&entry));
-            // The last reader may have disconnected.
-            _ = log.0.send(Arc::from(entry));
+        if let Some(line) = self.line.take() {
+            line.finish(self.sent, received, seconds);
         }
     }
 }

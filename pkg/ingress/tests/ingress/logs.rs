@@ -1,7 +1,9 @@
 //! The access log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::StreamExt as _;
 use svcnet_ingress::wire::Entry;
 
 use crate::world::{World, world};
@@ -73,5 +75,46 @@ fn ingresses_urls_and_everything_can_be_left_out() {
             w.get(uri);
         }
         assert_eq!(log.blocking_recv().unwrap().uri, "/on");
+    });
+}
+
+#[test]
+fn recent_lines_are_kept_without_a_subscriber() {
+    world(|w| {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
+        let next_line = |w: &World, request: &[&str]| {
+            let mut lines = Box::pin(w.server.access_log().recent().read(Some(0), true));
+            w.curl(request);
+            let next = async { tokio::time::timeout(Duration::from_secs(60), lines.next()).await };
+            runtime.block_on(next).unwrap().unwrap().remove(0).1
+        };
+        w.serve(&[]);
+        let request = [
+            "-u",
+            "a\nb:secret",
+            "-A",
+            "x\"y",
+            "-H",
+            "X-Request-ID: r1",
+            "http://w.test/p?q=1",
+        ];
+        let line = next_line(w, &request);
+        for part in [
+            r" - a\x0Ab [",
+            "] \"GET /p?q=1 HTTP/1.1\" 200 ",
+            r#" "-" "x\x22y" "#,
+            " [default-a-80] [] ",
+            " 200 r1",
+        ] {
+            assert!(line.contains(part), "{part} in {line}");
+        }
+
+        w.cluster
+            .config_map(CONTROLLER, &[("log-format-upstream", "$status $host")]);
+        w.apply();
+        assert_eq!(next_line(w, &["http://w.test/"]), "200 w.test");
     });
 }

@@ -20,14 +20,14 @@ fn rotated(log: &Path) -> PathBuf {
 
 /// Appends entries to a file, and starts another when it is full.
 #[derive(Debug)]
-pub(super) struct Log {
+pub struct Log {
     path: PathBuf,
     file: File,
     size: u64,
 }
 
 impl Log {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
@@ -39,7 +39,7 @@ impl Log {
         })
     }
 
-    pub(super) fn append(&mut self, entries: &[u8]) -> io::Result<()> {
+    pub fn append(&mut self, entries: &[u8]) -> io::Result<()> {
         if self.size > 0 && self.size + entries.len() as u64 > SIZE_MAX {
             fs::rename(&self.path, rotated(&self.path))?;
             *self = Self::open(&self.path)?;
@@ -52,21 +52,21 @@ impl Log {
 
 /// Cuts the bytes of one stream into entries.
 #[derive(Debug)]
-pub(super) struct Entries {
+pub struct Entries {
     stream: &'static str,
     /// A line that has not ended.
     line: Vec<u8>,
 }
 
 impl Entries {
-    pub(super) fn of(stream: &'static str) -> Self {
+    pub fn of(stream: &'static str) -> Self {
         Self {
             stream,
             line: Vec::new(),
         }
     }
 
-    pub(super) fn add(&mut self, mut bytes: &[u8], now: Timestamp) -> Vec<u8> {
+    pub fn add(&mut self, mut bytes: &[u8], now: Timestamp) -> Vec<u8> {
         let mut entries = Vec::new();
         while !bytes.is_empty() {
             let room = LINE_MAX - self.line.len();
@@ -84,7 +84,7 @@ impl Entries {
     }
 
     /// The last line, if no newline follows it.
-    pub(super) fn finish(&mut self, now: Timestamp) -> Vec<u8> {
+    pub fn finish(&mut self, now: Timestamp) -> Vec<u8> {
         let mut entries = Vec::new();
         if !self.line.is_empty() {
             self.write(&mut entries, now, 'F');

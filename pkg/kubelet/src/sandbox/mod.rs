@@ -27,7 +27,7 @@
 mod cgroup;
 mod directory;
 mod etc;
-mod log;
+pub mod log;
 mod output;
 mod program;
 mod protocol;

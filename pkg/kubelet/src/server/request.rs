@@ -90,6 +90,10 @@ impl Request {
     }
 }
 
+pub(super) fn log_options(query: &str, now: Timestamp) -> Result<LogOptions, ErrorResponse> {
+    Query::parse(query).log_options(now)
+}
+
 struct Query(Vec<(String, String)>);
 
 impl Query {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use svcnet_kubelet::cni::Attachment;
 
+use super::output::PodLogs;
 use crate::process::ProcessId;
 use crate::state::{self, StateError};
 
@@ -69,8 +70,11 @@ impl CleanupRecord {
         }
     }
 
-    /// Removes the file, and the directory if it becomes empty.
+    /// Removes the file and the pod's logs, and the directory if it becomes empty.
     pub fn remove(&self, run_dir: &Path) {
+        if let Ok(logs) = PodLogs::new(run_dir, self.uid.as_deref().unwrap_or_default()) {
+            logs.remove();
+        }
         _ = std::fs::remove_file(Self::path(run_dir, &self.netns));
         _ = std::fs::remove_dir(run_dir.join("pods"));
     }

@@ -1,7 +1,7 @@
 //! The process of a pod: starts, observes and restarts it.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::object::{ProcessState, Readiness, Status};
+use super::output::PodLogs;
 use super::readiness;
 use super::spec::{ContainerPort, PodSpec};
 use crate::exec::Sandbox;
@@ -24,6 +25,7 @@ pub(super) struct Program {
     args: Vec<String>,
     env: Vec<(String, String)>,
     ports: Vec<ContainerPort>,
+    logs: PodLogs,
     running: Running,
     pause: Duration,
     status: Status,
@@ -39,7 +41,7 @@ enum Running {
 }
 
 impl Program {
-    pub(super) fn start(spec: &PodSpec) -> anyhow::Result<Self> {
+    pub(super) fn start(spec: &PodSpec, logs: PodLogs) -> anyhow::Result<Self> {
         let now = Timestamp::now();
         let (name, args) = match spec.command.split_first() {
             Some((name, args)) => (name.clone(), args.to_vec()),
@@ -55,6 +57,7 @@ impl Program {
                 ("NODE_NAME".to_string(), spec.node.clone()),
             ],
             ports: spec.ports.clone(),
+            logs,
             running: Running::Again(Instant::now()),
             pause: Duration::ZERO,
             status: Status {
@@ -139,9 +142,12 @@ impl Program {
         command
             .args(&self.args)
             .envs(self.env.iter().map(|(key, value)| (key, value)))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             // Ctrl-C in a terminal must only reach the supervisor, which shuts down in order.
             .process_group(0);
         let mut child = self.sandbox.spawn(&mut command)?;
+        self.logs.capture(&mut child);
         self.running = Running::Yes {
             pid: child.id(),
             since: Instant::now(),

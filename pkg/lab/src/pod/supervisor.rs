@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cleanup_record::{CleanupRecord, Stage};
 use super::object::{self, Readiness, Status};
+use super::output::PodLogs;
 use super::program::Program;
 use super::spec::PodSpec;
 use super::teardown;
@@ -109,7 +110,7 @@ async fn live(
     record.write(&spec.run_dir)?;
     connect(spec, record).await?;
     record.write(&spec.run_dir)?;
-    let program = Program::start(spec)?;
+    let program = Program::start(spec, PodLogs::new(&spec.run_dir, &uid)?)?;
     // Watches end with the pod, because one process can run several (in tests).
     let informers = Informers::new(client.clone(), None, shutdown.child_token());
     let own = |name: &str, namespace: Option<&str>| Scope {

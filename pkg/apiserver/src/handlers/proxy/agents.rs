@@ -100,16 +100,20 @@ pub(super) async fn forward(
     } else {
         Access::Inspect
     };
-    let agent: Box<dyn Stream> = match server.standbys.connect(node, access).await {
-        Some(agent) => Box::new(agent),
-        None => of_other_servers(server, node, access)
-            .await
-            .ok_or_else(|| not_connected(node))?,
-    };
+    let agent = connect(server, node, access).await;
+    let agent = agent.ok_or_else(|| not_connected(node))?;
     tunnel::serve(server, client, async move |socket| {
         _ = port_forward::relay(socket, agent, Side::Server { port }).await;
     })?;
     Ok(switching(handshake.accept(Some(port_forward::PROTOCOL))))
+}
+
+/// A connection to the agent of a node, through this server or another one.
+pub(super) async fn connect(server: &Server, node: &str, access: Access) -> Option<Box<dyn Stream>> {
+    match server.standbys.connect(node, access).await {
+        Some(agent) => Some(Box::new(agent)),
+        None => of_other_servers(server, node, access).await,
+    }
 }
 
 /// The agent's connection from the server that has it. This server is asked too, and refuses at once.

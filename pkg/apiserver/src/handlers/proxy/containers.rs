@@ -12,6 +12,7 @@ use http::{Method, Request, StatusCode, header};
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 
+use super::agent_logs::{self, Runner};
 use super::kubelet::{self, TlsVerification};
 use super::tunnel::Client;
 use super::{agents, asks_for_upgrade, outgoing};
@@ -53,6 +54,20 @@ pub(in crate::handlers) async fn serve(
             ))),
         };
     }
+
+    let runner = Runner::of(&pod);
+    if let Some(route) = runner.and_then(Runner::log_route).filter(|_| reads) {
+        let options = path.split_once('?').map_or("", |(_, options)| options);
+        return log(
+            info.kind,
+            agent_logs::request(server, route, &pod, options).await?,
+        )
+        .await;
+    }
+    if let Some(runner) = runner {
+        return Err(runner.unsupported(&info.name, instead(&info.subresource)));
+    }
+
     let skips = reads && query.flag("insecureSkipTLSVerifyBackend");
     let trust = if skips {
         TlsVerification::Any
@@ -104,7 +119,7 @@ async fn log(kind: &Kind, response: Response) -> Result<Response, ApiError> {
         .trim()
         .to_string();
     let reason = match status.as_u16() {
-        400 => Reason::BadRequest,
+        400 | 422 => Reason::BadRequest,
         404 => Reason::NotFound,
         _ => Reason::InternalError,
     };

@@ -4,6 +4,7 @@
 //! The server is an ordinary client of its host's network here. Bodies are streamed in both directions, and upgraded connections are
 //! passed on unchanged. Redirects and the links in HTML are rewritten ([`links`]).
 
+mod agent_logs;
 pub(super) mod agents;
 mod containers;
 mod html;

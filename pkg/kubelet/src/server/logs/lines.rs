@@ -31,6 +31,15 @@ impl<'a> Entry<'a> {
         })
     }
 
+    pub(super) fn line(time: &'a str, text: &'a str) -> Self {
+        Self {
+            time,
+            is_error: false,
+            is_partial: false,
+            text: text.as_bytes(),
+        }
+    }
+
     /// Whether a line ends here.
     pub(super) fn ends_line(&self) -> bool {
         !self.is_partial

@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{once, try_unfold};
-use futures::{Stream, TryStreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use jiff::Timestamp;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::time::sleep;
@@ -38,6 +39,29 @@ pub fn read(log: PathBuf, options: LogOptions, ended: BoxFuture<'static, ()>) ->
         })
     };
     Box::pin(reader.map_ok(chunks).try_flatten())
+}
+
+/// Parses the query of `/containerLogs`.
+pub fn options(query: &str) -> anyhow::Result<LogOptions> {
+    super::request::log_options(query, Timestamp::now()).map_err(|error| anyhow::Error::msg(error.why))
+}
+
+/// Formats batches of lines that come from elsewhere than a file. The source applies `tail_lines` and `follow`.
+pub fn format(
+    batches: impl Stream<Item = Vec<(Timestamp, String)>> + Send + 'static,
+    options: &LogOptions,
+) -> LogStream {
+    let state = (Box::pin(batches), Selection::new(options, 0));
+    Box::pin(try_unfold(state, |(mut batches, mut selection)| async move {
+        let mut output = Vec::new();
+        while output.is_empty() && !selection.is_complete() {
+            let Some(batch) = batches.next().await else { break };
+            for (time, text) in batch {
+                selection.add(&Entry::line(&format!("{time:.9}"), &text), &mut output);
+            }
+        }
+        Ok((!output.is_empty()).then(|| (output.into(), (batches, selection))))
+    }))
 }
 
 struct Reader {
@@ -183,8 +207,8 @@ mod tests {
     use std::fmt::Write as _;
     use std::fs;
 
+    use futures::FutureExt as _;
     use futures::future::{pending, ready};
-    use futures::{FutureExt as _, StreamExt as _};
     use tokio::sync::oneshot;
 
     use super::*;
@@ -253,5 +277,16 @@ mod tests {
         assert_eq!(next(&mut late).await.as_deref(), Some("a\nb\nc\n"));
         assert_eq!(next(&mut late).await.as_deref(), Some("d\ne\n"));
         assert_eq!(next(&mut late).await, None);
+    }
+
+    #[tokio::test]
+    async fn lines_from_memory_are_selected_like_those_of_files() {
+        let line = |second: i64, text: &str| (Timestamp::from_second(second).unwrap(), text.to_string());
+        let batches = [vec![line(1, "old")], vec![line(2, "new"), line(3, "cut")]];
+        // The limit also ends a log that is followed.
+        let batches = futures::stream::iter(batches).chain(futures::stream::pending());
+        let options = options("timestamps=true&sinceTime=1970-01-01T00%3A00%3A02Z&limitBytes=39").unwrap();
+        let chunks: Vec<Bytes> = format(batches, &options).try_collect().await.unwrap();
+        assert_eq!(chunks.concat(), b"1970-01-01T00:00:02.000000000Z new\n1970");
     }
 }

@@ -1,0 +1,38 @@
+//! Connects the API server's requests for `kubectl logs` with the sources of Pods that no kubelet runs.
+
+use anyhow::ensure;
+use futures::StreamExt as _;
+use svcnet_ingress::wire::RecentLines;
+use svcnet_inspect::logs::{INGRESS, LogRequest, PROCESS};
+use svcnet_kubelet::server::logs;
+use svcnet_lab::pod::PodLogs;
+use svcnet_runtime::Context;
+
+use crate::process::Process;
+
+pub(super) fn serve_ingress(process: &Process, ctx: &Context, recent: RecentLines) {
+    let (own, stopping) = (svcnet_ingress::pod_name(&ctx.node_name), process.stopping.clone());
+    process.routes.add_stream(INGRESS, move |request: LogRequest| {
+        let is_own = request.namespace == svcnet_ingress::NAMESPACE && request.pod == own;
+        ensure!(is_own, "pod {} is not the ingress of its node", request.pod);
+        let options = logs::options(&request.options)?;
+        ensure!(
+            !options.previous,
+            "the access log of the previous process is not kept"
+        );
+
+        let lines = recent.read(options.tail_lines, options.follow);
+        Ok(logs::format(
+            lines.take_until(stopping.clone().cancelled_owned()),
+            &options,
+        ))
+    });
+}
+
+/// For the pods of `svcnet pod run`.
+pub(super) fn serve_processes(process: &Process, ctx: &Context) {
+    let run_dir = ctx.run_dir.clone();
+    process.routes.add_stream(PROCESS, move |request: LogRequest| {
+        PodLogs::new(&run_dir, &request.uid)?.read(logs::options(&request.options)?)
+    });
+}

@@ -1,0 +1,118 @@
+//! `kubectl logs` for Pods that no kubelet knows: the Pod of a node's ingress, and those of `svcnet pod run`. The node's agent has
+//! their logs, and is reached through its standby connection.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::header::HOST;
+use http::{Request, StatusCode};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
+use svcnet_api::{ApiError, Fields as _, Reason};
+use svcnet_inspect::Access;
+use svcnet_inspect::logs::{INGRESS, LogRequest, PROCESS};
+use svcnet_runtime::reason;
+use tokio::time::timeout;
+
+use super::agents;
+use crate::object::meta_text;
+use crate::server::Server;
+
+/// Until the head of the agent's response. A followed log may then stay silent for any time.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What runs a Pod in place of a kubelet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Runner {
+    Ingress,
+    Process,
+    /// A container runtime that was started without a kubelet.
+    Runtime,
+}
+
+impl Runner {
+    /// `None` for Pods of kubelets. Users can forge these marks, so agents verify that the Pod is theirs.
+    pub(super) fn of(pod: &Value) -> Option<Self> {
+        let annotations = &pod["metadata"]["annotations"];
+        annotations.get(ANNOTATION_NOT_FOR_KUBELETS)?;
+        Some(if annotations[ANNOTATION_MIRROR] == "svcnet" {
+            Self::Ingress
+        } else if pod["spec"]["containers"][0]
+            .text("image")
+            .starts_with("(process ")
+        {
+            Self::Process
+        } else {
+            Self::Runtime
+        })
+    }
+
+    /// The agent's route for the log.
+    pub(super) fn log_route(self) -> Option<&'static str> {
+        match self {
+            Self::Ingress => Some(INGRESS),
+            Self::Process => Some(PROCESS),
+            Self::Runtime => None,
+        }
+    }
+
+    /// The error for a request that needs a kubelet.
+    pub(super) fn unsupported(self, pod: &str, instead: &str) -> ApiError {
+        let why = match self {
+            Self::Ingress => {
+                format!("pod {pod} represents the ingress in svcnet's agent, and supports only logs")
+            }
+            Self::Process | Self::Runtime => {
+                format!("pod {pod} was not started by a kubelet, which would do this: {instead}")
+            }
+        };
+        ApiError::new(Reason::MethodNotAllowed, why)
+    }
+}
+
+/// Requests a log from the agent of the Pod's node. The caller has authorized the user. `options` is the query for a kubelet.
+pub(super) async fn request(
+    server: &Server,
+    route: &str,
+    pod: &Value,
+    options: &str,
+) -> Result<Response, ApiError> {
+    let node = pod["spec"].text("nodeName");
+    let unavailable = |why: &str| {
+        let message = format!("cannot get the log from the agent of node {node}: {why}");
+        ApiError::new(Reason::ServiceUnavailable, message)
+    };
+    let parameters = LogRequest {
+        namespace: meta_text(pod, "namespace").to_string(),
+        pod: meta_text(pod, "name").to_string(),
+        uid: meta_text(pod, "uid").to_string(),
+        options: options.to_string(),
+    };
+    let body = serde_json::to_vec(&parameters).map_err(ApiError::internal)?;
+    let request = Request::post(route)
+        .header(HOST, "localhost")
+        .body(Body::from(body));
+    let request = request.map_err(ApiError::internal)?;
+
+    let agent = agents::connect(server, node, Access::Full).await;
+    let agent = agent.ok_or_else(|| unavailable("it is not connected"))?;
+    let exchange = async {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(agent)).await?;
+        // It exits with the body of the response, or when the client is gone.
+        tokio::spawn(connection);
+        sender.send_request(request).await
+    };
+    let response = timeout(RESPONSE_TIMEOUT, exchange).await;
+    let response = response.map_err(|_| unavailable("it does not respond"))?;
+    let response = response.map_err(|error| unavailable(&reason(&error)))?;
+
+    if response.status() == StatusCode::NOT_FOUND {
+        return Err(unavailable(
+            "it runs an earlier release, or no longer runs this pod",
+        ));
+    }
+    Ok(response.map(Body::new))
+}

@@ -1,0 +1,145 @@
+//! Keeps the output of a pod's process for `kubectl logs`: `RUN-DIR/pods/UID/ATTEMPT.log`, in the format of the CRI.
+//!
+//! As with a kubelet, the files are rotated, and those of the current and the previous attempt are kept.
+
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use jiff::Timestamp;
+use svcnet_kubelet::container::LogOptions;
+use svcnet_kubelet::sandbox::log::{Entries, Log};
+use svcnet_kubelet::server::logs::{self, LogStream};
+
+/// How often a reader that follows the log checks whether the attempt is over.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The logs of one pod.
+#[derive(Debug, Clone)]
+pub struct PodLogs(PathBuf);
+
+impl PodLogs {
+    pub fn new(run_dir: &Path, uid: &str) -> anyhow::Result<Self> {
+        let is_valid = !uid.is_empty() && uid.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        ensure!(is_valid, "{uid:?} is not the UID of a pod");
+        Ok(Self(run_dir.join("pods").join(uid)))
+    }
+
+    fn file(&self, attempt: u32) -> PathBuf {
+        self.0.join(format!("{attempt}.log"))
+    }
+
+    /// The files with their attempts.
+    fn files(&self) -> impl Iterator<Item = (u32, PathBuf)> {
+        let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.filter_map(|entry| {
+            let attempt = entry.file_name().to_str()?.split('.').next()?.parse().ok()?;
+            Some((attempt, entry.path()))
+        })
+    }
+
+    fn latest(&self) -> Option<u32> {
+        self.files().map(|(attempt, _)| attempt).max()
+    }
+
+    /// Copies the piped output of a new process to its log, and to the output of this process.
+    pub(super) fn capture(&self, child: &mut Child) {
+        // Without a log, the pipes must still be read.
+        let log = self.begin();
+        let log =
+            log.inspect_err(|error| tracing::warn!(%error, "cannot keep the pod's output for kubectl logs"));
+        let log = Arc::new(Mutex::new(log.ok()));
+        if let Some(from) = child.stdout.take() {
+            let log = log.clone();
+            std::thread::spawn(move || copy(from, io::stdout(), Entries::of("stdout"), &log));
+        }
+        if let Some(from) = child.stderr.take() {
+            std::thread::spawn(move || copy(from, io::stderr(), Entries::of("stderr"), &log));
+        }
+    }
+
+    fn begin(&self) -> io::Result<Log> {
+        svcnet_files::private_directory(&self.0)?;
+        let previous = self.latest();
+        for (_, path) in self.files().filter(|(attempt, _)| Some(*attempt) != previous) {
+            std::fs::remove_file(path)?;
+        }
+        Log::open(&self.file(previous.map_or(0, |attempt| attempt + 1)))
+    }
+
+    /// A followed log ends when the process is restarted or the pod is removed.
+    pub fn read(&self, options: LogOptions) -> anyhow::Result<LogStream> {
+        let latest = self
+            .latest()
+            .context("the pod has no log: it has not started, or an earlier release started it")?;
+        let attempt = latest.checked_sub(options.previous.into());
+        let attempt = attempt.context("previous terminated container \"main\" not found")?;
+
+        let this = self.clone();
+        let ended = async move {
+            while this.latest() == Some(attempt) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        Ok(logs::read(self.file(attempt), options, Box::pin(ended)))
+    }
+
+    pub(super) fn remove(&self) {
+        _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Neither a full disk nor a closed output may stop the pod, so errors of writing are ignored.
+fn copy(mut from: impl Read, mut to: impl Write, mut entries: Entries, log: &Mutex<Option<Log>>) {
+    let append = |entries: Vec<u8>| {
+        if let Some(log) = log.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+            _ = log.append(&entries);
+        }
+    };
+    let mut buffer = [0; 8 << 10];
+    loop {
+        let bytes = match from.read(&mut buffer) {
+            Ok(length @ 1..) => &buffer[..length],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Ok(0) | Err(_) => return append(entries.finish(Timestamp::now())),
+        };
+        append(entries.add(bytes, Timestamp::now()));
+        _ = to.write_all(bytes).and_then(|()| to.flush());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::TryStreamExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_two_attempts_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(PodLogs::new(dir.path(), "../x").is_err());
+        let logs = PodLogs::new(dir.path(), "u-1").unwrap();
+        let stream = |query: &str| logs.read(logs::options(query).unwrap());
+        let text = async |stream: LogStream| stream.try_collect::<Vec<_>>().await.unwrap().concat();
+        let run = |output: &str| {
+            let (log, mut copied) = (Mutex::new(logs.begin().ok()), Vec::new());
+            copy(output.as_bytes(), &mut copied, Entries::of("stdout"), &log);
+            assert_eq!(copied, output.as_bytes());
+        };
+        assert!(stream("").is_err());
+
+        run("a\n");
+        assert!(stream("previous=true").is_err());
+        let followed = stream("follow=true").unwrap();
+        run("b\n");
+        assert_eq!(text(followed).await, b"a\n");
+
+        run("c\nd");
+        assert_eq!(text(stream("tailLines=1").unwrap()).await, b"d\n");
+        assert_eq!(text(stream("previous=true").unwrap()).await, b"b\n");
+        assert_eq!(logs.files().count(), 2);
+    }
+}
