@@ -3,6 +3,7 @@
 mod cli;
 mod duration;
 mod flags;
+mod k3s;
 mod process;
 mod restart;
 mod settings;

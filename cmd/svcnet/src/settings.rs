@@ -15,6 +15,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::Value;
 
+use crate::k3s;
+
 /// Read if it exists, unless `--config` names another file.
 pub(crate) const DEFAULT_FILE: &str = "/etc/svcnet/config.yaml";
 
@@ -68,7 +70,7 @@ impl File {
     fn parse(path: &Path, text: &str, flags: &BTreeSet<String>) -> Result<Self, ConfigError> {
         let shown = path.display();
         let read: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
-            let mut lines = vec![format!("{shown}: {error}")];
+            let mut lines = vec![format!("{shown}: {}", yaml_error(&error))];
             lines.extend(svcnet_text::odd_blank(text).map(|hint| format!("{shown}: {hint}")));
             ConfigError(lines)
         })?;
@@ -76,10 +78,10 @@ impl File {
         let mut values = BTreeMap::new();
         for (key, value) in read.unwrap_or_default() {
             if !flags.contains(&key) {
-                let hint = nearest(&key, flags).map_or_else(
-                    || "`svcnet server --help` and `svcnet agent --help` list the keys".to_string(),
-                    |near| format!("did you mean {near}?"),
-                );
+                let similar = || nearest(&key, flags).map(|near| format!("did you mean {near}?"));
+                let hint = k3s::hint(&key, "").or_else(similar).unwrap_or_else(|| {
+                    "`svcnet server --help` and `svcnet agent --help` list the keys".to_string()
+                });
                 problems.push(format!("{shown}: unknown key {key}: {hint}"));
             } else if let Some(text) = text_of(&value) {
                 values.insert(key, text);
@@ -97,6 +99,20 @@ impl File {
         } else {
             Err(ConfigError(problems))
         }
+    }
+}
+
+/// The library's default messages address programmers.
+fn yaml_error(error: &serde_saphyr::Error) -> String {
+    match error.without_snippet() {
+        serde_saphyr::Error::DuplicateMappingKey {
+            key: Some(key),
+            location,
+        } => format!(
+            "line {}: {key} is set twice: remove one, or give several values as a list",
+            location.line()
+        ),
+        _ => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
     }
 }
 
@@ -217,7 +233,7 @@ impl GivenSettings {
                         let line = format!("{}: {why}", self.name(&flag));
                         invalid.insert(flag, line);
                     }
-                    _ if invalid.is_empty() => return Err(error.into()),
+                    _ if invalid.is_empty() => return Err(with_k3s_hint(error).into()),
                     _ => break,
                 },
             }
@@ -311,6 +327,24 @@ fn with_settings(command: Command, file: &File) -> Command {
             None => arg,
         }
     })
+}
+
+/// Replaces clap's suggestion for an unknown flag, which goes by spelling, if k3s has that flag.
+fn with_k3s_hint(mut error: clap::Error) -> clap::Error {
+    let hint = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag))) => {
+            flag.strip_prefix("--").and_then(|flag| k3s::hint(flag, "--"))
+        }
+        _ => None,
+    };
+    if let Some(hint) = hint {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![hint.into()]),
+        );
+    }
+    error
 }
 
 /// The flag whose value clap refused, and the reason.
@@ -469,5 +503,29 @@ mod tests {
         assert!(refused.contains("/nowhere/svcnet.yaml (--config): "), "{refused}");
         let given = read(FileRequirement::MayBeMissing).unwrap();
         assert_eq!(given.path(), Path::new("/nowhere/svcnet.yaml"));
+    }
+
+    #[test]
+    fn yaml_errors_address_users() {
+        assert_eq!(
+            file("mtu: 1400\nmtu: 1300\n").unwrap_err().to_string(),
+            "/etc/x.yaml: line 2: mtu is set twice: remove one, or give several values as a list"
+        );
+        let documents = file("mtu: 1400\n---\nmtu: 1300\n").unwrap_err().to_string();
+        assert!(documents.contains("only single YAML document"), "{documents}");
+    }
+
+    #[test]
+    fn settings_of_k3s_get_their_equivalent() {
+        assert_eq!(
+            file("service-cidr: 10.43.0.0/16\n").unwrap_err().to_string(),
+            "/etc/x.yaml: unknown key service-cidr: this is a setting of k3s; use service-cluster-ip-range"
+        );
+        let flag = parse(File::default(), &["svcnet", "agent", "--flannel-backend=host-gw"]);
+        let text = flag.unwrap_err().to_string();
+        assert!(
+            text.contains("use --overlay (vxlan, direct for host-gw"),
+            "{text}"
+        );
     }
 }

@@ -82,7 +82,9 @@ pub fn own_settings(path: &Path) -> anyhow::Result<Value> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(json!({})),
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
-    let read: Option<Value> = serde_saphyr::from_str(&text).with_context(|| path.display().to_string())?;
+    let read: Option<Value> = serde_saphyr::from_str(&text)
+        .map_err(|error| anyhow::Error::msg(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
+        .with_context(|| path.display().to_string())?;
     match read {
         None | Some(Value::Null) => Ok(json!({})),
         Some(Value::Object(fields)) => Ok(Value::Object(fields)),

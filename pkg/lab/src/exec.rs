@@ -14,7 +14,7 @@ use svcnet_files::READABLE;
 use svcnet_netlink::netns::{self, NetNs};
 
 use crate::cluster_pods::{self, ClusterPod};
-use crate::names::{LabName, Member};
+use crate::names::{LAB_VARIABLE, LabName, Member};
 use crate::state::{LabDir, StateError};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -126,7 +126,7 @@ fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
     anyhow!("lab {lab} has no {member}; `svcnet lab list` shows its members")
 }
 
-/// Replaces this process by a command in a member of a lab. Returns only on failure. KUBECONFIG is set, and the lab's own
+/// Replaces this process by a command in a member of a lab. Returns only on failure. KUBECONFIG and SVCNET_LAB are set, and the lab's own
 /// `svcnet` comes first on the PATH, because the host's may be another version.
 pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Result<Infallible> {
     let dir = LabDir::of(lab);
@@ -145,6 +145,7 @@ pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Res
     let (program, args) = command.split_first().unwrap_or((&shell, &[]));
     let mut command = Command::new(program);
     command.args(args).env("KUBECONFIG", dir.kubeconfig());
+    command.env(LAB_VARIABLE, lab.to_string());
     let path = std::env::var_os("PATH").unwrap_or_default();
     let path = std::iter::once(dir.programs()).chain(std::env::split_paths(&path));
     if let Ok(path) = std::env::join_paths(path) {

@@ -18,6 +18,14 @@ pub const LAN: Network = Network {
 };
 /// The lab of commands without `--lab`.
 pub const DEFAULT_LAB: &str = "lab";
+/// Names the lab that commands without `--lab` act on. `svcnet lab exec` sets it.
+pub const LAB_VARIABLE: &str = "SVCNET_LAB";
+
+/// The name of the lab that commands without `--lab` act on. Not validated.
+pub fn default_lab() -> String {
+    let name = std::env::var(LAB_VARIABLE).ok().filter(|name| !name.is_empty());
+    name.unwrap_or_else(|| DEFAULT_LAB.to_string())
+}
 /// A member's interface on the segment.
 pub const MEMBER_LINK: &str = "eth0";
 /// Keeps the addresses of nodes below the client's.
@@ -59,7 +67,7 @@ impl LabName {
 
     /// The option to add to `svcnet lab VERB` in suggested commands; empty for the default lab.
     pub fn option(&self) -> String {
-        if self.0 == DEFAULT_LAB {
+        if self.0 == DEFAULT_LAB && default_lab() == DEFAULT_LAB {
             String::new()
         } else {
             format!(" --lab {}", self.0)

@@ -46,6 +46,7 @@ use super::proxy::{self, ProxyFlags};
 use crate::flags::{
     Cluster, KubeconfigFlags, List, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, list_of,
 };
+use crate::k3s;
 use crate::process::{self, Process};
 use crate::settings::{GivenSettings, Problems};
 
@@ -99,7 +100,8 @@ struct RuntimeFlags {
 
 fn role(name: &str) -> Result<&'static str, String> {
     let known = ROLES.into_iter().find(|role| *role == name);
-    known.ok_or_else(|| format!("{name:?} is not a role of an agent ({})", ROLES.join(", ")))
+    let hint = k3s::component_hint(name).map_or(String::new(), |hint| format!("; {hint}"));
+    known.ok_or_else(|| format!("{name:?} is not a role of an agent ({}){hint}", ROLES.join(", ")))
 }
 
 fn lab(name: &str) -> Result<LabName, String> {
@@ -434,6 +436,7 @@ impl Agent<'_> {
 
     fn start_inspection(&self, process: &mut Process, ctx: &Context, proxy: Option<Inspector>) {
         inspection::serve(process, ctx, self.cluster.cluster_cidr.iter().collect(), proxy);
+        super::pod_logs::serve_processes(process, ctx);
         let pod_run_flags = self.flags.lab().is_none().then(|| {
             let addresses: Vec<String> = self.ips.iter().map(|ip| ip.to_string()).collect();
             let flags: [(&str, OsString); 4] = [

@@ -17,6 +17,7 @@ use svcnet_node::host_address;
 use svcnet_runtime::output;
 
 use super::datastore::{Datastore, DatastoreFlags};
+use super::tls_san;
 use crate::duration;
 use crate::flags::{Cluster, List, NodeFlags, ProcessFlags, list, namespaced};
 use crate::process::{self, Process};
@@ -121,7 +122,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node.name.name(&mut problems);
-    let datastore = args.api.check_datastore(&mut problems);
+    let datastore = args.api.check(args.process.dirs.has_served(), &mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
@@ -150,7 +151,10 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 }
 
 impl ApiFlags {
-    pub(super) fn check_datastore(&self, problems: &mut Problems<'_>) -> Datastore {
+    pub(super) fn check(&self, has_served: bool, problems: &mut Problems<'_>) -> Datastore {
+        if !has_served {
+            tls_san::check(&self.tls_san, problems);
+        }
         self.datastore.check(problems)
     }
 
@@ -178,6 +182,7 @@ pub(super) async fn start(
     options: ApiServerOptions<'_>,
 ) -> anyhow::Result<(ApiServer, ServiceAllocator)> {
     let ApiServerOptions { api, cluster, .. } = options;
+    tls_san::warn(&api.tls_san);
     let mut addresses = api.bind_address.clone();
     if addresses.is_empty() {
         addresses.push(match options.node_ip {

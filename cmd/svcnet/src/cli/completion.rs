@@ -8,7 +8,7 @@ use clap::{CommandFactory as _, ValueEnum};
 use clap_complete::CompleteEnv;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use clap_complete::env::{Bash, EnvCompleter, Fish, Shells, Zsh};
-use svcnet_lab::names::{DEFAULT_LAB, Member, NodeId, PodName};
+use svcnet_lab::names::{Member, NodeId, PodName, default_lab};
 use svcnet_lab::state::{self, LabDir};
 
 const PROGRAM: &str = "svcnet";
@@ -103,7 +103,7 @@ fn pods_of_lab() -> Vec<PodName> {
 /// The lab of the command line that is being completed.
 fn lab() -> Option<LabDir> {
     let words: Vec<String> = std::env::args().collect();
-    let name = chosen_lab(&words).unwrap_or(DEFAULT_LAB);
+    let name = chosen_lab(&words).map_or_else(default_lab, str::to_string);
     name.parse().ok().map(|name| LabDir::of(&name))
 }
 

@@ -7,7 +7,9 @@ use anyhow::{Context as _, bail};
 use clap::CommandFactory as _;
 use svcnet_text::config_file;
 
-use crate::settings::{FileRequirement, GivenSettings};
+use super::tls_san;
+use crate::flags::List;
+use crate::settings::{FileRequirement, GivenSettings, Problems};
 
 const ROLES: [&str; 9] = [
     "server",
@@ -74,6 +76,12 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     let matches = given.parse(command.clone(), &line)?;
     let (role, matches) = matches.subcommand().context("the role is missing")?;
     let role = command.find_subcommand(role).context("the role is missing")?;
+
+    let mut problems = Problems::new(&given);
+    if let Ok(Some(names)) = matches.try_get_one::<List<String>>("tls_san") {
+        tls_san::check(names, &mut problems);
+    }
+    problems.check()?;
     Ok(Settings {
         file: given.path().to_path_buf(),
         overrides: given.overrides(role, matches),

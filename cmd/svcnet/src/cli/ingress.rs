@@ -94,6 +94,7 @@ pub(super) fn start(
     process
         .routes
         .add(RESPONSES, move |NoParameters {}| Ok(responses.read()));
+    super::pod_logs::serve_ingress(process, ctx, role.recent_lines());
     process.spawn_draining("ingress", role.run());
     Ok(())
 }
@@ -130,7 +131,7 @@ enum Command {
 /// Report how svcnet handles Ingresses written for ingress-nginx
 ///
 /// Lists what is served, what has no effect, what is refused, and where svcnet responds differently, for the cluster or for
-/// manifests. Ends with status 1 if anything is refused.
+/// manifests. Exits with status 1 if anything is refused or unreadable, or if an Ingress of the cluster has no IngressClass.
 #[derive(Debug, Args)]
 struct ReportArgs {
     /// A manifest, a directory of manifests, or - for standard input; more by repeating this
@@ -197,25 +198,36 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     Ok(exit_code(report.is_complete()))
 }
 
-/// Reads a file, standard input, or all YAML and JSON files below a directory.
+/// Reads a file, standard input, or all YAML and JSON files below a directory. A bad file in a directory does not hide the others.
 fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
-    if path != Path::new(input::STDIN) && path.is_dir() {
-        let entries = std::fs::read_dir(path).with_context(|| format!("read {}", path.display()))?;
-        let mut paths = entries
-            .map(|entry| entry.map(|entry| entry.path()))
-            .collect::<Result<Vec<_>, _>>()?;
-        paths.sort();
-        let is_manifest = |path: &PathBuf| {
-            let extension = path.extension().and_then(|extension| extension.to_str());
-            path.is_dir() || matches!(extension, Some("yaml" | "yml" | "json"))
-        };
-        return paths
-            .iter()
-            .filter(|path| is_manifest(path))
-            .try_for_each(|path| read_files(path, objects));
+    if path == Path::new(input::STDIN) || !path.is_dir() {
+        let text = input::read(path)?;
+        return objects.add_manifest(&text).with_context(|| input::name(path));
     }
-    let text = input::read(path)?;
-    objects.add_manifest(&text).with_context(|| input::name(path))
+
+    let entries = std::fs::read_dir(path).with_context(|| format!("read {}", path.display()))?;
+    let mut paths = entries
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<Vec<_>, _>>()?;
+    paths.sort();
+    for entry in paths {
+        let name = entry.file_name().unwrap_or_default().to_string_lossy();
+        let extension = entry.extension().and_then(|extension| extension.to_str());
+        let is_manifest = entry.is_dir() || matches!(extension, Some("yaml" | "yml" | "json"));
+        if matches!(&*name, "kustomization.yaml" | "kustomization.yml") {
+            eprintln!(
+                "svcnet: {} is not applied; for its result: kubectl kustomize {} | svcnet ingress report -f -",
+                entry.display(),
+                path.display()
+            );
+        } else if is_manifest
+            && !name.starts_with('.')
+            && let Err(error) = read_files(&entry, objects)
+        {
+            objects.add_unread(format!("{error:#}"));
+        }
+    }
+    Ok(())
 }
 
 fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {

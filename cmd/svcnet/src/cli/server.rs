@@ -6,7 +6,7 @@ use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
 use svcnet_controller::Selection;
 use svcnet_ingress::Publisher;
 use svcnet_netlink::Rtnl;
-use svcnet_node::{NodeName, host_address};
+use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
 use svcnet_runtime::{Health, node_of, output};
 
@@ -75,7 +75,7 @@ fn has_pods() -> bool {
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node_name(given, &mut problems);
-    let datastore = args.api.check_datastore(&mut problems);
+    let datastore = args.api.check(args.process.dirs.has_served(), &mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
     let restart = args.restart.config(&args.process.dirs);
@@ -131,6 +131,9 @@ async fn start(
     if args.agent.runs("ingress") {
         let service = args.agent.serving.publish_service.clone();
         process.spawn("ingress-status", Publisher::new(&ctx, true, service).run());
+    }
+    if !args.disable_agent {
+        process.spawn("server-label", ServerLabel::new(&ctx).run());
     }
     ctx.informers.start();
     if !args.disable_agent {

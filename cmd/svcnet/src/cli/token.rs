@@ -111,7 +111,7 @@ pub(crate) struct ListArgs {
 ///
 /// `svcnet token revoke server` replaces the token in DATA-DIR/token of the server. `--node NAME` revokes a node's existing
 /// certificates and tokens; after that, only a token created for this node (`svcnet token create --role join --node NAME`)
-/// admits it again. `--user NAME` does the same for a person or program; for svcnet-admin, the server also writes a new
+/// admits it again. Its tunnel to the other nodes stays open until you delete the Node. `--user NAME` does the same for a person or program; for svcnet-admin, the server also writes a new
 /// administrator's kubeconfig.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevokeArgs {
@@ -213,6 +213,9 @@ async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
         }
         delete(format!("nodes/{node}")).await?;
         println!("node/{node} revoked, with its certificates and tokens");
+        println!(
+            "its tunnel to the other nodes stays open, and it can reach pods, until you delete the Node: kubectl delete node {node}"
+        );
         println!("to admit it again: svcnet token create --role join --node {node}");
         let client = connect::client(&args.api.kubeconfig).await?;
         if joined_with_server_token(&client).await.contains(node) {

@@ -9,6 +9,8 @@
 mod commands;
 mod connectivity;
 mod images;
+mod input_files;
+mod kubectl;
 mod lab;
 mod look;
 mod refusals;

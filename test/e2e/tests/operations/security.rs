@@ -320,6 +320,7 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
         revoked.text().contains(command) && revoked.out.contains("token revoke server"),
         "{revoked:?}"
     );
+    assert!(revoked.out.contains("kubectl delete node extra"), "{revoked:?}");
     // A new host of that name, with the token that admits any other node.
     fs::remove_dir_all(dir.path().join("data")).unwrap();
     agent.give(&of_server);

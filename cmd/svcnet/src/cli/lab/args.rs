@@ -26,7 +26,7 @@ Examples:
   svcnet lab node heal n2       # … and plug it back in
   svcnet lab down")]
 pub(crate) struct Args {
-    /// Name of the lab [default: lab]
+    /// Name of the lab [default: SVCNET_LAB, which `lab exec` sets, else lab]
     #[arg(long = "lab", alias = "name", global = true, value_name = "LAB", add = completion::labs())]
     pub(super) lab: Option<LabName>,
     #[command(subcommand)]

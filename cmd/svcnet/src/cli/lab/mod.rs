@@ -14,7 +14,7 @@ use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::Signal;
 use svcnet_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_lab::list;
-use svcnet_lab::names::{DEFAULT_LAB, LabName, NodeId, Stack};
+use svcnet_lab::names::{LAB_VARIABLE, LabName, NodeId, Stack, default_lab};
 use svcnet_lab::node::{self, StopScope};
 use svcnet_lab::pods::{self, PodOptions};
 use svcnet_lab::up::{self, Interrupted, Outcome, Progress, UpOptions};
@@ -42,7 +42,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let name = match &chosen {
         Some(name) => name.clone(),
-        None => DEFAULT_LAB.parse()?,
+        None => default_lab().parse().context(LAB_VARIABLE)?,
     };
     if !args.command.works_without_root() && !nix::unistd::geteuid().is_root() {
         bail!("a lab needs root to create network namespaces: try again with sudo");

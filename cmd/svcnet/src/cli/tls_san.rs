@@ -1,0 +1,88 @@
+//! Validates `--tls-san`.
+//!
+//! This is not a parser of the flag: earlier releases accepted any text, and a useless name in the certificate must not keep an
+//! existing server from starting.
+
+use std::net::IpAddr;
+
+use crate::settings::Problems;
+
+/// Adds the names that no client can match.
+pub(super) fn check(names: &[String], problems: &mut Problems<'_>) {
+    for why in names.iter().filter_map(|name| problem(name)) {
+        problems.add("tls-san", why);
+    }
+}
+
+pub(super) fn warn(names: &[String]) {
+    for reason in names.iter().filter_map(|name| problem(name)) {
+        tracing::warn!(reason, "a value of --tls-san has no effect");
+    }
+}
+
+fn problem(name: &str) -> Option<String> {
+    if is_valid(name) {
+        return None;
+    }
+    let remedy = match host(name) {
+        Some(host) => format!("use {host}"),
+        None => "separate several with commas".to_string(),
+    };
+    Some(format!("{name:?} is not a DNS name or an IP address: {remedy}"))
+}
+
+fn is_valid(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    let domain = name.strip_prefix("*.").unwrap_or(name);
+    let domain = domain.strip_suffix('.').unwrap_or(domain);
+    // As in 10.0.0.256.
+    let is_numeric = domain.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    name.parse::<IpAddr>().is_ok() || (domain.split('.').all(is_label) && !is_numeric)
+}
+
+/// The host of a URL, of `HOST:PORT`, or of `ADDRESS/PREFIX`.
+fn host(text: &str) -> Option<&str> {
+    let text = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let authority = text.split('/').next()?;
+    let host = match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next()?,
+        None if is_valid(authority) => authority,
+        None => authority.rsplit_once(':')?.0,
+    };
+    is_valid(host).then_some(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_and_addresses_are_valid() {
+        for name in [
+            "box",
+            "Box.Test.",
+            "*.box.test",
+            "my_box.test",
+            "192.0.2.1",
+            "2001:db8::1",
+        ] {
+            assert_eq!(problem(name), None);
+        }
+        for (name, remedy) in [
+            ("https://box.test:6443", "use box.test"),
+            ("https://box.test/", "use box.test"),
+            ("192.0.2.1:6443", "use 192.0.2.1"),
+            ("[2001:db8::1]:6443", "use 2001:db8::1"),
+            ("2001:db8::1/64", "use 2001:db8::1"),
+            ("a.test b.test", "with commas"),
+            ("192.0.2.256", "with commas"),
+        ] {
+            assert!(problem(name).unwrap().ends_with(remedy), "{name}");
+        }
+    }
+}

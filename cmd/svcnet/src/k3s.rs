@@ -1,0 +1,78 @@
+//! Hints for users who bring the flags or the config.yaml of k3s.
+
+enum Equivalent {
+    /// A setting of svcnet, and a remark about its values.
+    Setting(&'static str, &'static str),
+    /// What to do instead.
+    None(&'static str),
+}
+
+use Equivalent::Setting;
+
+#[rustfmt::skip]
+const SETTINGS: &[(&[&str], Equivalent)] = &[
+    (&["service-cidr"], Setting("service-cluster-ip-range", "")),
+    (&["flannel-backend"], Setting("overlay", "vxlan, direct for host-gw, wireguard for wireguard-native; for none, disable the roles overlay and cni")),
+    (&["flannel-iface"], Setting("iface", "")),
+    (&["node-external-ip", "flannel-external-ip"], Setting("wireguard-endpoint", "for a node behind NAT, with the overlay wireguard")),
+    (&["https-listen-port"], Setting("secure-port", "")),
+    (&["advertise-address"], Setting("node-ip", "")),
+    (&["write-kubeconfig"], Setting("kubeconfig-out", "")),
+    (&["resolv-conf"], Setting("upstream-dns", "with the addresses of the name servers")),
+    (&["disable-network-policy"], Setting("disable", "with the role policy")),
+    (&["disable-kube-proxy"], Setting("disable", "with the role proxy")),
+    (&["kube-proxy-arg"], Setting("proxy-mode", "or the ConfigMap kube-proxy in kube-system")),
+    (&["container-runtime-endpoint"], Setting("cri-socket", "")),
+    (&["debug"], Setting("log-level", "with the value debug")),
+    (&["cluster-init"], Setting("datastore-endpoint", "several servers share an external etcd; a single one needs no setting")),
+    (&["write-kubeconfig-mode", "write-kubeconfig-group"], Equivalent::None("only root can read the kubeconfig: `svcnet token create` gives others their own")),
+    (&["node-label"], Equivalent::None("use `kubectl label node`")),
+    (&["node-taint"], Equivalent::None("use `kubectl taint node`")),
+    (&["kubelet-arg"], Equivalent::None("the kubelet runs separately: see `svcnet kubelet --help`")),
+    (&["agent-token", "agent-token-file"], Equivalent::None("each node gets its own token: `svcnet token create --role join --node NAME`")),
+    (&["secrets-encryption"], Equivalent::None("remove it: Secrets are always encrypted")),
+    (&["disable-cloud-controller", "disable-helm-controller"], Equivalent::None("remove it: svcnet has no such controller")),
+    (&["kube-apiserver-arg", "kube-controller-manager-arg", "kube-scheduler-arg"], Equivalent::None("svcnet does not run that program: `svcnet server --help` lists its own settings")),
+];
+
+/// What replaces a setting of k3s. `prefix` precedes names of settings: `--` for flags.
+pub(crate) fn hint(name: &str, prefix: &str) -> Option<String> {
+    let (_, equivalent) = SETTINGS.iter().find(|(names, _)| names.contains(&name))?;
+    let advice = match equivalent {
+        Setting(setting, "") => format!("use {prefix}{setting}"),
+        Setting(setting, remark) => format!("use {prefix}{setting} ({remark})"),
+        Equivalent::None(advice) => (*advice).to_string(),
+    };
+    Some(format!("this is a setting of k3s; {advice}"))
+}
+
+/// What replaces a component that k3s accepts in `--disable`.
+pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
+    match name {
+        "traefik" => Some("the equivalent of k3s's traefik is ingress"),
+        "servicelb" => Some("the equivalent of k3s's servicelb is announcer"),
+        "coredns" => Some("the equivalent of k3s's coredns is dns"),
+        "metrics-server" | "local-storage" => Some("this is a component of k3s: remove it from the list"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn hints_lead_from_unknown_settings_to_existing_ones() {
+        let command = crate::cli::Cli::command();
+        let server = command.find_subcommand("server").unwrap();
+        let exists = |name: &str| server.get_arguments().any(|arg| arg.get_long() == Some(name));
+        for (names, equivalent) in SETTINGS {
+            assert!(!names.iter().any(|name| exists(name)), "{names:?}");
+            if let Setting(setting, _) = equivalent {
+                assert!(exists(setting), "{setting}");
+            }
+        }
+    }
+}
