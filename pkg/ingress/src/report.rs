@@ -214,6 +214,12 @@ fn intended_kind(api_version: &str, kind: &str) -> Option<&'static str> {
     if !["", "networking.k8s.io", "extensions"].contains(&group) {
         return None;
     }
+    // Input methods for East Asian languages produce full-width letters.
+    let narrow = |letter: char| match letter {
+        'Ａ'..='ｚ' => char::from_u32(u32::from(letter) - 0xFEE0).unwrap_or(letter),
+        _ => letter,
+    };
+    let kind: String = kind.chars().map(narrow).collect();
     let distance = |known: &str| strsim::damerau_levenshtein(&known.to_lowercase(), &kind.to_lowercase());
     KINDS.into_iter().find(|known| distance(known) <= 2)
 }
@@ -491,6 +497,7 @@ default/c
             ("networking.k8s.io/v1", "ingress", Some("Ingress")),
             ("networking.k8s.io/v1", "Ingres", Some("Ingress")),
             ("networking.k8s.io/v1", "Ingressclass", Some("IngressClass")),
+            ("networking.k8s.io/v1", "Ｉｎｇｒｅｓｓ", Some("Ingress")),
             ("v1", "Configmap", Some("ConfigMap")),
             ("networking.k8s.io/v1", "NetworkPolicy", None),
             ("example.test/v1", "Egress", None),

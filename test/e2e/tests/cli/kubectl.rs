@@ -9,7 +9,7 @@ const CHART_PODS: &str = "
 {apiVersion: v1, kind: Pod, metadata: {name: podinfo}, spec: {containers: [
   {name: c, image: 'stefanprodan/podinfo:6', command: [./podinfo, --port=9898], readinessProbe: {httpGet: {port: 9898}}}]}}
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: till}, spec: {containers: [
+{apiVersion: v1, kind: Pod, metadata: {name: till, labels: {app: till}}, spec: {containers: [
   {name: c, image: 'example.test/till:1', args: [--port=7000], ports: [{containerPort: 7000}],
    startupProbe: {httpGet: {port: 7001, scheme: HTTPS}}, readinessProbe: {grpc: {port: 7002}}}]}}
 ";

@@ -81,12 +81,16 @@ async fn a_server_whose_disk_hangs_is_live_but_not_ready() {
 /// `action` is `ACTIVATE` or `DEACTIVATE`.
 fn alarm(etcd: &Etcd, action: &str) {
     let mut curl = Command::new("curl");
-    curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*"]);
-    for (flag, file) in [
-        ("--cacert", "ca.crt"),
-        ("--cert", "client.crt"),
-        ("--key", "client.key"),
-    ] {
+    // OpenSSL takes etcd's certificate for self-signed, because its subject is that of the test's CA.
+    curl.args([
+        "--silent",
+        "--show-error",
+        "--fail",
+        "--insecure",
+        "--noproxy",
+        "*",
+    ]);
+    for (flag, file) in [("--cert", "client.crt"), ("--key", "client.key")] {
         curl.arg(flag).arg(etcd.file(file));
     }
     let request = serde_json::json!({"action": action, "memberID": 1, "alarm": "NOSPACE"});
