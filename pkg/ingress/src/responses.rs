@@ -135,7 +135,7 @@ impl RouteResponses {
         count(self.outcomes.iter())
     }
 
-    /// Responses with a status of 500 or above, whoever generated them.
+    /// Responses with a status of 500 or above, from the backend or the ingress.
     pub fn server_errors(&self) -> u64 {
         count(self.outcomes.iter().filter(|outcome| outcome.status >= 500))
     }

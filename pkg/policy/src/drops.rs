@@ -13,16 +13,12 @@ use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::nft::{Error, Family, Fields, ObservedElement, Socket};
 
-use crate::layout;
+use crate::layout::{self, DROPS_MAX, RETENTION};
 use crate::model::{Direction, Protocol};
 use crate::shared::IndexedView;
 
 /// The agent's handler that returns [`RecentDrops`]. Agents without the policy role, and older releases, lack it.
 pub const DROPS: &str = "/inspect/policy-drops";
-/// How long a connection is remembered after its last dropped packet.
-pub(crate) const RETENTION: Duration = Duration::from_secs(60);
-/// For each direction and address family, and for user space. A port scan fills a set, and does no other harm.
-pub(crate) const DROPS_MAX: u32 = 1024;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

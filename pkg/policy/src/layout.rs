@@ -40,6 +40,7 @@
 //! drops exist only with their base chain, because the kernel scans every set with timeouts once a second.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use svcnet_netlink::nft::{
     Batch, Chain, ChainKind, Concat, DataType, Family, Field, Hook, MapOf, PRIORITY_FILTER, Rule, Ruleset,
@@ -47,7 +48,6 @@ use svcnet_netlink::nft::{
 };
 
 use crate::desired::{ChainSpec, Content, Element, PeerMatch, PortsMatch, RuleSpec, SetSpec};
-use crate::drops::{DROPS_MAX, RETENTION};
 use crate::model::{Direction, Protocol};
 use crate::ranges;
 
@@ -55,6 +55,12 @@ pub const TABLE: &str = "svcnet-policy";
 
 /// The set of addresses from which relays of other nodes connect (see [`crate::userspace`]).
 pub(crate) const RELAYS: &str = "relays";
+
+/// How long a connection is remembered after its last dropped packet.
+pub(crate) const RETENTION: Duration = Duration::from_secs(60);
+/// Remembered connections for each direction and address family, and for user space.
+/// A port scan fills a set, and does no other harm.
+pub(crate) const DROPS_MAX: u32 = 1024;
 
 pub fn table(family: Family) -> Table {
     Table::new(family, TABLE)
