@@ -24,6 +24,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_cni::ipam::Lease;
@@ -83,6 +84,8 @@ pub struct Leg {
 pub(crate) struct Options {
     /// The endpoint that svcnet's proxy is assumed to choose.
     pub(crate) endpoint: Option<SocketAddr>,
+    /// The pod network, which a remedy lets through as a whole, since addresses of pods change.
+    pub(crate) pods: Option<IpNet>,
     /// A client that may not exist, so that its link-layer address is not resolved.
     pub(crate) assumed_client: Option<IpAddr>,
     /// The sender evaluates NetworkPolicies itself, as the ingress and the relays of the proxy do.

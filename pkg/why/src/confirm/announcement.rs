@@ -150,10 +150,10 @@ fn outside_networks(address: IpAddr, announcers: &Announcers) -> Option<Reason> 
     if is_routed || networks.iter().any(|network| network.contains(&address)) {
         return None;
     }
-    let networks: Vec<String> = networks
+    let of_family = networks
         .iter()
-        .map(|network| network.trunc().to_string())
-        .collect();
+        .filter(|network| network.addr().is_ipv6() == address.is_ipv6());
+    let networks: Vec<String> = of_family.map(|network| network.trunc().to_string()).collect();
     let reason = reason!(
         "AddressOutsideNetworks",
         {address, node, networks},

@@ -204,10 +204,15 @@ impl Follower<'_> {
     }
 
     async fn walk(&self, place: &Place, start: Start, packet: Packet) -> Followed<Walked> {
+        let mut networks = self.cluster.proxy.cluster_cidrs.iter();
+        let pods = networks.find(|network| network.addr().is_ipv6() == packet.to.is_ipv6());
         let leg = Leg {
             start,
             packet,
-            options: self.itinerary.options.clone(),
+            options: Options {
+                pods: pods.copied(),
+                ..self.itinerary.options.clone()
+            },
             memory: self.memories.get(place).cloned().unwrap_or_default(),
         };
         let locally = match (place, &self.inquiry.client) {

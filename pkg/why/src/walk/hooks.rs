@@ -346,6 +346,7 @@ impl<'a> Netfilter<'a> {
             svcnet_netlink::ip_protocol::UDP => Flow::between(from, to).udp(packet.to.port()),
             _ => Flow::between(from, to).tcp(packet.to.port()),
         };
+        let flow = self.options.pods.map_or(flow, |pods| flow.within(pods));
         let traced = nft::Packet {
             from,
             to,
