@@ -4,7 +4,26 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::finding::Severity;
+/// Ordered by urgency, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Something does not work. Only errors fail `svcnet status`.
+    Error,
+    /// Traffic passes, but probably not as intended, or a check could not be made.
+    Warning,
+    Note,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        }
+    }
+}
 
 /// Where the text and the older JSON fields of `svcnet status` list a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

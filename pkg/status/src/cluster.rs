@@ -15,12 +15,13 @@ use svcnet_why::Cluster;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
 
 use crate::catalogue::{FindingId, Section};
-use crate::checks::{agent, paths};
+use crate::checks::paths;
 use crate::cluster_findings::{ClusterFindings, write_lines};
 use crate::cluster_view::ClusterView;
 use crate::count;
 use crate::evidence::{AGENT_TIMEOUT, ask_all};
 use crate::finding::{self, Finding, ObjectRef};
+use crate::host::findings::of_report;
 use crate::host::{HostStatus, StatusSource};
 use crate::host_inspection::{HOST, HostInspection, HostQuestion};
 use crate::node_report::{NodeReport, REPORT, ReportQuestion};
@@ -168,7 +169,7 @@ impl ClusterStatus {
         let (report, inspection) = block_on(requests).ok()?;
 
         self.findings
-            .extend(report.iter().flat_map(|report| agent::of_report(node, report)));
+            .extend(report.iter().flat_map(|report| of_report(node, report)));
         let obstacles = inspection
             .map(|inspection| inspection.obstacles)
             .unwrap_or_default();

@@ -7,9 +7,9 @@ use serde::Serialize;
 use svcnet_api::read::node;
 use svcnet_text::table;
 
-use crate::catalogue::{FindingId, Section};
+use crate::catalogue::{FindingId, Section, Severity};
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, Severity};
+use crate::finding::Finding;
 use crate::problems::Problem;
 use crate::split_claims::{self, SplitClaim};
 use crate::{checks, count, replaced_programs};
@@ -209,22 +209,13 @@ pub(crate) fn write_lines<'a>(
     Ok(())
 }
 
-/// `Ready`, or `NotReady` with the reason.
-pub(crate) fn node_state(node: &Node) -> String {
-    match node::ready(node) {
-        Some(condition) if condition.status == "True" => "Ready".to_string(),
-        Some(condition) => format!("NotReady ({})", condition.reason.as_deref().unwrap_or("unknown")),
-        None => "NotReady (no status)".to_string(),
-    }
-}
-
 impl NodeState {
     fn of(node: &Node) -> Self {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_string());
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             ready: node::is_ready(node),
-            state: node_state(node),
+            state: checks::node_state(node),
             address: or_dash(node::internal_ips(node).next().map(|address| address.to_string())),
             pod_cidr: or_dash(node::pod_cidrs(node).first().map(ToString::to_string)),
         }

@@ -4,21 +4,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::catalogue::FindingId;
+use crate::catalogue::{FindingId, Severity};
 
 /// Programs whose invocation at the end of a remedy is offered for copying.
 const PROGRAMS: [&str; 4] = ["kubectl ", "svcnet ", "ip ", "sysctl "];
-
-/// Ordered by urgency, the most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub enum Severity {
-    /// Something does not work. Only errors fail `svcnet status`.
-    Error,
-    /// Traffic passes, but probably not as intended, or a check could not be made.
-    Warning,
-    Note,
-}
 
 /// The object that a finding is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -56,16 +45,6 @@ pub struct Finding {
     pub target: Option<String>,
     /// Cause and remedy in one line, as `svcnet status` prints it.
     pub text: String,
-}
-
-impl Severity {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warning => "warning",
-            Self::Note => "note",
-        }
-    }
 }
 
 impl ObjectRef {

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::catalogue::FindingId;
-use crate::checks::{self, agent};
+use crate::checks;
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::evidence::ask_all;
@@ -135,7 +135,7 @@ async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     )
     .await
     else {
-        let mut findings = agent::of_roles(&node, &HostStatus::of_node(&node, Ok(health.components())));
+        let mut findings = HostStatus::of_node(&node, Ok(health.components())).findings(&node);
         findings.push(Finding::new(FindingId::ApiUnreachable, ObjectRef::cluster(), ""));
         return findings;
     };

@@ -1,5 +1,7 @@
 //! What the svcnet process of a host reports about its roles.
 
+pub(crate) mod findings;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -12,8 +14,8 @@ use svcnet_runtime::refusals::{self, Refused};
 use svcnet_runtime::undecodable::{self, Undecodable};
 use svcnet_runtime::{Status, ops, reported};
 
+use self::findings::{fault_text, of_roles, silent_peers};
 use crate::catalogue::FindingId;
-use crate::checks::agent::{self, fault_text, silent_peers};
 use crate::count;
 use crate::finding::Finding;
 
@@ -86,7 +88,7 @@ impl HostStatus {
 
     /// What this host can tell without the reports of other nodes.
     pub(crate) fn findings(&self, node: &str) -> Vec<Finding> {
-        let mut found = agent::of_roles(node, self);
+        let mut found = of_roles(node, self);
         let faults = self.probes.iter().flat_map(|probes| &probes.faults);
         let unexplained = faults.filter(|fault| !silent_peers(fault).is_empty());
         found.extend(

@@ -8,11 +8,11 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::refusals::Refused;
 use svcnet_runtime::undecodable::Undecodable;
 
-use crate::checks::agent::fault_text;
 use crate::cluster::ClusterStatus;
 use crate::cluster_findings::{ClusterFindings, Sections};
 use crate::finding::Finding;
 use crate::host::HostStatus;
+use crate::host::findings::fault_text;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -35,10 +35,10 @@ mod routing_objects;
 mod split_claims;
 mod survey;
 
-pub use catalogue::FindingId;
+pub use catalogue::{FindingId, Severity};
 pub use cluster::ClusterStatus;
 pub use evidence::{Evidence, Inquiry};
-pub use finding::{Finding, ObjectRef, Severity};
+pub use finding::{Finding, ObjectRef};
 pub use gauge::FindingsGauge;
 pub use host::HostStatus;
 pub use host_inspection::serve_host_inspection;
@@ -49,8 +49,25 @@ pub use route_audit::RouteAudit;
 pub use routing_objects::RoutingObjects;
 pub use survey::{Survey, survey};
 
+/// Limit of the names in one message.
+const NAMED_MAX: usize = 3;
+
 /// `1 operation`, `2 operations`.
 fn count(number: usize, what: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {what}{plural}")
+}
+
+/// `a, b, c and 2 more`
+fn some_of<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let named: Vec<String> = items
+        .by_ref()
+        .take(NAMED_MAX)
+        .map(|item| item.to_string())
+        .collect();
+    match items.count() {
+        0 => named.join(", "),
+        rest => format!("{} and {rest} more", named.join(", ")),
+    }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use svcnet_policy::view::View;
 
 use crate::checks::policies::Policies;
-use crate::checks::{ServiceIndex, routes, some_of};
+use crate::checks::{ServiceIndex, routes};
 use crate::cluster_view::ClusterView;
+use crate::some_of;
 
 /// The routes of a cluster, with their endpoints.
 pub struct RouteAudit(ClusterView);

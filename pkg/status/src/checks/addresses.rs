@@ -14,10 +14,11 @@ use svcnet_controller::MissingAddress;
 use svcnet_ingress::gateway_view::LABEL_GATEWAY;
 use svcnet_why::gather::Objects;
 
-use super::{ServiceIndex, some_of};
+use super::ServiceIndex;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
+use crate::some_of;
 
 /// Reasons of an announcer that pass within seconds, or that make the address another implementation's.
 const NO_FAULT: [&str; 3] = ["Settling", "Probing", "OtherClass"];

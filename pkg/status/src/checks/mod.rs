@@ -1,7 +1,6 @@
 //! Derives all findings from a [`ClusterView`]. Pure: every output of findings goes through [`all`].
 
 pub(crate) mod addresses;
-pub(crate) mod agent;
 mod gateways;
 mod nodes;
 pub(crate) mod paths;
@@ -21,13 +20,10 @@ use svcnet_api::read::service::ServicePort;
 use svcnet_api::types::ObjectKey;
 use svcnet_why::Cluster;
 
-pub(crate) use self::nodes::is_guest;
+pub(crate) use self::nodes::{is_guest, node_state};
 use crate::cluster_view::ClusterView;
 use crate::finding::{self, Finding};
 use crate::split_claims::SplitClaim;
-
-/// Limit of the names in one message.
-const NAMED_MAX: usize = 3;
 
 pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
@@ -104,19 +100,5 @@ impl<'a> ServiceIndex<'a> {
             }
         }
         found
-    }
-}
-
-/// `a, b, c and 2 more`
-pub(crate) fn some_of<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
-    let mut items = items.into_iter();
-    let named: Vec<String> = items
-        .by_ref()
-        .take(NAMED_MAX)
-        .map(|item| item.to_string())
-        .collect();
-    match items.count() {
-        0 => named.join(", "),
-        rest => format!("{} and {rest} more", named.join(", ")),
     }
 }

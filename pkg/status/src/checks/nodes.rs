@@ -8,13 +8,11 @@ use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER
 use svcnet_inspect::AskError;
 use svcnet_why::{Cluster, findings};
 
-use super::agent;
 use crate::catalogue::FindingId as Id;
-use crate::cluster_findings::node_state;
 use crate::cluster_view::ClusterView;
 use crate::count;
 use crate::finding::{Finding, ObjectRef};
-use crate::host::HostStatus;
+use crate::host::{self, HostStatus};
 
 pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
@@ -25,8 +23,8 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         match report {
             Ok(report) => {
                 let host = HostStatus::of_node(name, Ok(report.roles.clone()));
-                found.extend(agent::of_roles(name, &host));
-                found.extend(agent::of_report(name, report));
+                found.extend(host::findings::of_roles(name, &host));
+                found.extend(host::findings::of_report(name, report));
             }
             // `NodeNotReady` covers it.
             Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
@@ -144,5 +142,14 @@ pub(super) fn answers_dns(node: &Node) -> bool {
     match roles(node) {
         Some(_) => has_role(node, "dns"),
         None => node::system_info(node).is_some() && !node::has_kubelet(node),
+    }
+}
+
+/// `Ready`, or `NotReady` with the reason.
+pub(crate) fn node_state(node: &Node) -> String {
+    match node::ready(node) {
+        Some(condition) if condition.status == "True" => "Ready".to_string(),
+        Some(condition) => format!("NotReady ({})", condition.reason.as_deref().unwrap_or("unknown")),
+        None => "NotReady (no status)".to_string(),
     }
 }

@@ -8,11 +8,12 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::reported;
 use svcnet_why::Cluster;
 
-use super::{agent, some_of};
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::Finding;
+use crate::host;
 use crate::host_inspection::{Certainty, Obstacle, ObstacleKind};
+use crate::some_of;
 
 /// Findings of a node that explain why its peers get no answer.
 const CUTS_PATHS: [Id; 13] = [
@@ -121,7 +122,7 @@ fn silent_pairs(view: &ClusterView) -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
     for (name, report) in view.answered() {
         let probes: svcnet_probe::Facts = reported(&report.roles, "probe").unwrap_or_default();
-        let peers = probes.faults.iter().flat_map(agent::silent_peers);
+        let peers = probes.faults.iter().flat_map(host::findings::silent_peers);
         pairs.extend(peers.map(|peer| pair(name, peer)));
     }
     pairs

@@ -15,11 +15,12 @@ use svcnet_ingress::view::{self, CONTROLLERS, ClassName, Ingress, View};
 use svcnet_policy::model::Direction;
 
 use super::policies::Policies;
-use super::{ServiceIndex, gateways, some_of};
+use super::{ServiceIndex, gateways};
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 use crate::routing_objects::RoutingObjects;
+use crate::some_of;
 
 /// The IngressClass that a svcnet server creates.
 const OWN_CLASS: &str = "nginx";

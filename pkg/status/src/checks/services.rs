@@ -9,11 +9,12 @@ use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 use svcnet_why::{Reason, findings};
 
 use super::policies::Policies;
-use super::{Endpoint, ServiceIndex, nodes, some_of};
+use super::{Endpoint, ServiceIndex, nodes};
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 use crate::host_inspection::PodState;
+use crate::some_of;
 
 pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
     let cluster = &view.objects.cluster;

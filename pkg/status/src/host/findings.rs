@@ -3,15 +3,15 @@
 use svcnet_overlay::OverlayStatus;
 use svcnet_probe::{Cause, Fault, ProbeTarget};
 
-use super::some_of;
 use crate::catalogue::FindingId as Id;
 use crate::count;
 use crate::finding::Finding;
 use crate::host::HostStatus;
 use crate::missing_resources::DISK_PREFIX;
 use crate::node_report::NodeReport;
+use crate::some_of;
 
-/// Without the peers that do not answer for an unknown reason: [`super::paths`] compares those across nodes.
+/// Without the peers that do not answer for an unknown reason: `checks::paths` compares those across nodes.
 pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut add = |id, cause: String| found.push(Finding::of_node(id, node, cause));

@@ -1,0 +1,114 @@
+//! Stages each obstacle in a network namespace.
+
+use std::process::Command;
+
+use svcnet_netlink::netns::NetNs;
+
+use super::*;
+
+/// A node with one peer, 172.30.0.12, whose pods are in 10.244.2.0/24.
+const NODE: &str = "
+    ip link set lo up; echo 1 >/proc/sys/net/ipv4/ip_forward; echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter
+    ip link add eth0 up type veth peer name lan; ip link set lan up; ip address add 172.30.0.11/24 dev eth0
+    ip link add eth1 up type veth peer name other; ip link set other up; ip address add 192.0.2.11/24 dev eth1
+    ip link add svcnet0 up type bridge; ip address add 10.244.1.1/24 dev svcnet0
+    ip link add svcnet.1 up type vxlan id 1 dstport 8472; ip address add 10.244.1.0/32 dev svcnet.1
+    bridge fdb add 02:00:00:00:00:02 dev svcnet.1 dst 172.30.0.12
+    ip route add 10.244.2.0/24 via 10.244.2.0 dev svcnet.1 onlink proto 115";
+
+fn shell(script: &str) {
+    let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+fn inspect() -> Vec<Obstacle> {
+    let overlay = OverlayStatus {
+        link: "eth0".to_string(),
+        address: Some([172, 30, 0, 11].into()),
+        encapsulated: 1,
+        ..OverlayStatus::default()
+    };
+    let [pods, services] = ["10.244.0.0/16", "10.96.0.0/12"].map(|net| [net.parse().unwrap()]);
+    obstacles(&mut Rtnl::open().unwrap(), &overlay, &pods, &services).unwrap()
+}
+
+fn on_node(work: impl FnOnce() + Send) {
+    let work = || {
+        shell(NODE);
+        work();
+    };
+    NetNs::unnamed().unwrap().run(work).unwrap();
+}
+
+#[test]
+fn each_obstacle_is_named_with_the_command_that_removes_it() {
+    use Certainty::{Certain, Harmless, Suspected};
+    use ObstacleKind::{Forwarding, LinkDown, ReversePath, Route, Rule};
+
+    #[rustfmt::skip]
+    let cases = [
+        ("ip route add blackhole 10.244.2.7", Route, Certain, "`blackhole 10.244.2.7` rejects"),
+        ("ip route add 10.244.1.128/25 via 172.30.0.99", Route, Certain, "via 172.30.0.99 dev eth0` diverts"),
+        ("ip route add prohibit 172.30.0.12", Route, Certain, "`prohibit 172.30.0.12` rejects"),
+        ("ip route add 172.30.0.12 via 192.0.2.1", Route, Suspected, "via 192.0.2.1"),
+        ("ip route add unreachable 10.96.0.10", Route, Certain, "unreachable 10.96.0.10"),
+        ("ip route add blackhole 172.30.0.100", Route, Harmless, "blackhole 172.30.0.100"),
+        ("ip rule add pref 50 from 10.244.1.9 prohibit", Rule, Certain, "pref 50 from 10.244.1.9/32 prohibit"),
+        ("ip rule add pref 50 ipproto tcp dport 80 to 10.244.2.9 blackhole", Rule, Certain, "dport 80"),
+        ("ip route add default via 192.0.2.1 table 7; ip rule add pref 50 iif svcnet0 lookup 7", Rule, Certain, "lookup 7"),
+        ("echo 0 >/proc/sys/net/ipv4/ip_forward", Forwarding, Certain, "net.ipv4.ip_forward is 0"),
+        ("echo 0 >/proc/sys/net/ipv4/conf/svcnet.1/forwarding", Forwarding, Certain, "conf.svcnet/1.forwarding"),
+        ("ip link set eth0 down", LinkDown, Certain, "eth0 is down"),
+        ("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; ip route add 172.30.0.12 dev eth1", ReversePath, Suspected, "rp_filter is 1"),
+    ];
+    for (fault, kind, certainty, words) in cases {
+        on_node(|| {
+            shell(fault);
+            let found = inspect();
+            let obstacle = found
+                .iter()
+                .find(|found| (found.kind, found.certainty) == (kind, certainty));
+            let obstacle = obstacle.unwrap_or_else(|| panic!("{fault}: {found:?}"));
+            assert!(obstacle.cause.contains(words), "{fault}: {found:?}");
+            assert!(found.len() == 1 || kind == ReversePath, "{fault}: {found:?}");
+
+            shell(obstacle.command.as_ref().unwrap());
+            assert!(inspect().iter().all(|left| left.kind != kind), "{fault}");
+        });
+    }
+}
+
+#[test]
+fn a_missing_route_to_a_peer_is_an_obstacle() {
+    on_node(|| {
+        shell("ip route del 172.30.0.0/24");
+        let found = inspect();
+        let [
+            Obstacle {
+                kind,
+                certainty,
+                addresses,
+                ..
+            },
+        ] = &found[..]
+        else {
+            panic!("{found:?}")
+        };
+        assert_eq!((*kind, *certainty), (ObstacleKind::NoRoute, Certainty::Certain));
+        assert_eq!(*addresses, [[172, 30, 0, 12].into()].into());
+    });
+}
+
+#[test]
+fn harmless_routes_and_rules_are_not_reported() {
+    on_node(|| {
+        assert_eq!(inspect(), []);
+        shell(
+            "ip route add default via 172.30.0.1; ip route add blackhole 198.51.100.0/24; ip route add blackhole 10.244.0.0/16
+             ip rule add pref 5270 lookup 52; ip rule add pref 60 fwmark 7 to 10.244.2.0/24 prohibit
+             ip route add default via 192.0.2.1 table 8; ip rule add pref 70 lookup main suppress_prefixlength 0
+             ip rule add pref 71 not fwmark 8 lookup 8; echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter",
+        );
+        assert_eq!(inspect(), []);
+    });
+}
