@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::node_ownership::{NodeOwnership, Owner, Renewal};
-use crate::restart::Overlap;
+use crate::overlap::Overlap;
 
 const LEASE_SECONDS: u8 = 6;
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(LEASE_SECONDS as u64);

@@ -16,6 +16,7 @@ mod host_ports;
 mod kubelet_certificate;
 mod node_name;
 mod node_ownership;
+mod overlap;
 mod plan;
 mod restart;
 mod role;

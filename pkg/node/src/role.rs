@@ -25,6 +25,7 @@ use crate::apply::apply;
 use crate::desired::{DesiredNode, Machine, desired, fault, is_managed_by_kubelet};
 use crate::kubelet_certificate::KubeletCertificate;
 use crate::node_ownership::Owner;
+use crate::overlap::Overlap;
 use crate::plan::plan;
 use crate::restart;
 use crate::{heartbeat, host_ports};
@@ -132,7 +133,7 @@ impl NodeRole {
                 self.host.clone(),
                 (&self.owner, &self.kubelet),
                 informers.lease_renewals(),
-                restart::Overlap::at_start(self.handover.as_ref().map(|(handover, _)| handover)),
+                Overlap::at_start(self.handover.as_ref().map(|(handover, _)| handover)),
             )
             .await;
         };
