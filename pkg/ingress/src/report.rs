@@ -22,14 +22,14 @@ use crate::{CONTROLLER, NAMESPACE};
 
 /// The kinds that a report reads.
 const KINDS: [&str; 3] = ["Ingress", "IngressClass", "ConfigMap"];
+/// Starts the problem of an Ingress that no controller serves.
+const NOT_SERVED: &str = "not served: ";
 
 #[derive(Debug, Default)]
 pub struct Report {
     pub ingresses: BTreeMap<ObjectKey, Item>,
     /// Ingresses of other controllers.
     pub others: usize,
-    /// Ingresses of a cluster that has no IngressClass for them, with the remedy.
-    pub without_class: BTreeMap<ObjectKey, String>,
     /// Options of the ConfigMap that are not served.
     pub config: Vec<Finding>,
     /// Those of them that restrict access.
@@ -179,9 +179,15 @@ impl Objects {
         for (key, difference) in differences(view, &ingresses) {
             ingresses.entry(key).or_default().differences.push(difference);
         }
+        for (key, why) in without_class {
+            ingresses
+                .entry(key)
+                .or_default()
+                .problems
+                .push(format!("{NOT_SERVED}{why}"));
+        }
         Report {
-            others: view.ingresses.len() - ingresses.len() - without_class.len(),
-            without_class,
+            others: view.ingresses.len() - ingresses.len(),
             ingresses,
             config: self.view.defaults.findings,
             refused: self.view.defaults.restrictions.refused,
@@ -304,10 +310,7 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
 impl Report {
     /// Whether everything that the manifests request is served.
     pub fn is_complete(&self) -> bool {
-        self.unread.is_empty()
-            && self.without_class.is_empty()
-            && self.refused.is_empty()
-            && self.ingresses.values().all(Item::is_complete)
+        self.unread.is_empty() && self.refused.is_empty() && self.ingresses.values().all(Item::is_complete)
     }
 }
 
@@ -318,6 +321,12 @@ impl Item {
             .iter()
             .any(|finding| matches!(finding.effect, Effect::Refused { .. }));
         !refused && self.problems.is_empty()
+    }
+
+    fn lacks_class(&self) -> bool {
+        self.problems
+            .iter()
+            .any(|problem| problem.starts_with(NOT_SERVED))
     }
 
     fn is_closed(&self) -> bool {
@@ -353,9 +362,6 @@ impl fmt::Display for Report {
                 .iter()
                 .try_for_each(|difference| writeln!(f, "  differs: {difference}"))?;
         }
-        for (key, why) in &self.without_class {
-            writeln!(f, "{key}\n  not served: {why}")?;
-        }
         if !self.config.is_empty() {
             writeln!(f, "ConfigMap {NAMESPACE}/{CONTROLLER}")?;
             self.config
@@ -367,16 +373,17 @@ impl fmt::Display for Report {
             .try_for_each(|error| writeln!(f, "not read: {error}"))?;
         let count = |is: fn(&Item) -> bool| self.ingresses.values().filter(|item| is(item)).count();
         let (complete, closed) = (count(Item::is_complete), count(Item::is_closed));
-        let partly = self.ingresses.len() - complete - closed;
+        let without_class = count(Item::lacks_class);
+        let partly = self.ingresses.len() - complete - closed - without_class;
         write!(
             f,
             "{complete} of {} Ingresses are served in full",
-            self.ingresses.len() + self.without_class.len()
+            self.ingresses.len()
         )?;
         for (count, text) in [
             (partly, "in part"),
             (closed, "closed"),
-            (self.without_class.len(), "not served"),
+            (without_class, "not served"),
             (self.others, "left to other controllers"),
         ] {
             if count > 0 {
