@@ -206,11 +206,21 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     let unchecked =
         "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
     let secure = "https://w.test/hostname";
-    assert_eq!(
-        as_viewer(secure).text(),
-        format!("{}\n{unchecked}", why(secure).text())
+    let (viewer, admin) = (as_viewer(secure), why(secure));
+    for text in [
+        unchecked,
+        "Ingress default/t: w.test/hostname",
+        "verdict: unverified",
+    ] {
+        assert!(viewer.text().contains(text), "{viewer:?}");
+    }
+    assert!(
+        !admin.text().contains(unchecked) && admin.text().contains("verdict: works"),
+        "{admin:?}"
     );
-    assert_eq!(as_viewer("http://wa.test/"), why("http://wa.test/"));
+    let without_secrets = as_viewer("http://wa.test/");
+    assert_eq!(without_secrets.ok, why("http://wa.test/").ok);
+    assert!(!without_secrets.out.contains(unchecked), "{without_secrets:?}");
 
     // Of two Ingresses for one path, the newer one gets a message that explains why it is not served.
     assert!(

@@ -143,11 +143,16 @@ fn faults_in_objects_are_named_everywhere() {
     let askers = Askers::of(&lab);
     askers.reach("visitor web:80 --probe");
     askers.reach("outside http://shop.test/api");
-    askers.agree(
-        "why visitor shop.test/api --probe --via n2",
-        "status 200",
-        |ran| ran.out.contains("at 172.30.0.12:80: status 200") && ran.out.contains("verdict: works"),
+
+    // Only administrators may send a request. The pod has no page /api, but it answers.
+    let probed = askers.run("why visitor shop.test/api --probe --via n2");
+    let (admin, agent) = (probed[1].text(), probed[2].text());
+    assert!(
+        admin.contains("at 172.30.0.12:80: status 404") && admin.contains("verdict: works"),
+        "{admin}"
     );
+    assert!(agent.contains("verdict: unverified, the step probe"), "{agent}");
+
     for (question, cause) in FAULTS {
         askers.name(question, cause);
     }
