@@ -143,7 +143,9 @@ impl Connection {
         if self.source == Source::Client {
             crate::shell(&world.lab, "client", "ip neighbour flush dev eth0");
         }
-        let has_choice = self.uses_service() && self.service.0.is_none();
+        // From inside the cluster, the ingress's address leads to the ingress of any node.
+        let has_choice = (self.uses_service() && self.service.0.is_none())
+            || (self.target == Target::Ingress && self.source != Source::Client);
         let attempts = if has_choice { ATTEMPTS_FOR_ALL_ENDPOINTS } else { 1 };
 
         let netns = NetNs::open(&world.lab.namespace(&self.member())).unwrap();

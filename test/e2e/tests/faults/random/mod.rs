@@ -33,7 +33,11 @@ fn diagnoses_agree_with_real_connections() {
     println!("SVCNET_DIAGNOSIS_SEED={first} SVCNET_DIAGNOSIS_CASES={cases}");
 
     // Each case has its own seed, so that it can be repeated alone.
-    let seeds = Mutex::new(first..first + cases);
+    let seeds: Vec<u64> = match std::env::var("SVCNET_DIAGNOSIS_ONLY") {
+        Ok(list) => list.split(',').map(|seed| seed.parse().unwrap()).collect(),
+        Err(_) => (first..first + cases).collect(),
+    };
+    let seeds = Mutex::new(seeds.into_iter());
     let next = || seeds.lock().unwrap().next();
     let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
         let run = || {
