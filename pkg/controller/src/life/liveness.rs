@@ -34,8 +34,8 @@ const MASS_SILENCE_MIN: usize = 2;
 /// A node is no longer excused once its Lease has been expired for this long, counting only time in which this process and the
 /// store worked.
 const EXCUSED_MAX: Duration = Duration::from_secs(18);
-/// The same while this host receives no packets. It is still possible that all other hosts have failed. Kubernetes tolerates an
-/// unreachable node for as long before it evicts pods.
+/// Replaces that limit while this host receives no packets. It is finite because all other hosts may have failed, and equals
+/// Kubernetes' default toleration of an unreachable node.
 const CUT_OFF_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

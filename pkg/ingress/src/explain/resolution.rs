@@ -88,7 +88,7 @@ impl Resolution {
 fn entry_service(view: &View, request: &Request<'_>, gateway: Option<&ObjectKey>) -> ObjectKey {
     let own = gateway.filter(|gateway| entrances::service(view, gateway).is_some());
     let own = own.map(|gateway| ObjectKey::new(&gateway.namespace, entrances::service_name(&gateway.name)));
-    // TLS routes have no HTTP route, but the Service of their Gateway leads to the same port.
+    // TLS routes have no HTTP route, but the Service of their Gateway routes to the same port.
     let by_port = || {
         let Entrance::Gateway(port) = request.entrance else {
             return None;

@@ -34,7 +34,7 @@ pub(super) struct Window {
     origin: Origin,
     slots: [Slot; SLOTS as usize],
     latest: Duration,
-    /// Of the latest response. Its buffer is reused.
+    /// The error of the latest response. The buffer is reused.
     error: String,
 }
 

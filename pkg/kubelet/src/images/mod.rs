@@ -49,7 +49,7 @@ pub struct ImageRequest {
 /// Ports that a container does not declare.
 #[derive(Debug, Default)]
 pub(crate) struct OtherPorts {
-    /// Those that its probes and hooks connect to.
+    /// The ports that the container's probes and hooks connect to.
     pub(crate) probed: Vec<u16>,
     /// Those on which the pod's other containers listen.
     pub(crate) of_neighbours: Vec<u16>,
