@@ -7,7 +7,7 @@ mod cni;
 mod cpu;
 mod dns;
 #[allow(clippy::unwrap_used, clippy::expect_used, reason = "shared with tests")]
-#[path = "../../../pkg/store/tests/etcd/mod.rs"]
+#[path = "../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;
 mod ingress;
 mod lab;

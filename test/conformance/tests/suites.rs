@@ -16,8 +16,8 @@ fn is_test(name: &str) -> bool {
     let (file, function) = name.trim_matches('`').split_once("::").unwrap();
     let path = match file.split_once('/') {
         Some(("e2e", rest)) => format!("test/e2e/tests/{rest}.rs"),
-        Some(("src", rest)) => format!("pkg/ingress/src/{rest}.rs"),
-        _ => format!("pkg/ingress/tests/ingress/{file}.rs"),
+        Some(("src", rest)) => format!("pkg/network/ingress/src/{rest}.rs"),
+        _ => format!("pkg/network/ingress/tests/ingress/{file}.rs"),
     };
     let source = read(&path);
     let before = source

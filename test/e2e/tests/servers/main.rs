@@ -5,7 +5,7 @@ mod agents;
 mod compacted;
 mod crash;
 mod died;
-#[path = "../../../../pkg/store/tests/etcd/mod.rs"]
+#[path = "../../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;
 mod faults;
 mod isolated;

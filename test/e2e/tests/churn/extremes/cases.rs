@@ -38,7 +38,7 @@ enum Change {
 
 impl Schemas {
     pub(super) fn load() -> Self {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../pkg/api/openapi");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../pkg/base/api/openapi");
         let files = std::fs::read_dir(folder)
             .unwrap()
             .map(|file| file.unwrap().path());

@@ -1,0 +1,238 @@
+//! Every kind of finding. Identifiers are stable: users alert on them. A test compares this list with docs/findings.md.
+
+use std::fmt;
+
+use serde::Serialize;
+
+/// Ordered by urgency, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Something does not work. Only errors fail `svcnet status`.
+    Error,
+    /// Traffic passes, but probably not as intended, or a check could not be made.
+    Warning,
+    Note,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Note => "note",
+        }
+    }
+}
+
+/// Where the text and the older JSON fields of `svcnet status` list a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Section {
+    Node,
+    /// Like `Node`, but the description of a host already contains it.
+    Host,
+    FormerNode,
+    ServerToken,
+    Service,
+    Route,
+    LoadBalancer,
+    NotAnnounced,
+    Claim,
+    Certificate,
+    UndeclaredPort,
+    WithoutEffect,
+}
+
+macro_rules! catalogue {
+    ($($id:ident: $severity:ident, $section:ident, $title:literal, $remedy:literal;)*) => {
+        /// Causes sort before their effects.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+        #[non_exhaustive]
+        pub enum FindingId {
+            $(#[doc = $title] $id,)*
+        }
+
+        const ENTRIES: &[Entry] = &[$(Entry {
+            name: stringify!($id),
+            severity: Severity::$severity,
+            section: Section::$section,
+            title: $title,
+            remedy: $remedy,
+        }),*];
+
+        impl FindingId {
+            pub const ALL: &[Self] = &[$(Self::$id),*];
+        }
+    };
+}
+
+struct Entry {
+    name: &'static str,
+    severity: Severity,
+    section: Section,
+    title: &'static str,
+    /// For findings without a more specific one.
+    remedy: &'static str,
+}
+
+catalogue! {
+    ApiUnreachable: Error, Host, "API server is unreachable",
+        "check that a server is running, and that its port and the kubeconfig are right";
+    LinkDown: Error, Node, "Network interface is down", "bring the interface up, or check its cable";
+    ForwardingDisabled: Error, Node, "IP forwarding is disabled", "enable forwarding";
+    RoutingRuleConflict: Error, Node, "Routing rule breaks cluster traffic", "delete the rule, or exempt the cluster's networks";
+    HostRouteConflict: Error, Node, "Host route breaks cluster traffic", "delete the route";
+    HostRouteMissing: Error, Node, "No route to another node", "restore the route in the host's network configuration";
+    ReversePathFilter: Error, Node, "Reverse path filter drops packets", "use loose reverse path filtering";
+    FirewallDrop: Error, Host, "Firewall drops pod traffic", "accept the pod network in the firewall";
+    ConflictingSoftware: Error, Host, "Other software breaks the pod network", "remove what the other program left";
+    NodeAddressConflict: Error, Host, "Nodes share an address", "give each node its own --node-ip";
+    PodNetworkOverlap: Error, Host, "Pod network overlaps a host network", "choose another --cluster-cidr";
+    OverlayRouteMissing: Error, Host, "No route to a node's pods", "correct the other node's address or pod CIDR";
+    WireguardNoPath: Error, Host, "No WireGuard path to a node",
+        "open the WireGuard UDP port between the nodes, or to a relay";
+    NodePathBroken: Error, Node, "Nodes cannot exchange pod traffic", "check the network between the nodes";
+    ProbeFailed: Error, Host, "Pods cannot reach Services or DNS", "check the agent's log on the node";
+    PodNetworkNotReady: Error, Node, "Pod network is not ready", "run `svcnet status` with the right to query agents";
+    AgentDown: Error, Node, "Agent does not respond", "start or restart svcnet on the node, and check its log";
+    RoleNotReady: Error, Host, "Agent is not ready", "check the agent's log on the node";
+    NodeNotReady: Error, Node, "Node is not ready", "check that the host is up, runs svcnet and reaches the API server";
+    PodIpv6Unavailable: Error, Host, "Pods have no IPv6", "enable IPv6 on the node, or raise the MTU";
+    WatchRefused: Error, Host, "Agent may not watch a resource", "grant the agent the right to list and watch it";
+    ObjectUndecodable: Error, Host, "Agent cannot decode an object", "correct or delete the object";
+    PodAddressesExhausted: Error, Host, "No free pod address", "delete pods on the node, or start new ones on another";
+    ProxyOutOfSync: Error, Host, "Kernel differs from the proxy", "check the agent's log for the operations that the kernel refuses";
+    DiskFull: Error, Host, "Disk is full", "free space in the data directory's file system";
+    PodNetworkLost: Error, Host, "Pod has lost its network", "restart the pod";
+    PodLinkDown: Error, Node, "Pod's interface is down", "restart the pod";
+    AgentUnchecked: Warning, Node, "Agent was not queried", "run the command with the right to query agents, and check that they run";
+    HostRouteRejects: Warning, Node, "Host rejects part of its network", "delete the route or rule if those hosts are clients";
+    InterferingSoftware: Warning, Host, "Other software interferes", "remove what the other program left";
+    TrafficUnencrypted: Warning, Host, "Node traffic is not encrypted", "start all nodes with --overlay wireguard";
+    PodCidrMismatch: Warning, Host, "Pod CIDR outside the cluster CIDR", "give all nodes the cluster's --cluster-cidr";
+    ProxyModeFallback: Warning, Node, "Proxy runs in another mode", "load the kernel modules of the requested mode, or request the one in use";
+    UdpClientsRefused: Warning, Host, "Proxy ran out of open files", "raise LimitNOFILE, or use nftables mode";
+    FormerNode: Warning, FormerNode, "Node has been replaced", "delete the old Node";
+    JoinTokenLeft: Note, Host, "Join token is still configured", "remove the token from the agent's settings";
+    JoinedWithServerToken: Note, ServerToken, "Nodes joined with the server's token",
+        "remove it from their settings, then run `svcnet token revoke server`";
+
+    ServiceNoEndpoints: Error, Service, "Service has no ready endpoint", "check the Service's selector and its pods";
+    ServicePortUnresolved: Error, Service, "Service port has no endpoint", "correct the port's name or targetPort";
+    ServiceNotListening: Error, Service, "Nothing listens on the target port", "correct spec.ports[].targetPort";
+    ExposedServiceDenied: Error, Service, "NetworkPolicy closes an exposed Service", "allow the clients in a NetworkPolicy";
+    ServicePortClosed: Warning, Service, "A target port seems closed", "correct spec.ports[].targetPort, or remove the port";
+    ServiceDenied: Warning, Service, "NetworkPolicy closes a Service", "allow the clients in a NetworkPolicy";
+    PortNotDeclared: Warning, UndeclaredPort, "Target port is not declared", "check spec.ports[].targetPort";
+    SettingWithoutEffect: Warning, WithoutEffect, "Setting has no effect", "correct or remove the setting";
+
+    AddressPending: Error, Service, "No LoadBalancer address", "create an IPAddressPool with a free address";
+    AddressInUse: Error, Service, "Another device has the address", "remove the address from the pool or from the device";
+    AddressUnanswered: Error, Service, "No node answers for the address", "check the announcers' logs and the Service's Events";
+    AnnouncerNotReady: Error, Service, "Announcing node is not ready", "repair the node";
+    AddressOutsideNodeNetworks: Error, Service, "Address is in no node's network", "use a pool in the nodes' network";
+    AddressNotAdvertised: Error, NotAnnounced, "Address is not advertised",
+        "create an L2Advertisement that selects the pool, the Service and a node";
+    PoolInvalid: Error, LoadBalancer, "Address configuration is invalid", "correct the object";
+    PoolOutsideNodeNetworks: Warning, LoadBalancer, "Pool is in no node's network", "use addresses of the nodes' network";
+    PoolMisconfigured: Warning, LoadBalancer, "Pool is not used as written", "correct the object";
+    AddressFamilyPending: Warning, LoadBalancer, "One address family is missing", "add addresses of that family to a pool";
+    AddressRouted: Note, NotAnnounced, "Address must be routed",
+        "route the address to a node, or create an L2Advertisement for its pool";
+    IngressOnNodeAddresses: Note, LoadBalancer, "Ingress uses the nodes' addresses",
+        "create an IPAddressPool to get one address that fails over";
+
+    IngressClassMissing: Error, Route, "IngressClass does not exist", "set spec.ingressClassName to an existing class";
+    GatewayNotProgrammed: Error, Route, "Gateway is not served", "correct the Gateway";
+    RouteNotAccepted: Error, Route, "Route is not accepted", "correct spec.parentRefs, or the listener's allowedRoutes";
+    RouteInvalid: Error, Route, "Route is invalid", "correct the rule, or add the ReferenceGrant that it needs";
+    RouteBackendMissing: Error, Route, "Route backend does not exist", "create the Service, or correct the backend";
+    RouteNoEndpoints: Error, Route, "Route has no ready endpoint", "see the finding of the Service";
+    RouteDenied: Error, Route, "NetworkPolicy closes a route", "allow the ingress in a NetworkPolicy";
+    RouteFailing: Error, Route, "Route responds with errors", "follow a request with `svcnet why`";
+    CertificateUnusable: Error, Certificate, "Certificate is missing or invalid", "create or renew the Secret";
+    RouteDegraded: Warning, Route, "Route is partly broken", "correct the backend or the policy";
+    RouteUnclaimed: Warning, Route, "No controller serves the route", "check the Gateway's class and its controller";
+    RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with the right to list them";
+
+    ClaimSplit: Error, Claim, "Volume claim has data on several nodes", "merge the directories, and remove the copies";
+}
+
+impl FindingId {
+    fn entry(self) -> &'static Entry {
+        &ENTRIES[self as usize]
+    }
+
+    pub fn as_str(self) -> &'static str {
+        self.entry().name
+    }
+
+    pub fn severity(self) -> Severity {
+        self.entry().severity
+    }
+
+    pub fn title(self) -> &'static str {
+        self.entry().title
+    }
+
+    pub(crate) fn section(self) -> Section {
+        self.entry().section
+    }
+
+    pub(crate) fn remedy(self) -> &'static str {
+        self.entry().remedy
+    }
+}
+
+impl fmt::Display for FindingId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_documentation_lists_exactly_the_catalogue() {
+        let page = include_str!("../../../../docs/findings.md");
+        let rows = page.lines().filter_map(|line| {
+            let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+            let [
+                "",
+                id,
+                severity @ ("error" | "warning" | "note"),
+                title,
+                meaning,
+                "",
+            ] = cells[..]
+            else {
+                return None;
+            };
+            assert!(!meaning.is_empty(), "{id} has no explanation");
+            Some((id.trim_matches('`'), severity, title))
+        });
+
+        let catalogue = FindingId::ALL.iter();
+        let catalogue = catalogue.map(|id| (id.as_str(), id.severity().as_str(), id.title()));
+        assert_eq!(rows.collect::<Vec<_>>(), catalogue.collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn the_troubleshooting_guide_uses_known_identifiers() {
+        let page = include_str!("../../../../docs/troubleshooting.md");
+        let rows = page
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once(" |"));
+        let names = rows.flat_map(|(cell, _)| cell.split(", ").map(|name| name.trim_matches('`')));
+        let names: Vec<&str> = names
+            .filter(|name| name.starts_with(char::is_uppercase))
+            .collect();
+
+        assert!(!names.is_empty());
+        for name in names {
+            assert!(FindingId::ALL.iter().any(|id| id.as_str() == name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`: no message of a client or an upstream stops the
+//! server, and others can parse its replies.
+#![allow(clippy::expect_used, clippy::unwrap_used, reason = "panics are findings")]
+
+use std::sync::OnceLock;
+use std::time::Instant;
+
+use futures::FutureExt;
+use hickory_proto::op::Message;
+use hickory_server::net::xfer::Protocol;
+use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde_json::{Value, json};
+
+use crate::config::PodRecords;
+use crate::forward::{External, Response, Source};
+use crate::wire::{Query, Rcode, Refusal, Reply, TCP_MAX, encode, encode_header_only};
+use crate::zone::{Question, Settings, Verdict, View, Zone};
+
+/// Services of every kind.
+fn zone() -> &'static Zone {
+    static ZONE: OnceLock<Zone> = OnceLock::new();
+    ZONE.get_or_init(|| {
+        let meta = |name: &str| json!({"namespace": "default", "name": name});
+        let service = |name: &str, spec: Value| -> Service {
+            serde_json::from_value(json!({"metadata": meta(name), "spec": spec})).unwrap()
+        };
+        let mut view = View::default();
+        let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": "default"}})).unwrap();
+        view.apply_namespace(&namespace);
+        let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
+        for (name, spec) in [
+            ("web", json!({"clusterIP": "10.96.0.20", "clusterIPs": ["10.96.0.20", "fd00:96::20"], "ports": ports})),
+            ("db", json!({"clusterIP": "None", "clusterIPs": ["None"], "ports": ports})),
+            ("out", json!({"type": "ExternalName", "externalName": "www.example.com"})),
+            ("alias", json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local"})),
+        ] {
+            view.apply_service(&service(name, spec));
+        }
+        let addresses: Vec<Value> =
+            (1..60).map(|i| json!({"addresses": [format!("10.244.1.{i}")], "hostname": format!("db-{i}")})).collect();
+        let slice: EndpointSlice = serde_json::from_value(json!({
+            "metadata": {"namespace": "default", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}},
+            "addressType": "IPv4", "endpoints": addresses,
+            "ports": [{"name": "http", "port": 80, "protocol": "TCP"}, {"name": "dns", "port": 53, "protocol": "UDP"}],
+        }))
+        .unwrap();
+        view.apply_slice(&slice);
+        let settings = Settings {
+            apex: "cluster.local".parse().unwrap(),
+            ttl: 30,
+            servers: ["10.96.0.10".parse().unwrap()].into(),
+            pods: PodRecords::Verified,
+        };
+        let zone = Zone::empty(settings);
+        let plan = view.plan(&zone);
+        zone.with(plan, 7).into_synced()
+    })
+}
+
+/// Parses and answers a client's message.
+pub fn client(data: &[u8]) {
+    let mut out = Vec::new();
+    let query = match Query::parse(data) {
+        Ok(query) => query,
+        Err(Refusal::Ignore) => return,
+        Err(_) => {
+            encode_header_only(data, Rcode::FormErr, &mut out);
+            Message::from_vec(&out).expect("a valid header");
+            return;
+        }
+    };
+    let question = Question {
+        name: query.name(),
+        record_type: query.record_type,
+        rotation: u32::from(query.id()),
+    };
+    if let Verdict::Ours { answer, .. } = zone().answer(question) {
+        for limit in [query.udp_limit(), TCP_MAX] {
+            out.clear();
+            let reply = Reply {
+                answer: &answer,
+                extended: None,
+            };
+            encode(&query, reply, limit, &mut out);
+            assert!(out.len() <= limit, "{} bytes exceed {limit}", out.len());
+            let read = Message::from_vec(&out).expect("a valid reply");
+            assert_eq!((read.metadata.id, read.queries.len()), (query.id(), 1));
+        }
+    }
+}
+
+/// Replies to a client with an upstream's message. `data` holds its flags, the counts of three sections, and everything after the
+/// question.
+pub fn upstream(data: &[u8]) {
+    let Some((flags, rest)) = data.split_first_chunk::<2>() else {
+        return;
+    };
+    let Some((counts, rest)) = rest.split_first_chunk::<6>() else {
+        return;
+    };
+    let asked =
+        b"\x00\x07\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01\x03www\x07example\x03com\x00\x00\x01\x00\x01\
+                  \x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00";
+    let query = Query::parse(asked).expect("a question");
+    let mut message = asked[..2].to_vec();
+    message.extend([flags[0] & 0x07 | 0x80, flags[1], 0, 1]);
+    message.extend(counts);
+    message.extend(query.raw_question());
+    message.extend(rest);
+    let Some(response) = Response::parse(message, Instant::now()) else {
+        return;
+    };
+    let alias: crate::name::Name = "out.default.svc.cluster.local".parse().unwrap();
+    let question = Question {
+        name: alias.wire(),
+        record_type: query.record_type,
+        rotation: 0,
+    };
+    let Verdict::Ours { answer, .. } = zone().answer(question) else {
+        panic!("a name of the cluster")
+    };
+    let outcome = Ok(response.into());
+    for (protocol, limit) in [(Protocol::Udp, query.udp_limit()), (Protocol::Tcp, TCP_MAX)] {
+        for aliases in [None, Some(answer.clone())] {
+            let client = (([10, 244, 1, 2], 40000).into(), protocol);
+            let source = Source::Known(outcome.clone());
+            let external = External::new(&query, client, aliases, source).expect("a question");
+            let (reply, rcode) = external.reply().now_or_never().flatten().expect("a reply");
+            assert!(reply.len() <= limit);
+            let again = Response::parse(reply, Instant::now()).expect("a valid reply");
+            assert_eq!(again.rcode, rcode);
+            assert_eq!(outcome.as_ref().map(|response| response.rcode), Ok(rcode));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    include!(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../fuzz/over_seeds.rs"
+    ));
+
+    #[test]
+    fn seeds_pass() {
+        for (target, run) in [("dns", client as fn(&[u8])), ("dns_upstream", upstream)] {
+            over_seeds(target, run);
+        }
+    }
+}
