@@ -40,7 +40,7 @@ fn main() -> ExitCode {
             .skip(2)
             .map(|arg| arg.to_string_lossy().into_owned())
             .collect();
-        return svcnet_kubelet::images::stand_in::main(&words);
+        return svcnet_lab_kubelet::images::stand_in::main(&words);
     }
     match cli::completion::answer(&args) {
         Ok(false) => {}

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use metrics_exporter_prometheus::PrometheusHandle;
+use svcnet_agent_api::Routes;
 use svcnet_cleanup::{HostRecord, running_processes};
 use svcnet_handover::{Handover, Part};
-use svcnet_inspect::Routes;
 use svcnet_node::host_address;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::ops::OpsServer;

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use svcnet_agent_api::NoParameters;
 use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::{OWN_LINKS, ROLE_SERVER};
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf, gateways_stay_reachable};
@@ -13,12 +14,11 @@ use svcnet_cni::CniDaemon;
 use svcnet_cni::isolation::Isolation;
 use svcnet_handover::Part;
 use svcnet_ingress::Publisher;
-use svcnet_inspect::NoParameters;
 use svcnet_join::{LeftoverToken, Member, Membership, TokenSettings, remove_token};
-use svcnet_kubelet::Kubelet;
-use svcnet_kubelet::pod::{Capacity, ClusterDns, Lab};
 use svcnet_lab::names::{LabName, NameError};
 use svcnet_lab::state::LabDir;
+use svcnet_lab_kubelet::Kubelet;
+use svcnet_lab_kubelet::pod::{Capacity, ClusterDns, Lab};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::probe_source::ProbeSource;
@@ -29,8 +29,8 @@ use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
 use svcnet_policy::drops::DROPS;
 use svcnet_policy::userspace::Evaluator;
-use svcnet_probe::Prober;
 use svcnet_proxy::inspect::Inspector;
+use svcnet_readiness::Prober;
 use svcnet_runtime::join::{JoinToken, TokenReach};
 use svcnet_runtime::{Context, HostId, discover_servers, follow_servers, renew};
 use tokio::sync::watch;
@@ -457,7 +457,7 @@ impl Agent<'_> {
         svcnet_connectivity::agent::serve(&process.routes, config);
         // In another Kubernetes, the kubelet forwards questions.
         if self.follows.is_some() || self.registers_node {
-            let standby = svcnet_inspect::stand_by(ctx.clone(), process.routes.clone());
+            let standby = svcnet_agent_api::stand_by(ctx.clone(), process.routes.clone());
             process.spawn("standby", standby);
         }
     }
@@ -504,8 +504,8 @@ impl Agent<'_> {
     fn start_pods(&self, process: &mut Process, ctx: &Context, lab: &LabName) {
         let machine = Machine::this();
         let has_dns = self.flags.runs("dns");
-        let config = svcnet_kubelet::Config {
-            pods: svcnet_kubelet::pod::Config {
+        let config = svcnet_lab_kubelet::Config {
+            pods: svcnet_lab_kubelet::pod::Config {
                 node_ips: self.ips.iter().collect(),
                 capacity: Capacity {
                     cpu: 1000 * machine.cpus as u64,
@@ -573,7 +573,7 @@ impl Agent<'_> {
     ) {
         let Self { flags, cluster, .. } = *self;
         let dns = cluster.dns();
-        let config = svcnet_probe::Config {
+        let config = svcnet_readiness::Config {
             probe_source: probe_source.unwrap_or_else(|| watch::channel(Some(ProbeSource::host())).1),
             peers: flags.runs("overlay"),
             services: flags.runs("proxy"),

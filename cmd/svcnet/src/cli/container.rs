@@ -19,7 +19,7 @@ pub(crate) fn supervised(args: &[OsString]) -> Option<&Path> {
 
 /// The agent reads the error output.
 pub(crate) fn supervise(directory: &Path) -> ExitCode {
-    match svcnet_kubelet::sandbox::supervise(directory) {
+    match svcnet_lab_kubelet::sandbox::supervise(directory) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
+use svcnet_agent_api::NoParameters;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_api::types::{NodeIps, ObjectKey};
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
@@ -17,7 +18,6 @@ use svcnet_ingress::report::Objects;
 use svcnet_ingress::responses::RESPONSES;
 use svcnet_ingress::wire::Entry;
 use svcnet_ingress::{IngressRole, Publisher};
-use svcnet_inspect::NoParameters;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::{Context, connect, ops};
 use svcnet_why::gather::ask;

@@ -1,7 +1,7 @@
 //! What an agent answers to the commands that inspect a cluster.
 
 use ipnet::IpNet;
-use svcnet_inspect::NoParameters;
+use svcnet_agent_api::NoParameters;
 use svcnet_proxy::inspect::{Inspector, answers};
 use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use svcnet_agent_api::Agents;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
-use svcnet_inspect::Agents;
 use svcnet_netlink::Rtnl;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, ops, reported};

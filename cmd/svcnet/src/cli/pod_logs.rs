@@ -2,10 +2,10 @@
 
 use anyhow::ensure;
 use futures::StreamExt as _;
+use svcnet_agent_api::logs::{INGRESS, LogRequest, PROCESS};
 use svcnet_ingress::wire::RecentLines;
-use svcnet_inspect::logs::{INGRESS, LogRequest, PROCESS};
-use svcnet_kubelet::server::logs;
 use svcnet_lab::pod::PodLogs;
+use svcnet_lab_kubelet::server::logs;
 use svcnet_runtime::Context;
 
 use crate::process::Process;

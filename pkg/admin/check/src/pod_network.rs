@@ -2,7 +2,7 @@
 
 use svcnet_overlay::OverlayStatus;
 use svcnet_overlay::wireguard::{Path, WireguardStatus};
-use svcnet_probe::Facts;
+use svcnet_readiness::Facts;
 use svcnet_runtime::{Status, reported};
 
 use crate::finding::{Finding, Verdict};

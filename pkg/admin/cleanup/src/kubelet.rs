@@ -11,8 +11,8 @@ use nix::mount::{MntFlags, umount2};
 use serde_json::Value;
 use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_cni::cri::{Error, Runtime};
-use svcnet_containers::container_runtime::{self, Pod};
-use svcnet_containers::{Files, ROOT_DIR};
+use svcnet_host_kubelet::container_runtime::{self, Pod};
+use svcnet_host_kubelet::{Files, ROOT_DIR};
 
 use crate::replaced_programs::{self, Program};
 

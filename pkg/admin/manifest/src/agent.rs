@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use svcnet_agent_api::POD_PORT;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
-use svcnet_inspect::POD_PORT;
 
 use crate::meta::{INGRESS_SERVICE, NAMESPACE, labels, named, selector};
 use crate::pods::{config, container, field, on_linux, tolerates, variable};

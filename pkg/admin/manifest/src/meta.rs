@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-pub(crate) use svcnet_inspect::NAMESPACE;
+pub(crate) use svcnet_agent_api::NAMESPACE;
 
 /// The namespace with the ConfigMap of ingress-nginx. NetworkPolicies select the ingress by it.
 pub(crate) const NAMESPACE_NGINX: &str = "ingress-nginx";

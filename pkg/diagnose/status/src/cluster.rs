@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use svcnet_agent_api::{Agents, AskError, ask_local};
 use svcnet_api::wellknown::{API_PORT, DEFAULT_DATA_DIR};
-use svcnet_inspect::{Agents, AskError, ask_local};
 use svcnet_join::AccessRefused;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reported};

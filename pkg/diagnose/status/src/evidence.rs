@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use svcnet_agent_api::{Agents, AskError};
 use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_api::read::{endpoint_slice, node, service};
 use svcnet_api::types::PodCidr;
 use svcnet_ingress::responses::{RESPONSES, RecentResponses};
-use svcnet_inspect::{Agents, AskError};
 use svcnet_why::Cluster;
 use tokio::time::timeout;
 

@@ -15,7 +15,7 @@ use axum::routing::get;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use svcnet_inspect::Agents;
+use svcnet_agent_api::Agents;
 use svcnet_runtime::{Context, Health};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use jiff::Timestamp;
 use svcnet_join::LeftoverToken;
 use svcnet_overlay::{Checksums, OverlayStatus};
-use svcnet_probe::Facts as Probes;
+use svcnet_readiness::Facts as Probes;
 use svcnet_runtime::refusals::{self, Refused};
 use svcnet_runtime::undecodable::{self, Undecodable};
 use svcnet_runtime::{Status, ops, reported};

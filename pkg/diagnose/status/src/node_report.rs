@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_inspect::AskError;
+use svcnet_agent_api::AskError;
 use svcnet_proxy::inspect::{Facts, Inspector};
 use svcnet_runtime::{Status, reported};
 

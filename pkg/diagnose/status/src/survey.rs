@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use kube::api::DynamicObject;
-use svcnet_inspect::Agents;
+use svcnet_agent_api::Agents;
 use svcnet_why::Cluster;
 use svcnet_why::gather::Objects;
 

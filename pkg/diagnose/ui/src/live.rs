@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::api::networking::v1::Ingress;
+use svcnet_agent_api::Agents;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_ingress::gateway_view::RouteKind;
-use svcnet_inspect::Agents;
 use svcnet_status::{Evidence, Reports, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};

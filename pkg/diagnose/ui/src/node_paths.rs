@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::Value;
+use svcnet_agent_api::AskError;
 use svcnet_api::Fields as _;
-use svcnet_inspect::AskError;
 use svcnet_overlay::OverlayStatus;
-use svcnet_probe::ProbeTarget;
+use svcnet_readiness::ProbeTarget;
 use svcnet_runtime::{Status, reported};
 use svcnet_status::NodeReport;
 
@@ -71,7 +71,7 @@ impl AgentRow {
                 row.path_to(node).set_wireguard(peer);
             }
         }
-        let probes = reported::<svcnet_probe::Facts>(roles, "probe");
+        let probes = reported::<svcnet_readiness::Facts>(roles, "probe");
         for fault in probes.unwrap_or_default().faults {
             for subject in &fault.subjects {
                 if let ProbeTarget::Peer { node } = subject {
@@ -174,7 +174,7 @@ mod tests {
             limited: [("n2".to_string(), 1400)].into(),
             ..OverlayStatus::default()
         };
-        let fault = svcnet_probe::Fault {
+        let fault = svcnet_readiness::Fault {
             node: "n1".to_string(),
             subjects: vec![ProbeTarget::Peer {
                 node: "n3".to_string(),
@@ -182,9 +182,9 @@ mod tests {
             how: "no answer".to_string(),
             cause: None,
         };
-        let probe = svcnet_probe::Facts {
+        let probe = svcnet_readiness::Facts {
             faults: vec![fault],
-            ..svcnet_probe::Facts::default()
+            ..svcnet_readiness::Facts::default()
         };
         let roles =
             json!({"overlay": {"ready": true, "facts": overlay}, "probe": {"ready": true, "facts": probe}});

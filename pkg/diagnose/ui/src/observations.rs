@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use svcnet_agent_api::AskError;
 use svcnet_ingress::responses::RecentResponses;
-use svcnet_inspect::AskError;
 use svcnet_policy::drops::RecentDrops;
 
 use crate::address_book::AddressBook;

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serde_json::json;
-use svcnet_inspect::Agents;
+use svcnet_agent_api::Agents;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::document::Document;

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use svcnet_agent_api::{Agents, AskError};
 use svcnet_ingress::responses::RESPONSES;
-use svcnet_inspect::{Agents, AskError};
 use svcnet_policy::drops::DROPS;
 use svcnet_proxy::inspect::{EndpointConnections, answers};
 use svcnet_status::{Evidence, Inquiry, Reports};

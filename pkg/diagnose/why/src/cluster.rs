@@ -15,8 +15,8 @@ use svcnet_api::read::{endpoint_slice, node, pod, service};
 use svcnet_api::types::{ObjectKey, Pod, PodCidr};
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, REASON_PEERS_SILENT};
 use svcnet_cni::ipam::is_used_up;
-use svcnet_probe::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 use svcnet_proxy::inspect::OnNode;
+use svcnet_readiness::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 
 use crate::workload::{Controller, Workload};
 

@@ -29,8 +29,8 @@ use k8s_openapi::api::core::v1::Node;
 use svcnet_api::read::node;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
-use svcnet_probe::Fault;
 use svcnet_proxy::inspect;
+use svcnet_readiness::Fault;
 use svcnet_runtime::Status;
 
 pub use agents::{ObservationSources, answer};
@@ -87,7 +87,7 @@ impl LocalNode {
     fn faults(&self) -> Vec<Fault> {
         let told = self.agent.as_ref().ok().and_then(|status| status.get("probe"));
         let facts =
-            told.and_then(|part| serde_json::from_value::<svcnet_probe::Facts>(part.facts.clone()).ok());
+            told.and_then(|part| serde_json::from_value::<svcnet_readiness::Facts>(part.facts.clone()).ok());
         facts.map(|facts| facts.faults).unwrap_or_default()
     }
 

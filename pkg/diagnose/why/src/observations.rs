@@ -9,8 +9,8 @@ use svcnet_firewall::Obstacle;
 use svcnet_netlink::link::Mac;
 use svcnet_netlink::neigh::Resolution;
 use svcnet_overlay::wireguard::PeerStatus;
-use svcnet_probe::Fault;
 use svcnet_proxy::Mode;
+use svcnet_readiness::Fault;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observations {

@@ -7,8 +7,8 @@ mod workloads;
 mod world;
 
 use svcnet_netlink::neigh::Resolution;
-use svcnet_probe::{Fault, ProbeTarget};
 use svcnet_proxy::Mode;
+use svcnet_readiness::{Fault, ProbeTarget};
 use svcnet_why::Outcome;
 use svcnet_why::observations::{FrontendState, LinkState, PodFault, ProbeResult, Route};
 use world::{World, hop, mac, wanted};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use svcnet_kubelet::pod_netns::PodNetns;
+use svcnet_lab_kubelet::pod_netns::PodNetns;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::{self, NetNs};
 

@@ -2,8 +2,8 @@
 
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
-use svcnet_kubelet::images::engine::Engine;
-use svcnet_kubelet::sandbox::{self, SandboxRuntime};
+use svcnet_lab_kubelet::images::engine::Engine;
+use svcnet_lab_kubelet::sandbox::{self, SandboxRuntime};
 use svcnet_netlink::netns::{self, NetNs};
 
 use crate::cluster_pods;

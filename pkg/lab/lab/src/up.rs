@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_api::read::node;
 use svcnet_files::PRIVATE;
-use svcnet_kubelet::images::engine::{Engine, EngineKind};
+use svcnet_lab_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::lenient::Lenient as _;
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use futures::future::join_all;
-use svcnet_inspect::{Agents, AskError, NoParameters, Routes, stand_by};
+use svcnet_agent_api::{Agents, AskError, NoParameters, Routes, stand_by};
 use svcnet_runtime::{Context, Health, Informers, connect};
 
 use crate::etcd::Etcd;

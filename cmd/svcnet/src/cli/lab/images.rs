@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
-use svcnet_kubelet::images::own::{OwnImage, OwnImages};
-use svcnet_kubelet::images::reference::Reference;
 use svcnet_lab::names::LabName;
 use svcnet_lab::state::LabDir;
 use svcnet_lab::up;
+use svcnet_lab_kubelet::images::own::{OwnImage, OwnImages};
+use svcnet_lab_kubelet::images::reference::Reference;
 use svcnet_text::table;
 
 use super::args::ImageCommand;

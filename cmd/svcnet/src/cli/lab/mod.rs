@@ -12,13 +12,13 @@ use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::Signal;
-use svcnet_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_lab::list;
 use svcnet_lab::names::{LAB_VARIABLE, LabName, NodeId, Stack, default_lab};
 use svcnet_lab::node::{self, StopScope};
 use svcnet_lab::pods::{self, PodOptions};
 use svcnet_lab::up::{self, Interrupted, Outcome, Progress, UpOptions};
 use svcnet_lab::{down, exec, interrupt, router, state};
+use svcnet_lab_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_text::table;
 
 pub(crate) use self::args::Args;

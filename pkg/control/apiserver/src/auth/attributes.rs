@@ -95,8 +95,8 @@ pub(crate) fn leads_inside(subresource: &str) -> bool {
 /// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
 pub(crate) fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
     let is_forwarded = (wanted.group, wanted.resource, wanted.subresource) == ("", "pods", "portforward");
-    let node = wanted.name.strip_prefix(svcnet_inspect::AGENT_PREFIX)?;
-    (is_forwarded && wanted.namespace == svcnet_inspect::NAMESPACE).then_some(node)
+    let node = wanted.name.strip_prefix(svcnet_agent_api::AGENT_PREFIX)?;
+    (is_forwarded && wanted.namespace == svcnet_agent_api::NAMESPACE).then_some(node)
 }
 
 /// Whether a request for the subresource has no time limit.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use svcnet_inspect::{Agents, AskError, NoParameters, Routes, stand_by};
+use svcnet_agent_api::{Agents, AskError, NoParameters, Routes, stand_by};
 use svcnet_runtime::{Context, Health, Informers};
 use tokio_util::sync::CancellationToken;
 

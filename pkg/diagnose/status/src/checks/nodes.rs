@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
+use svcnet_agent_api::AskError;
 use svcnet_api::read::{node, pod};
 use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
-use svcnet_inspect::AskError;
 use svcnet_why::{Cluster, findings};
 
 use crate::catalogue::FindingId as Id;
@@ -107,7 +107,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
     if is_guest(cluster) {
         // The request passes the kubelet, which may be what fails. Readiness of the agent's Pod decides.
         let pods = cluster.pods.iter().filter(|found| {
-            found.metadata.namespace.as_deref() == Some(svcnet_inspect::NAMESPACE)
+            found.metadata.namespace.as_deref() == Some(svcnet_agent_api::NAMESPACE)
                 && pod::node_name(found) == Some(name)
                 && pod::is_on_host_network(found)
         });

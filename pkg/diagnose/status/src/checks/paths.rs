@@ -121,7 +121,7 @@ fn pair(a: &str, b: &str) -> Pair {
 fn silent_pairs(view: &ClusterView) -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
     for (name, report) in view.answered() {
-        let probes: svcnet_probe::Facts = reported(&report.roles, "probe").unwrap_or_default();
+        let probes: svcnet_readiness::Facts = reported(&report.roles, "probe").unwrap_or_default();
         let peers = probes.faults.iter().flat_map(host::findings::silent_peers);
         pairs.extend(peers.map(|peer| pair(name, peer)));
     }

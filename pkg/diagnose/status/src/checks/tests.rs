@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use svcnet_agent_api::AskError;
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, LABEL_SERVICE_NAME};
 use svcnet_ingress::gateway_view::RouteKind;
-use svcnet_inspect::AskError;
 use svcnet_policy::view::View;
 use svcnet_why::gather::balancing::Balancing;
 use svcnet_why::gather::{Lists, Objects, Settings};

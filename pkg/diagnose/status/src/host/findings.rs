@@ -1,7 +1,7 @@
 //! What an agent reports about its own node.
 
 use svcnet_overlay::OverlayStatus;
-use svcnet_probe::{Cause, Fault, ProbeTarget};
+use svcnet_readiness::{Cause, Fault, ProbeTarget};
 
 use crate::catalogue::FindingId as Id;
 use crate::count;

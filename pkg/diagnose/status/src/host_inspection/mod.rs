@@ -8,9 +8,9 @@ use std::path::Path;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use svcnet_agent_api::Routes;
 use svcnet_api::types::Protocol;
 use svcnet_api::wellknown::OWN_LINKS;
-use svcnet_inspect::Routes;
 use svcnet_netlink::link::Kind;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::{Rtnl, listeners};

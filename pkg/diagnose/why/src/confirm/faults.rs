@@ -1,7 +1,7 @@
 //! Endpoints that do not answer: according to the agent's probes, or because no process listens.
 
 use serde_json::json;
-use svcnet_probe::{Fault, ProbeTarget};
+use svcnet_readiness::{Fault, ProbeTarget};
 
 use super::Confirmer;
 use crate::check::{Check, Stage};

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use svcnet_agent_api::{Agents, AskError};
 use svcnet_firewall::Obstacle;
-use svcnet_inspect::{Agents, AskError};
 use svcnet_proxy::Protocol;
 
 use super::inquiry::Inquiry;

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use svcnet_agent_api::Agents;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
-use svcnet_inspect::Agents;
 use svcnet_netlink::netns::NetNs;
 
 use super::inquiry::Inquiry;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use svcnet_kubelet::container::{Mount, User};
+use svcnet_lab_kubelet::container::{Mount, User};
 
 use crate::harness::Test;
 use crate::on_node;

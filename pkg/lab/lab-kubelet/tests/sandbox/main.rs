@@ -14,10 +14,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
-use svcnet_kubelet::container::{
+use svcnet_lab_kubelet::container::{
     Container, ContainerRuntime as _, ContainerSpec, Exit, ImageFile, Limits, Mount,
 };
-use svcnet_kubelet::sandbox::{self, SandboxRuntime};
+use svcnet_lab_kubelet::sandbox::{self, SandboxRuntime};
 use tempfile::TempDir;
 
 const SUPERVISOR: &str = "container-supervisor";

@@ -1,6 +1,6 @@
 //! `exec` and `attach`.
 
-use svcnet_kubelet::container::{Container, Io, Session, TerminalSize};
+use svcnet_lab_kubelet::container::{Container, Io, Session, TerminalSize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::harness::Test;

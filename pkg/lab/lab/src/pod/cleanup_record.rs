@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use svcnet_kubelet::cni::Attachment;
+use svcnet_lab_kubelet::cni::Attachment;
 
 use super::output::PodLogs;
 use crate::process::ProcessId;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
-use svcnet_kubelet::container::LogOptions;
-use svcnet_kubelet::sandbox::log::{Entries, Log};
-use svcnet_kubelet::server::logs::{self, LogStream};
+use svcnet_lab_kubelet::container::LogOptions;
+use svcnet_lab_kubelet::sandbox::log::{Entries, Log};
+use svcnet_lab_kubelet::server::logs::{self, LogStream};
 
 /// How often a reader that follows the log checks whether the attempt is over.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use nix::sys::signal::Signal;
 use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
-use svcnet_kubelet::cni::{self, CniError};
+use svcnet_lab_kubelet::cni::{self, CniError};
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::{Change, Informers, Scope};
 use tokio::sync::mpsc;

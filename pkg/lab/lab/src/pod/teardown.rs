@@ -7,7 +7,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, ListParams, Preconditions};
 use nix::sys::signal::Signal;
 use svcnet_api::types::Pod;
-use svcnet_kubelet::cni;
+use svcnet_lab_kubelet::cni;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::lenient::Lenient as _;
 use tokio::time::{Instant, sleep, timeout};

@@ -10,10 +10,10 @@ use http::{Request, StatusCode};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use svcnet_agent_api::Access;
+use svcnet_agent_api::logs::{INGRESS, LogRequest, PROCESS};
 use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
 use svcnet_api::{ApiError, Fields as _, Reason};
-use svcnet_inspect::Access;
-use svcnet_inspect::logs::{INGRESS, LogRequest, PROCESS};
 use svcnet_runtime::reason;
 use tokio::time::timeout;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use futures::future::join_all;
+use svcnet_agent_api::NoParameters;
 use svcnet_api::read::pod;
 use svcnet_ingress::explain::Resolution;
 use svcnet_ingress::responses::{RESPONSES, RecentResponses, RouteResponses};
-use svcnet_inspect::NoParameters;
 use svcnet_proxy::Protocol;
 
 use crate::check::{Check, Stage};

@@ -1,0 +1,3 @@
+//! Deprecated name of the crate `svcnet-readiness`.
+
+pub use svcnet_readiness::*;
