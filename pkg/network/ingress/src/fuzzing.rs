@@ -1,9 +1,9 @@
 //! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`.
 #![allow(clippy::expect_used, reason = "panics are findings")]
 
-pub use crate::wire::fuzzing::{request, response};
+pub use crate::dataplane::fuzzing::{request, response};
 
-use crate::path::{escape, normalise};
+use crate::routing::path::{escape, normalise};
 
 /// A normalised path has one form only: no rule can be bypassed with another spelling.
 pub fn path(data: &[u8]) {

@@ -1,72 +1,57 @@
-//! Ingress: routes HTTP and HTTPS traffic into the cluster as ingress-nginx does, without its reloads and without its
-//! configuration text.
+//! Ingress: routes HTTP and HTTPS traffic into the cluster. It is compatible with ingress-nginx, but generates no
+//! configuration file and needs no reloads.
 //!
-//! [`view`] keeps the relevant fields of the watched objects, [`desired`] builds a [`table::Table`] from them and lists
-//! the problems of each Ingress, and [`routing`] looks up requests in the table. All three are pure.
+//! Each module imports only from the rows above its own:
 //!
-//! [`gateway`] does the same for the Gateway API, into the same table.
+//! | module | job |
+//! |---|---|
+//! | [`routing`] | the routing table, and the lookup of a request in it |
+//! | [`dataplane`] | listeners, backend connections, and the handling of each request |
+//! | [`nginx`] | parses the annotations, snippets and ConfigMap of ingress-nginx |
+//! | [`view`] | the relevant fields of the watched objects |
+//! | [`gateway`] | the Gateway API: route attachment, table entries and conditions |
+//! | [`desired`] | builds the table from the view, and lists the problems of each Ingress |
+//! | `watch` | keeps the view up to date |
+//! | `status` | writes addresses, Events and conditions; [`Publisher`] runs with the controllers |
+//! | [`inspect`] | offline analysis for `svcnet why` and `svcnet ingress report` |
+//! | `role` | [`IngressRole`], which serves requests on a node |
 //!
-//! Two roles use them: [`IngressRole`] serves requests on a node ([`wire`]), and [`Publisher`], which runs beside the
-//! controllers, writes the addresses and Events of Ingresses.
+//! Only the first two run for each request.
 
-pub mod annotations;
-mod api_objects;
-mod assumed_secrets;
-pub mod backend_tls;
-mod backend_urls;
-mod backends;
-mod blocked_addresses;
-mod built_in;
-pub mod certificate;
-mod certificate_status;
-pub mod client_auth;
-pub mod defaults;
+pub mod dataplane;
 pub mod desired;
-pub mod entrance;
-mod expiry;
-pub mod explain;
-mod feed;
-mod forwarded_ports;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod gateway;
-pub mod gateway_view;
-pub mod handshake;
-pub mod headers;
-mod log;
-pub mod log_format;
-mod node_condition;
-pub mod path;
-mod plan;
-mod pod;
-mod pod_endpoints;
-mod ports;
-pub mod problem;
-mod publisher;
-mod referenced_objects;
-pub mod regex;
-mod registration;
-pub mod report;
-pub mod request;
-pub mod responses;
-mod restart;
+pub mod inspect;
+pub mod nginx;
 mod role;
 pub mod routing;
-pub mod rules;
-mod serving_nodes;
-pub mod settings;
-mod source_addresses;
-pub mod table;
-pub mod template;
-mod variables;
+mod status;
 pub mod view;
-pub mod wire;
+mod watch;
 
 use std::path::{Path, PathBuf};
 
-pub use publisher::Publisher;
-pub use restart::Restart;
+pub use role::restart::Restart;
 pub use role::{Config, IngressRole};
+pub use status::publisher::Publisher;
+
+// The paths of these modules before they were grouped.
+pub use dataplane::{self as wire, responses};
+pub use desired::problem;
+pub use inspect::{explain, report};
+pub use nginx::annotations;
+pub use routing::{
+    backend_tls, certificate, client_auth, defaults, handshake, headers, log_format, path, regex, request,
+    rules, settings, table, template,
+};
+pub use view::gateway as gateway_view;
+
+#[deprecated = "renamed to `routing::entry_point`"]
+pub mod entrance {
+    pub use crate::routing::entry_point::EntryPoint as Entrance;
+}
 
 #[deprecated = "renamed to `routing`"]
 pub mod decide {
@@ -77,12 +62,14 @@ pub mod decide {
 pub const NAMESPACE: &str = "ingress-nginx";
 /// The Service through which external clients reach the ingress, and the ConfigMap with its defaults.
 pub const CONTROLLER: &str = "ingress-nginx-controller";
+/// `spec.controller` of the IngressClasses of ingress-nginx.
+const NGINX_CONTROLLER: &str = "k8s.io/ingress-nginx";
 /// The prefix of all files in the run directory.
 const FILE_PREFIX: &str = "ingress-";
 
 /// The name of the Pod in [`NAMESPACE`] that represents the ingress of a node.
 pub fn pod_name(node: &str) -> String {
-    pod::name(node)
+    status::pod::name(node)
 }
 
 /// The files of the ingress in a run directory.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use svcnet_api::types::ObjectKey;
 
 use super::Builder;
-use crate::backend_tls::BackendTls;
-use crate::client_auth::ClientAuth;
-use crate::problem::Problem;
-use crate::settings::{AuthFormat, ClientCertificates, Settings};
-use crate::table::AuthService;
+use crate::desired::problem::Problem;
+use crate::routing::backend_tls::BackendTls;
+use crate::routing::client_auth::ClientAuth;
+use crate::routing::settings::{AuthFormat, ClientCertificates, Settings};
+use crate::routing::table::AuthService;
 use crate::view::{Ingress, Users};
 
 impl Builder<'_> {

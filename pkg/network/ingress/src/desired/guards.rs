@@ -6,12 +6,12 @@ use std::sync::Arc;
 use svcnet_api::types::ObjectKey;
 
 use super::Builder;
-use crate::annotations::{Effect, Finding};
-use crate::defaults::Restrictions;
-use crate::problem::Problem;
-use crate::rules::{Access, AccessRule, Guards, Rules};
-use crate::settings::Settings;
-use crate::table::Route;
+use crate::desired::problem::Problem;
+use crate::nginx::annotations::{Effect, Finding};
+use crate::routing::defaults::Restrictions;
+use crate::routing::rules::{Access, AccessRule, Guards, Rules};
+use crate::routing::settings::Settings;
+use crate::routing::table::Route;
 use crate::view::Ingress;
 
 impl Builder<'_> {

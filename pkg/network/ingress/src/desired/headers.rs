@@ -7,11 +7,11 @@ use http::{HeaderName, HeaderValue};
 use svcnet_api::types::ObjectKey;
 
 use super::Builder;
-use crate::annotations::{Effect, Finding};
-use crate::defaults::Defaults;
-use crate::problem::Problem;
-use crate::settings::{HeaderAction, HeaderChange, Settings};
-use crate::template::Template;
+use crate::desired::problem::Problem;
+use crate::nginx::annotations::{Effect, Finding};
+use crate::routing::defaults::Defaults;
+use crate::routing::settings::{HeaderAction, HeaderChange, Settings};
+use crate::routing::template::Template;
 use crate::view::View;
 
 type Data = BTreeMap<String, String>;

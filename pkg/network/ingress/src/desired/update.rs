@@ -10,8 +10,8 @@ use svcnet_api::types::ObjectKey;
 use svcnet_runtime::Update;
 
 use super::{Builder, Desired, Listed, desired, served, www_counterpart};
-use crate::backends::service_of;
-use crate::table::{Endpoints, Name};
+use crate::routing::table::{Endpoints, Name};
+use crate::view::backends::service_of;
 use crate::view::{Ingress, View};
 
 /// With more changes at once, everything is recomputed.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use svcnet_api::types::ObjectKey;
 
 use super::desired::certificate;
-use super::entrances::shares_address;
 use super::mutual_tls::client_auth;
-use crate::certificate::Certificate;
-use crate::client_auth::ClientAuth;
-use crate::gateway_view::{Gateway, Listener, Object, Parent, Protocol, Route, RouteKind, View, covers};
+use super::ports::shares_address;
+use crate::routing::certificate::Certificate;
+use crate::routing::client_auth::ClientAuth;
 use crate::view;
+use crate::view::gateway::{Gateway, Listener, Object, Parent, Protocol, Route, RouteKind, View, covers};
 
 #[derive(Debug)]
 pub struct Attachments<'v> {

@@ -9,22 +9,22 @@ use svcnet_api::types::ObjectKey;
 
 use super::attach::{Attachments, Attempt, GatewayListener, attach};
 use super::claims::Claims;
-use super::entrances::entrances;
+use super::ports::gateway_ports;
 use super::tls_policies::backend_tls;
-use crate::backend_tls::BackendTls;
-use crate::backends::Backends;
-use crate::certificate::Certificate;
-use crate::entrance::Entrance;
-use crate::gateway_view::backend_ref::{BackendRef, MirrorRef};
-use crate::gateway_view::rule::{Match, Rule};
-use crate::gateway_view::{Protocol, RouteKind, covers};
-use crate::path::PathMatch;
-use crate::request::Scheme;
-use crate::settings::{BackendProtocol, Settings};
-use crate::table::gateway_port::{GatewayPort, TlsListener};
-use crate::table::passthrough::Passthrough;
-use crate::table::routes::{Action, Entry, Weighted};
-use crate::table::{Backend, Destination, Mirror, Route, Table};
+use crate::routing::backend_tls::BackendTls;
+use crate::routing::certificate::Certificate;
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::gateway::backend_ref::{BackendRef, MirrorRef};
+use crate::routing::path::PathMatch;
+use crate::routing::request::Scheme;
+use crate::routing::settings::{BackendProtocol, Settings};
+use crate::routing::table::gateway_port::{GatewayPort, TlsListener};
+use crate::routing::table::passthrough::Passthrough;
+use crate::routing::table::routes::{Action, Entry, Weighted};
+use crate::routing::table::{Backend, Destination, Mirror, Route, Table};
+use crate::view::backends::Backends;
+use crate::view::gateway::rule::{Match, Rule};
+use crate::view::gateway::{Protocol, RouteKind, covers};
 use crate::view::{self, PortRef, View};
 
 /// Why a backend of a route cannot be used.
@@ -57,14 +57,14 @@ pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> Result<Arc<Certifi
 /// Adds the routes and certificates of all Gateways.
 pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
     let attached = attach(view);
-    let entrances = entrances(view, &attached);
-    let mut ports: HashMap<Entrance, GatewayPort> = HashMap::new();
+    let gateway_ports = gateway_ports(view, &attached);
+    let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
     // `ssl-passthrough` of Ingresses comes first.
     let passthrough = Arc::unwrap_or_clone(std::mem::take(&mut table.passthrough));
-    ports.entry(Entrance::Ingress).or_default().passthrough = passthrough;
+    ports.entry(EntryPoint::Ingress).or_default().passthrough = passthrough;
     for bound in attached.listeners.iter().filter(|bound| bound.is_programmed()) {
-        for entrance in entrances.of(bound.gateway, bound.listener.port) {
-            if *entrance == Entrance::Ingress {
+        for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
+            if *entrance == EntryPoint::Ingress {
                 table.has_gateways = true;
                 add_certificates(bound, table);
             }
@@ -80,9 +80,10 @@ pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
             let Some(bound) = bound.filter(|bound| bound.is_programmed()) else {
                 continue;
             };
-            for entrance in entrances.of(bound.gateway, bound.listener.port) {
-                let is_free =
-                    |host: &&String| *entrance != Entrance::Ingress || claims.holder(host, attempt).is_none();
+            for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
+                let is_free = |host: &&String| {
+                    *entrance != EntryPoint::Ingress || claims.holder(host, attempt).is_none()
+                };
                 let hostnames: Vec<&String> = binding.hostnames.iter().filter(is_free).collect();
                 let shadowed_by = more_specific(&attached, bound);
                 let port = ports.entry(*entrance).or_default();
@@ -94,13 +95,13 @@ pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
         // Stable: equal ones keep the order of their age, and of the rules.
         routes.sort_by_key(precedence);
     }
-    let mut shared = ports.remove(&Entrance::Ingress).unwrap_or_default();
+    let mut shared = ports.remove(&EntryPoint::Ingress).unwrap_or_default();
     table.gateway = Arc::new(std::mem::take(&mut shared.routes));
     table.passthrough = Arc::new(std::mem::take(&mut shared.passthrough));
     table.shared = Arc::new(shared);
     let own = ports.into_iter().filter_map(|(entrance, port)| match entrance {
-        Entrance::Ingress => None,
-        Entrance::Gateway(number) => Some((number, port)),
+        EntryPoint::Ingress => None,
+        EntryPoint::Gateway(number) => Some((number, port)),
     });
     table.ports = Arc::new(own.collect());
 }

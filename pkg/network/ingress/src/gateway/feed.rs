@@ -5,7 +5,7 @@ use kube::api::DynamicObject;
 use svcnet_runtime::{Change, Informers, Scope};
 use tokio::sync::mpsc::Receiver;
 
-use crate::gateway_view::{
+use crate::view::gateway::{
     CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, RouteKind, TLS_POLICIES, View, labels,
 };
 

@@ -17,9 +17,9 @@ use svcnet_runtime::Index;
 
 use super::attach::{Attachments, Attempt, GatewayListener};
 use super::desired::check;
-use super::entrances::SHARED;
+use super::ports::SHARED;
 use super::services::{Kind, MANAGER, Objects};
-use crate::gateway_view::backend_ref::BackendRef;
+use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::{PortRef, View};
 
 /// The ConfigMaps in the namespace of the ingress: those of ingress-nginx's documentation, and of its chart.

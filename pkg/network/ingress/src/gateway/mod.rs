@@ -1,16 +1,16 @@
-//! The Gateway API as a second source of the [`Table`](crate::table::Table), next to Ingresses.
+//! The Gateway API as a second source of the [`Table`](crate::routing::table::Table), next to Ingresses.
 //!
 //! [`attach`] determines which routes attach to which listeners, and why others do not. From this, [`desired`]
-//! builds the [entries of the table](crate::table::routes), and [`status`] the conditions of the objects.
+//! builds the [entries of the table](crate::routing::table::routes), and [`status`] the conditions of the objects.
 
 pub mod attach;
 mod claims;
 pub mod desired;
-pub mod entrances;
 pub(crate) mod feed;
 pub mod forwards;
 mod mutual_tls;
 pub(crate) mod object_writer;
+pub mod ports;
 pub(crate) mod publisher;
 pub(crate) mod retry_support;
 pub mod services;
@@ -19,7 +19,12 @@ pub mod tls_policies;
 
 pub use svcnet_api::gateway::CONTROLLER;
 
-pub use crate::entrance::Entrance;
+pub use crate::routing::entry_point::{EntryPoint, EntryPoint as Entrance};
+
+#[deprecated = "renamed to `ports`"]
+pub mod entrances {
+    pub use super::ports::{GatewayPorts as Entrances, gateway_ports as entrances, *};
+}
 
 /// The GatewayClass that a server creates.
 pub const CLASS: &str = "svcnet";

@@ -8,11 +8,11 @@ use svcnet_api::types::ObjectKey;
 
 use super::attach::{Clients, Unresolved};
 use super::desired::certificate;
-use crate::certificate::Certificate;
-use crate::client_auth::ClientAuth;
-use crate::gateway_view::GATEWAYS;
-use crate::gateway_view::gateway_tls::ClientValidation;
+use crate::routing::certificate::Certificate;
+use crate::routing::client_auth::ClientAuth;
 use crate::view::View;
+use crate::view::gateway::GATEWAYS;
+use crate::view::gateway::gateway_tls::ClientValidation;
 
 /// The certificates in the key `ca.crt` of a ConfigMap. `None` if it has none.
 pub(super) fn authorities(view: &View, config_map: &ObjectKey) -> Option<Vec<CertificateDer<'static>>> {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::status::Write;
 use super::{CLASS, CONTROLLER};
-use crate::gateway_view::CLASSES;
+use crate::view::gateway::CLASSES;
 
 pub(crate) fn now() -> String {
     Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()

@@ -15,10 +15,10 @@ use svcnet_api::wellknown::{
 use svcnet_runtime::Index;
 
 use super::attach::{Attachments, GatewayListener, attach};
-use super::entrances::{self, Entrances, PORTS, label_value, service, service_name, uses_nodes};
 use super::forwards;
-use crate::gateway_view::{Gateway, LABEL_GATEWAY, Object};
+use super::ports::{self, GatewayPorts, PORTS, label_value, service, service_name, uses_nodes};
 use crate::view::View;
+use crate::view::gateway::{Gateway, LABEL_GATEWAY, Object};
 
 /// Also the name under which svcnet applies them.
 pub const MANAGER: &str = "svcnet-gateway";
@@ -84,7 +84,7 @@ pub fn objects(
     gateways.retain(|(key, gateway)| !keeps_shared_address(view, key, gateway, shared));
     let target = |key: &ObjectKey, port: i64| service(view, key)?.target(port);
     let ports = |key: &ObjectKey| -> Vec<i64> {
-        let served = entrances::ports(&attached, key).filter(|bound| bound.listener.is_served_here());
+        let served = ports::ports(&attached, key).filter(|bound| bound.listener.is_served_here());
         served.map(|bound| bound.listener.port).collect()
     };
     let assigned: HashSet<u16> = gateways
@@ -239,7 +239,7 @@ pub fn obsolete(view: &View, objects: &Objects) -> Vec<ObjectKey> {
 /// The addresses of a Gateway: those of its Service, of the ingress, or of the nodes that serve it.
 pub(super) fn reach(
     view: &View,
-    (attached, entrances): (&Attachments<'_>, &Entrances<'_>),
+    (attached, gateway_ports): (&Attachments<'_>, &GatewayPorts<'_>),
     (key, gateway): (&ObjectKey, &Object<Gateway>),
     shared: &[String],
     nodes: &[ServingNode],
@@ -258,12 +258,12 @@ pub(super) fn reach(
     }
     let own: Vec<_> = attached
         .of(key)
-        .filter(|bound| bound.has_port() && entrances.is_at_nodes(bound))
+        .filter(|bound| bound.has_port() && gateway_ports.is_at_nodes(bound))
         .collect();
     let serving = nodes
         .iter()
         .filter(|node| own.iter().any(|bound| node.serves(bound)));
-    let taken = entrances
+    let taken = gateway_ports
         .holder(key)
         .map(|(port, holder)| (port, holder.to_string()));
     let closed = || {

@@ -3,11 +3,11 @@
 use svcnet_api::types::ObjectKey;
 
 use super::mutual_tls::{authorities, backend_certificate};
-use crate::backend_tls::{BackendTls, PolicyVerifier};
-use crate::certificate::Certificate;
-use crate::gateway_view::Object;
-use crate::gateway_view::tls_policy::TlsPolicy;
-use crate::table::Backend;
+use crate::routing::backend_tls::{BackendTls, PolicyVerifier};
+use crate::routing::certificate::Certificate;
+use crate::routing::table::Backend;
+use crate::view::gateway::Object;
+use crate::view::gateway::tls_policy::TlsPolicy;
 use crate::view::{PortRef, View};
 
 /// Why a policy has no effect, or closes its backends.

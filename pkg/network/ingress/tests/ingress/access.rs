@@ -54,7 +54,7 @@ fn the_config_map_can_ask_a_service_for_all_ingresses() {
         });
         let configure = |w: &mut World, url: &str| {
             let data = [("global-auth-url".to_string(), url.to_string())];
-            w.cluster.view.defaults = svcnet_ingress::defaults::Defaults::parse(&data.into());
+            w.cluster.view.defaults = svcnet_ingress::routing::defaults::Defaults::parse(&data.into());
         };
         configure(w, &format!("http://{AUTH}/"));
         w.serve(&[]);

@@ -1,6 +1,6 @@
 //! What `svcnet ingress report` says about the Ingresses of well-known Helm charts.
 
-use svcnet_ingress::report::Objects;
+use svcnet_ingress::inspect::report::Objects;
 
 const CHARTS: &str = include_str!("charts.yaml");
 

@@ -3,14 +3,14 @@
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
-use svcnet_ingress::annotations::PREFIX;
-use svcnet_ingress::defaults::Defaults;
 use svcnet_ingress::desired::{Desired, desired};
-use svcnet_ingress::gateway::Entrance;
-use svcnet_ingress::headers;
-use svcnet_ingress::request::{Request, Scheme};
+use svcnet_ingress::gateway::EntryPoint;
+use svcnet_ingress::nginx::annotations::PREFIX;
+use svcnet_ingress::routing::defaults::Defaults;
+use svcnet_ingress::routing::headers;
+use svcnet_ingress::routing::request::{Request, Scheme};
+use svcnet_ingress::routing::table::Endpoints;
 use svcnet_ingress::routing::{Answer, RouteMatch};
-use svcnet_ingress::table::Endpoints;
 use svcnet_ingress::view::{Class, Ingress, Secret, Service, Slice, View};
 
 /// The client of all requests.
@@ -30,7 +30,7 @@ pub(crate) struct Get<'c> {
     uri: String,
     headers: HeaderMap,
     dice: f64,
-    entrance: Entrance,
+    entrance: EntryPoint,
 }
 
 impl Cluster {
@@ -226,11 +226,11 @@ impl<'c> Get<'c> {
             },
             headers: HeaderMap::new(),
             dice: 0.5,
-            entrance: Entrance::Ingress,
+            entrance: EntryPoint::Ingress,
         }
     }
 
-    pub(crate) fn at(mut self, entrance: Entrance) -> Self {
+    pub(crate) fn at(mut self, entrance: EntryPoint) -> Self {
         self.entrance = entrance;
         self
     }

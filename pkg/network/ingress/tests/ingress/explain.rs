@@ -1,6 +1,6 @@
 //! The steps of requests, as `svcnet why` prints them.
 
-use svcnet_ingress::explain::explain;
+use svcnet_ingress::inspect::explain::explain;
 
 use crate::cluster::Cluster;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use svcnet_ingress::wire::Entry;
+use svcnet_ingress::dataplane::Entry;
 
 use crate::world::{World, world};
 

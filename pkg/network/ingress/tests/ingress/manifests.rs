@@ -3,7 +3,7 @@
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use serde_json::json;
 use svcnet_api::types::ObjectKey;
-use svcnet_ingress::report::Objects;
+use svcnet_ingress::inspect::report::Objects;
 use svcnet_ingress::view::{Service, Slice};
 
 use crate::world::{AUTH, World, pod, world};

@@ -1,6 +1,6 @@
 //! The recent responses of each route, as the agent reports them.
 
-use svcnet_ingress::responses::Origin;
+use svcnet_ingress::dataplane::responses::Origin;
 
 use crate::world::{A, C, World, pod, world};
 

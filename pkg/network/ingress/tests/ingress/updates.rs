@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use serde_json::json;
 use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::{Changes, Desired};
-use svcnet_ingress::table::{Endpoints, Name};
+use svcnet_ingress::routing::table::{Endpoints, Name};
 use svcnet_runtime::Update;
 
 use crate::cluster::{Cluster, backend_of};

@@ -8,7 +8,7 @@ use svcnet_api::Fields;
 use crate::gateway::attach::{Rejection, Unaccepted, Unresolved};
 use crate::gateway::desired::Unusable;
 use crate::gateway::tls_policies::PolicyError;
-use crate::gateway_view::Object;
+use crate::view::gateway::Object;
 
 /// Conditions that are removed when they no longer hold.
 const TEMPORARY: [&str; 2] = ["PartiallyInvalid", "InsecureFrontendValidationMode"];

@@ -11,18 +11,18 @@ use svcnet_api::types::ObjectKey;
 use super::condition::{Condition, conditions, set};
 use super::{Addresses, Write, changed};
 use crate::gateway::attach::{Attachments, GatewayListener, Unaccepted};
-use crate::gateway::entrances::{Entrances, service_name};
 use crate::gateway::mutual_tls::backend_certificate;
+use crate::gateway::ports::{GatewayPorts, service_name};
 use crate::gateway::services::{Reach, reach};
-use crate::gateway_view::listener_set::ListenerSet;
-use crate::gateway_view::{GATEWAYS, Gateway, LISTENER_SETS, Object};
 use crate::view::View;
+use crate::view::gateway::listener_set::ListenerSet;
+use crate::view::gateway::{GATEWAYS, Gateway, LISTENER_SETS, Object};
 
 type Listeners<'a> = [&'a GatewayListener<'a>];
 
 pub(super) fn plan(
     view: &View,
-    (attached, entrances): (&Attachments<'_>, &Entrances<'_>),
+    (attached, gateway_ports): (&Attachments<'_>, &GatewayPorts<'_>),
     addresses: Addresses<'_>,
     now: &str,
 ) -> Vec<Write> {
@@ -33,7 +33,7 @@ pub(super) fn plan(
             |set: Option<&ObjectKey>| Vec::from_iter(all.iter().copied().filter(|bound| bound.set == set));
         let mut reach = reach(
             view,
-            (attached, entrances),
+            (attached, gateway_ports),
             (key, gateway),
             addresses.shared,
             addresses.nodes,

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
-use svcnet_ingress::gateway::Entrance;
+use svcnet_ingress::gateway::EntryPoint;
 use svcnet_ingress::gateway::services::{Kind, ServingNode, objects, obsolete};
 use svcnet_ingress::gateway::status::{Addresses, plan};
-use svcnet_ingress::gateway_view::Object;
+use svcnet_ingress::view::gateway::Object;
 use svcnet_ingress::view::{Service, Slice};
 use svcnet_runtime::Index;
 
@@ -86,7 +86,7 @@ fn store(cluster: &mut Cluster, shared: &[String], address: Option<&str>) {
     }
 }
 
-fn at(cluster: &Cluster, entrance: Entrance) -> String {
+fn at(cluster: &Cluster, entrance: EntryPoint) -> String {
     Get::new(&cluster.desired(), "http://w.test/")
         .at(entrance)
         .result()
@@ -114,18 +114,22 @@ fn status(cluster: &Cluster, name: &str, nodes: &[ServingNode]) -> String {
 #[test]
 fn routes_of_one_gateway_never_answer_at_another() {
     let mut cluster = two_gateways();
-    assert_eq!(at(&cluster, Entrance::Ingress), "404", "they have no address yet");
+    assert_eq!(
+        at(&cluster, EntryPoint::Ingress),
+        "404",
+        "they have no address yet"
+    );
     store(&mut cluster, &[], Some("203.0.113."));
-    assert_eq!(at(&cluster, Entrance::Ingress), "404");
-    assert_eq!(at(&cluster, Entrance::Gateway(11_000)), "a");
-    assert_eq!(at(&cluster, Entrance::Gateway(11_001)), "b");
-    assert_eq!(at(&cluster, Entrance::Gateway(11_002)), "404");
+    assert_eq!(at(&cluster, EntryPoint::Ingress), "404");
+    assert_eq!(at(&cluster, EntryPoint::Gateway(11_000)), "a");
+    assert_eq!(at(&cluster, EntryPoint::Gateway(11_001)), "b");
+    assert_eq!(at(&cluster, EntryPoint::Gateway(11_002)), "404");
     assert_eq!(status(&cluster, "g", &nodes(&[])), "Programmed 203.0.113.16");
     // A further Gateway leaves them their ports.
     add(&mut cluster, "c", 0, http(8080));
     store(&mut cluster, &[], Some("203.0.113."));
-    assert_eq!(at(&cluster, Entrance::Gateway(11_000)), "a");
-    assert_eq!(at(&cluster, Entrance::Gateway(11_001)), "b");
+    assert_eq!(at(&cluster, EntryPoint::Gateway(11_000)), "a");
+    assert_eq!(at(&cluster, EntryPoint::Gateway(11_001)), "b");
 }
 
 #[test]
@@ -133,7 +137,7 @@ fn without_a_pool_the_nodes_serve_the_first_gateway() {
     let mut cluster = two_gateways();
     add(&mut cluster, "i", 9, http(8080));
     store(&mut cluster, &[], None);
-    assert_eq!(at(&cluster, Entrance::Ingress), "a");
+    assert_eq!(at(&cluster, EntryPoint::Ingress), "a");
     let nodes = nodes(&[80, 443, 8080]);
     assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.11");
     assert_eq!(status(&cluster, "h", &nodes), "AddressNotAssigned ");
@@ -157,7 +161,7 @@ fn gateways_of_earlier_releases_and_those_that_ask_keep_the_shared_address() {
     assert_eq!(of(&cluster), [service("svcnet-gateway-g")]);
     apply(&mut cluster, "Gateway", "g", http(80));
     assert_eq!(of(&cluster), [], "its status has the address");
-    assert_eq!(at(&cluster, Entrance::Ingress), "a");
+    assert_eq!(at(&cluster, EntryPoint::Ingress), "a");
 }
 
 #[test]
@@ -237,7 +241,7 @@ fn connections_for_another_listener_are_misdirected() {
     let port = &table.ports[&11_000];
     assert!(!port.is_misdirected("a.test", "a.test") && port.is_misdirected("a.test", "x.b.test"));
     assert!(!port.is_misdirected("x.b.test", "y.b.test"));
-    let accepts = |name: &str| table.tls(Entrance::Gateway(11_000), Some(name)).is_some();
+    let accepts = |name: &str| table.tls(EntryPoint::Gateway(11_000), Some(name)).is_some();
     assert!(accepts("a.test") && accepts("x.b.test"));
     assert!(!accepts("c.test"), "no listener has the name");
 }

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 use svcnet_ingress::desired::Desired;
-use svcnet_ingress::explain::explain;
+use svcnet_ingress::inspect::explain::explain;
 
 use super::{PARENT, conditions, gateway, http, one, route, to};
 use crate::cluster::Get;

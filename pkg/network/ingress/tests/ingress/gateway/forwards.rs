@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use svcnet_ingress::gateway::attach::attach;
-use svcnet_ingress::gateway::entrances::entrances;
+use svcnet_ingress::gateway::ports::gateway_ports;
 use svcnet_ingress::gateway::services::{Kind, objects};
 use svcnet_runtime::Index;
 
@@ -210,7 +210,7 @@ fn without_a_pool_the_first_gateway_gets_a_free_port_of_the_nodes() {
             assert_eq!(s.status(gateway)["addresses"][0]["value"], "172.30.0.11");
         }
         let view = &s.w.cluster.view;
-        let forwarded = entrances(view, &attach(view)).forwarded;
+        let forwarded = gateway_ports(view, &attach(view)).forwarded;
         let forwarded: Vec<String> = forwarded.iter().map(ToString::to_string).collect();
         assert_eq!(
             forwarded,

@@ -2,7 +2,7 @@
 
 use http::Method;
 use serde_json::{Value, json};
-use svcnet_ingress::explain::explain;
+use svcnet_ingress::inspect::explain::explain;
 
 use super::{PARENT, apply, conditions, gateway, http, route, to};
 use crate::cluster::Get;

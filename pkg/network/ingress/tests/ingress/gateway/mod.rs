@@ -21,7 +21,7 @@ use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::Desired;
 use svcnet_ingress::gateway::status::{Addresses, Write, plan};
-use svcnet_ingress::gateway_view::{Object, RouteKind};
+use svcnet_ingress::view::gateway::{Object, RouteKind};
 
 use crate::cluster::Cluster;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::json;
-use svcnet_ingress::explain::explain;
+use svcnet_ingress::inspect::explain::explain;
 
 use super::{PARENT, apply, conditions, gateway, route, to};
 use crate::world::{C, World, world};

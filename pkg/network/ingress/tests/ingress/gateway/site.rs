@@ -15,15 +15,15 @@ use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
-use svcnet_ingress::certificate::Certificate;
-use svcnet_ingress::gateway::Entrance;
+use svcnet_ingress::dataplane::Listener;
+use svcnet_ingress::gateway::EntryPoint;
 use svcnet_ingress::gateway::attach::attach;
-use svcnet_ingress::gateway::entrances::{entrances, service};
+use svcnet_ingress::gateway::ports::{gateway_ports, service};
 use svcnet_ingress::gateway::services::{Kind, ServingNode, objects};
 use svcnet_ingress::gateway::status::{Addresses, plan};
-use svcnet_ingress::gateway_view::View;
+use svcnet_ingress::routing::certificate::Certificate;
 use svcnet_ingress::view::Service;
-use svcnet_ingress::wire::Listener;
+use svcnet_ingress::view::gateway::View;
 use svcnet_runtime::Index;
 
 use super::NOW;
@@ -189,7 +189,7 @@ impl Site<'_> {
                 self.w.server.listen_for(
                     ([127, 0, 0, 1], 0).into(),
                     port.scheme(),
-                    Entrance::Gateway(*number),
+                    EntryPoint::Gateway(*number),
                 )
             };
             self.listeners.entry(*number).or_insert_with(|| listen().unwrap());
@@ -280,7 +280,7 @@ impl Site<'_> {
             name: "n1".to_string(),
             addresses: vec![[172, 30, 0, 11].into()],
             ports: self.listeners.keys().copied().chain([80, 443]).collect(),
-            forwarded: entrances(view, &attach(view)).forwarded,
+            forwarded: gateway_ports(view, &attach(view)).forwarded,
         };
         let addresses = Addresses {
             shared: &[],

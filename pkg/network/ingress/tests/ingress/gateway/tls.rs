@@ -1,6 +1,6 @@
 //! HTTPS and TLS listeners, with an address from a pool and at the nodes.
 
-use svcnet_ingress::explain::explain;
+use svcnet_ingress::inspect::explain::explain;
 
 use super::site::{READY, Site, site, tls_pod};
 use crate::world::{C, signed};

@@ -1,0 +1,116 @@
+//! Readers of the access log: a file, and `svcnet ingress log`, which reads from a socket.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use svcnet_runtime::LocalSocket;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _, BufWriter};
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{sleep, timeout};
+
+use crate::dataplane::{AccessLog, Entry};
+
+/// How often to check whether the socket was deleted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Writes lines in the format of ingress-nginx until `drained`, or until the file cannot be written. Blocks its thread.
+pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: impl Future<Output = ()>) {
+    let mut file = std::io::BufWriter::new(file);
+    let mut drained = std::pin::pin!(drained);
+    loop {
+        let entry = tokio::select! {
+            biased;
+            received = lines.recv() => match received {
+                Ok(entry) => entry,
+                Err(RecvError::Lagged(_)) => continue,
+                Err(RecvError::Closed) => return,
+            },
+            () = &mut drained => return,
+        };
+        let line = entry.formatted.clone().unwrap_or_else(|| entry.to_string()) + "\n";
+        let written = file.write_all(line.as_bytes());
+        if let Err(error) = written.and_then(|()| if lines.is_empty() { file.flush() } else { Ok(()) }) {
+            return tracing::warn!(%error, "cannot write the access log, and stopped writing it");
+        }
+    }
+}
+
+/// Sends a JSON object for each request to all connected clients. Recreates the socket if another program deletes
+/// it.
+pub(crate) async fn serve(log: AccessLog, path: PathBuf) {
+    let mut has_failed = false;
+    loop {
+        match LocalSocket::open(&path) {
+            Ok(socket) => {
+                has_failed = false;
+                serve_on(&socket, &log).await;
+            }
+            Err(error) if !has_failed => {
+                has_failed = true;
+                tracing::warn!(%error, path = %path.display(), "`svcnet ingress log` does not work, retrying");
+            }
+            Err(_) => {}
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns when the socket's file was deleted.
+async fn serve_on(socket: &LocalSocket, log: &AccessLog) {
+    while socket.exists() {
+        if let Ok(Ok(stream)) = timeout(CHECK_INTERVAL, socket.accept()).await {
+            let mut lines = log.subscribe();
+            tokio::spawn(async move {
+                let json = |entry: &Entry| serde_json::to_string(entry).unwrap_or_default();
+                // The client disconnects when it has seen enough.
+                _ = copy(&mut lines, stream, json).await;
+            });
+        }
+    }
+}
+
+async fn copy(
+    lines: &mut Receiver<Arc<Entry>>,
+    to: impl AsyncWrite + Unpin,
+    format: impl Fn(&Entry) -> String,
+) -> std::io::Result<()> {
+    let mut to = BufWriter::new(to);
+    loop {
+        match lines.recv().await {
+            Ok(entry) => to.write_all(format!("{}\n", format(&entry)).as_bytes()).await?,
+            Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => return to.flush().await,
+        }
+        if lines.is_empty() {
+            to.flush().await?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::UnixStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_deleted_socket_comes_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log.sock");
+        let serving = tokio::spawn(serve(AccessLog::default(), path.clone()));
+        for _ in 0..2 {
+            let connected = async {
+                while UnixStream::connect(&path).await.is_err() {
+                    sleep(Duration::from_millis(10)).await;
+                }
+            };
+            timeout(Duration::from_secs(60), connected).await.unwrap();
+            std::fs::remove_file(&path).unwrap();
+        }
+        serving.abort();
+    }
+}

@@ -1,0 +1,200 @@
+//! Caches responses of authentication services (`auth-cache-key` and `auth-cache-duration`). As in nginx, the service can
+//! shorten or prevent this with headers.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::response::Parts;
+use ring::digest::{SHA256, digest};
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::RouteMatch;
+use crate::routing::request::Request;
+use crate::routing::settings::ExternalAuth;
+use crate::routing::table::AuthService;
+
+/// For the statuses 200, 202 and 401, unless `auth-cache-duration` is set.
+const DURATION: Duration = Duration::from_secs(300);
+/// The maximum for one Ingress. Beyond it, the responses that expire first are dropped.
+const RESPONSES_MAX: usize = 1000;
+/// The maximum size of the cached headers of one response.
+const BYTES_MAX: usize = 8 << 10;
+
+#[derive(Default)]
+pub(super) struct AuthCache(Mutex<HashMap<ObjectKey, HashMap<Key, CachedResponse>>>);
+
+/// A digest, because keys contain credentials.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Key(Vec<u8>);
+
+struct CachedResponse {
+    service: Arc<AuthService>,
+    response: Arc<Parts>,
+    /// The request headers that the service lists in `Vary`.
+    varying: Vec<(HeaderName, Vec<HeaderValue>)>,
+    expires: Instant,
+}
+
+impl Key {
+    /// `None` if responses are not cached.
+    pub(super) fn of(auth: &ExternalAuth, found: &RouteMatch<'_>, request: &Request<'_>) -> Option<Self> {
+        let values = found.identify(auth.cache_key.as_ref()?, request);
+        // As in ingress-nginx, each path has its own cache.
+        let (host, path) = (&found.route.host, &found.route.path);
+        let text = format!("{host} {path} {values}");
+        Some(Self(digest(&SHA256, text.as_bytes()).as_ref().to_vec()))
+    }
+}
+
+impl AuthCache {
+    /// `asked` are the request headers for the service.
+    pub(super) fn get(
+        &self,
+        ingress: &ObjectKey,
+        key: &Key,
+        service: &Arc<AuthService>,
+        asked: &HeaderMap,
+    ) -> Option<Arc<Parts>> {
+        let cached = self.lock();
+        let cached = cached.get(ingress)?.get(key)?;
+        let is_same = Arc::ptr_eq(&cached.service, service) || cached.service.settings == service.settings;
+        let varies = |(name, values): &(HeaderName, Vec<HeaderValue>)| asked.get_all(name).iter().ne(values);
+        let is_valid = is_same && cached.expires > Instant::now() && !cached.varying.iter().any(varies);
+        is_valid.then(|| cached.response.clone())
+    }
+
+    pub(super) fn put(
+        &self,
+        ingress: &ObjectKey,
+        key: Key,
+        service: &Arc<AuthService>,
+        asked: &HeaderMap,
+        response: Parts,
+    ) {
+        let Some(duration) = duration(&response, &service.settings) else {
+            return;
+        };
+        let varying = list(&response.headers, header::VARY).filter_map(|name| name.parse().ok());
+        let varying = varying.map(|name: HeaderName| {
+            let values = asked.get_all(&name).iter().cloned().collect();
+            (name, values)
+        });
+        let expires = Instant::now() + duration;
+        let cached = CachedResponse {
+            service: service.clone(),
+            varying: varying.collect(),
+            response: Arc::new(response),
+            expires,
+        };
+        let mut all = self.lock();
+        let all = all.entry(ingress.clone()).or_default();
+        if all.len() >= RESPONSES_MAX && !all.contains_key(&key) {
+            let first = all.iter().min_by_key(|(_, cached)| cached.expires);
+            if let Some(first) = first.map(|(key, _)| key.clone()) {
+                all.remove(&first);
+            }
+        }
+        all.insert(key, cached);
+    }
+
+    /// Removes expired responses.
+    pub(super) fn clean(&self) {
+        let now = Instant::now();
+        self.lock().retain(|_, all| {
+            all.retain(|_, cached| cached.expires > now);
+            !all.is_empty()
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<ObjectKey, HashMap<Key, CachedResponse>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How long a response may be cached.
+fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
+    let headers = &response.headers;
+    let given = match &auth.cache_durations {
+        Some(durations) => {
+            let applies = |(status, _): &&(Option<StatusCode>, Duration)| {
+                status.is_none_or(|status| status == response.status)
+            };
+            durations.iter().find(applies)?.1
+        }
+        None if matches!(response.status.as_u16(), 200 | 202 | 401) => DURATION,
+        None => return None,
+    };
+    let size: usize = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len())
+        .sum();
+    let is_for_one =
+        headers.contains_key(header::SET_COOKIE) || list(headers, header::VARY).any(|name| name == "*");
+    if is_for_one || size > BYTES_MAX {
+        return None;
+    }
+    let mut max_age = None;
+    for directive in list(headers, header::CACHE_CONTROL) {
+        let (name, value) = directive.split_once('=').unwrap_or((&directive, ""));
+        match name {
+            "private" | "no-cache" | "no-store" => return None,
+            "max-age" if max_age.is_none() => max_age = value.parse().ok(),
+            "s-maxage" => max_age = value.parse().ok(),
+            _ => {}
+        }
+    }
+    match max_age.map(Duration::from_secs) {
+        Some(max_age) => Some(max_age.min(given)),
+        // Most services that send a date do not want their responses cached.
+        None if headers.contains_key(header::EXPIRES) => None,
+        None => Some(given),
+    }
+    .filter(|duration| !duration.is_zero())
+}
+
+/// The parts of a header with a list, in lower case.
+fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
+    let values = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    let parts = values.flat_map(|value| value.split(','));
+    parts.map(|part| part.trim().to_ascii_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_shortens_and_forbids() {
+        let cached = |status: u16, headers: &[(&'static str, &str)]| {
+            let mut response = http::Response::new(());
+            *response.status_mut() = StatusCode::from_u16(status).unwrap();
+            for (name, value) in headers {
+                response.headers_mut().append(*name, value.parse().unwrap());
+            }
+            duration(&response.into_parts().0, &ExternalAuth::default()).map(|time| time.as_secs())
+        };
+        assert_eq!([200, 202, 401].map(|status| cached(status, &[])), [Some(300); 3]);
+        assert_eq!([204, 403, 500].map(|status| cached(status, &[])), [None; 3]);
+        assert_eq!(cached(200, &[("cache-control", "public, max-age=10")]), Some(10));
+        assert_eq!(
+            cached(200, &[("cache-control", "max-age=9000"), ("expires", "0")]),
+            Some(300)
+        );
+        for header in [
+            ("set-cookie", "a=b"),
+            ("vary", "Accept, *"),
+            ("cache-control", "No-Store"),
+            ("cache-control", "max-age=10, s-maxage=0"),
+            ("expires", "0"),
+            ("x-user", &"u".repeat(BYTES_MAX)),
+        ] {
+            assert_eq!(cached(200, &[header]), None, "{header:?}");
+        }
+    }
+}

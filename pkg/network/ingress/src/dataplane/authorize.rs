@@ -1,0 +1,83 @@
+//! Authorizes clients by source address, password, or an authentication service.
+
+use std::net::IpAddr;
+
+use http::{HeaderValue, StatusCode, header};
+
+use super::Worker;
+use super::external_auth::AuthGrant;
+use crate::routing::request::Request;
+use crate::routing::settings::Settings;
+use crate::routing::table::Table;
+use crate::routing::{Answer, Reason, RouteMatch};
+
+impl Worker {
+    /// A client must pass all checks of its Ingress, or with `satisfy: any` one of them.
+    pub(super) async fn authorize(
+        &self,
+        table: &Table,
+        found: &RouteMatch<'_>,
+        request: &Request<'_>,
+        peer: IpAddr,
+    ) -> Result<AuthGrant, Answer> {
+        let (route, settings) = (found.route, &found.route.settings);
+        let mut refusals = AuthResponse::default();
+        if !route.access.is_empty() {
+            match found.refuse_source(request.client) {
+                Some(answer) => refusals.add(answer, settings)?,
+                None if settings.satisfy_any => return Ok(AuthGrant::default()),
+                None => {}
+            }
+        }
+        if route.needs_no_auth {
+            return refusals.outcome();
+        }
+        if let Some(users) = &route.users {
+            if !self.shared.passwords.verify(request.headers, users).await {
+                refusals.add(no_password(settings), settings)?;
+            } else if settings.satisfy_any {
+                return Ok(AuthGrant::default());
+            }
+        }
+        if let Some(service) = &route.auth_service {
+            // Boxed, because few requests need it: keeps the future small.
+            match Box::pin(self.ask(service, found, request, peer, &table.defaults)).await {
+                Ok(granted) => return Ok(granted),
+                Err(answer) => refusals.add(answer, settings)?,
+            }
+        }
+        refusals.outcome()
+    }
+}
+
+fn no_password(settings: &Settings) -> Answer {
+    let mut answer = Answer::new(StatusCode::UNAUTHORIZED, Reason::Password);
+    let challenge: Result<HeaderValue, _> = format!("Basic realm=\"{}\"", settings.basic_auth.realm).parse();
+    answer
+        .headers
+        .extend(challenge.ok().map(|value| (header::WWW_AUTHENTICATE, value)));
+    answer
+}
+
+/// The response if no check passes. As in nginx, a request to authenticate takes precedence.
+#[derive(Default)]
+struct AuthResponse(Option<Answer>);
+
+impl AuthResponse {
+    /// Fails if the client must pass this check.
+    fn add(&mut self, answer: Answer, settings: &Settings) -> Result<(), Answer> {
+        // The service made no decision, so the other checks cannot decide either.
+        if !settings.satisfy_any || answer.status.is_server_error() {
+            return Err(answer);
+        }
+        let is_forbidden = |answer: &Answer| answer.status == StatusCode::FORBIDDEN;
+        if self.0.as_ref().is_none_or(is_forbidden) || answer.location.is_some() {
+            self.0 = Some(answer);
+        }
+        Ok(())
+    }
+
+    fn outcome(self) -> Result<AuthGrant, Answer> {
+        self.0.map_or_else(|| Ok(AuthGrant::default()), Err)
+    }
+}

@@ -1,0 +1,187 @@
+//! Selects the endpoint of a backend for a request.
+
+use std::net::SocketAddr;
+
+use http::HeaderValue;
+use jiff::Timestamp;
+
+use crate::routing::request::Scheme;
+use crate::routing::settings::Affinity;
+
+/// The name of the cookie unless `session-cookie-name` is set.
+const COOKIE: &str = "INGRESSCOOKIE";
+
+/// The order in which endpoints are tried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    /// Round-robin, starting with this one.
+    Turn(usize),
+    /// By hash, so that a client keeps its endpoint (`upstream-hash-by`).
+    Hash(u64),
+    /// This one first.
+    Pinned(SocketAddr),
+}
+
+/// The next endpoint to try.
+pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order) -> Option<SocketAddr> {
+    let mut left = endpoints.iter().filter(|endpoint| !tried.contains(endpoint));
+    match order {
+        Order::Turn(turn) => {
+            let start = turn % endpoints.len().max(1);
+            let (before, after) = endpoints.split_at(start);
+            after
+                .iter()
+                .chain(before)
+                .find(|endpoint| !tried.contains(endpoint))
+                .copied()
+        }
+        // Rendezvous hashing: if an endpoint is removed, only its requests move.
+        Order::Hash(hash) => left
+            .max_by_key(|endpoint| mix(hash ^ endpoint_hash(**endpoint)))
+            .copied(),
+        Order::Pinned(pinned) if !tried.contains(&pinned) => Some(pinned),
+        Order::Pinned(_) => left.next().copied(),
+    }
+}
+
+/// FNV-1a: the same on all nodes and in all versions.
+pub(super) fn hash(bytes: &[u8]) -> u64 {
+    let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, add))
+}
+
+/// The finalizer of MurmurHash3, which distributes similar texts.
+fn mix(mut hash: u64) -> u64 {
+    hash = (hash ^ hash >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ hash >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ hash >> 33
+}
+
+fn endpoint_hash(endpoint: SocketAddr) -> u64 {
+    hash(endpoint.to_string().as_bytes())
+}
+
+impl Affinity {
+    pub(super) fn cookie_name(&self) -> &str {
+        self.cookie.as_deref().unwrap_or(COOKIE)
+    }
+
+    /// The endpoint that a cookie refers to.
+    pub(super) fn endpoint(value: &str, endpoints: &[SocketAddr]) -> Option<SocketAddr> {
+        let hash = u64::from_str_radix(value, 16).ok()?;
+        endpoints
+            .iter()
+            .find(|endpoint| endpoint_hash(**endpoint) == hash)
+            .copied()
+    }
+
+    /// `Set-Cookie` for a client that was sent to an endpoint. `path` is that of the rule.
+    pub(super) fn set_cookie(
+        &self,
+        endpoint: SocketAddr,
+        path: &str,
+        scheme: Scheme,
+        now: Timestamp,
+    ) -> Option<HeaderValue> {
+        let path = self
+            .path
+            .as_deref()
+            .unwrap_or(if path.is_empty() { "/" } else { path });
+        let mut cookie = format!(
+            "{}={:016x}; Path={path}",
+            self.cookie_name(),
+            endpoint_hash(endpoint)
+        );
+        if let Some(domain) = &self.domain {
+            cookie.push_str(&format!("; Domain={domain}"));
+        }
+        if let Some(seconds) = self.expires.and_then(|seconds| i64::try_from(seconds).ok()) {
+            let time = Timestamp::from_second(now.as_second().saturating_add(seconds)).ok()?;
+            cookie.push_str(&time.strftime("; Expires=%a, %d %b %Y %H:%M:%S GMT").to_string());
+        }
+        if let Some(age) = self.max_age.or(self.expires) {
+            cookie.push_str(&format!("; Max-Age={age}"));
+        }
+        // As in ingress-nginx, `session-cookie-secure` only adds the attribute.
+        if self.secure == Some(true) || scheme == Scheme::Https {
+            cookie.push_str("; Secure");
+        }
+        cookie.push_str("; HttpOnly");
+        if let Some(same_site) = &self.same_site {
+            cookie.push_str(&format!("; SameSite={same_site}"));
+        }
+        cookie.parse().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoints(count: u8) -> Vec<SocketAddr> {
+        (1..=count)
+            .map(|host| SocketAddr::from(([10, 244, 0, host], 80)))
+            .collect()
+    }
+
+    #[test]
+    fn each_endpoint_is_tried_once() {
+        let all = endpoints(3);
+        for order in [Order::Turn(4), Order::Hash(7), Order::Pinned(all[2])] {
+            let mut tried = Vec::new();
+            while let Some(endpoint) = next(&all, &tried, order) {
+                tried.push(endpoint);
+            }
+            tried.sort_unstable();
+            assert_eq!(tried, all, "{order:?}");
+        }
+        assert_eq!(next(&[], &[], Order::Turn(1)), None);
+    }
+
+    #[test]
+    fn hashes_spread_and_move_only_with_their_endpoint() {
+        let (four, three) = (endpoints(4), endpoints(3));
+        let chosen =
+            |all: &[SocketAddr], n: u32| next(all, &[], Order::Hash(hash(n.to_string().as_bytes()))).unwrap();
+        for endpoint in &four {
+            let count = (0..1000).filter(|n| chosen(&four, *n) == *endpoint).count();
+            assert!((200..300).contains(&count), "{count}");
+        }
+        let moved =
+            (0..1000).filter(|n| chosen(&four, *n) != four[3] && chosen(&four, *n) != chosen(&three, *n));
+        assert_eq!(moved.count(), 0);
+    }
+
+    #[test]
+    fn cookies_name_endpoints() {
+        let all = endpoints(3);
+        let cookie = Affinity::default()
+            .set_cookie(all[1], "/p", Scheme::Https, Timestamp::UNIX_EPOCH)
+            .unwrap();
+        let cookie = cookie.to_str().unwrap();
+        assert_eq!(
+            cookie,
+            "INGRESSCOOKIE=67f448f4eedf99ae; Path=/p; Secure; HttpOnly"
+        );
+        let value = &cookie[14..30];
+        assert_eq!(Affinity::endpoint(value, &all), Some(all[1]));
+        assert_eq!(Affinity::endpoint(value, &all[..1]), None);
+        assert_eq!(Affinity::endpoint("x", &all), None);
+        let affinity = Affinity {
+            cookie: Some("c".into()),
+            expires: Some(60),
+            secure: Some(false),
+            same_site: Some("Lax".into()),
+            ..Affinity::default()
+        };
+        let cookie = affinity
+            .set_cookie(all[0], "", Scheme::Http, Timestamp::UNIX_EPOCH)
+            .unwrap();
+        assert!(
+            cookie.to_str().unwrap().ends_with(
+                "; Path=/; Expires=Thu, 01 Jan 1970 00:01:00 GMT; Max-Age=60; HttpOnly; SameSite=Lax"
+            ),
+            "{cookie:?}"
+        );
+    }
+}

@@ -1,0 +1,384 @@
+//! Bodies in transit. Nothing is stored: each side reads as fast as the other one writes.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::http1::{self, Connection};
+use super::rate_limiter::RateLimiter;
+use super::telemetry::Record;
+use super::upgrade::UpgradedBackend;
+use crate::routing::settings::Rate;
+
+/// Where a body comes from.
+pub(super) enum Source {
+    /// Already complete.
+    Full(Bytes),
+    Http2(Incoming),
+    Client(http1::Incoming),
+    Backend(Box<http1::Download>),
+    /// No body: the backend has switched to the protocol that the client requested.
+    Switched(Box<Connection>),
+    /// Less common bodies.
+    Other(UnsyncBoxBody<Bytes, io::Error>),
+}
+
+/// The body of a request to a backend.
+pub(super) struct Upload {
+    incoming: Option<TimeoutBody>,
+    /// The maximum number of bytes that may still arrive.
+    left: u64,
+    progress: Arc<Progress>,
+}
+
+/// The progress of an upload.
+#[derive(Debug)]
+pub(super) struct Progress {
+    started: Instant,
+    /// Milliseconds from `started` to the last read.
+    last: AtomicU64,
+    bytes: AtomicU64,
+    finished: AtomicBool,
+    too_large: AtomicBool,
+}
+
+/// The body of a response to a client.
+pub(super) struct Body {
+    content: Content,
+    /// Written to the log when the body ends or is dropped.
+    record: Option<Record>,
+    /// Allocated only with `limit-rate`.
+    limiter: Option<Box<RateLimiter>>,
+    /// `keep-alive` is 0.
+    pub(super) ends_connection: bool,
+}
+
+enum Content {
+    Text(Option<Bytes>),
+    Relayed(TimeoutBody),
+    /// No body; the upgraded connection follows the response.
+    Switched(Option<UpgradedBackend>),
+}
+
+/// A body that fails if its sender pauses too long.
+struct TimeoutBody {
+    incoming: Source,
+    pause_max: Duration,
+    /// Allocated for the first pause.
+    pause: Option<Pin<Box<Sleep>>>,
+    is_paused: bool,
+}
+
+impl Default for Source {
+    fn default() -> Self {
+        Self::Full(Bytes::new())
+    }
+}
+
+impl HttpBody for Source {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match self.get_mut() {
+            Self::Full(data) if data.is_empty() => Poll::Ready(None),
+            Self::Full(data) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(data))))),
+            Self::Http2(incoming) => {
+                let frame = ready!(Pin::new(incoming).poll_frame(context));
+                Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
+            }
+            Self::Client(incoming) => {
+                let data = ready!(incoming.poll_data(context));
+                Poll::Ready(data.map(|data| data.map(Frame::data)))
+            }
+            Self::Backend(download) => Pin::new(&mut **download).poll_frame(context),
+            Self::Switched(_) => Poll::Ready(None),
+            Self::Other(body) => Pin::new(body).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Full(data) => data.is_empty(),
+            Self::Http2(incoming) => incoming.is_end_stream(),
+            Self::Client(incoming) => incoming.is_done(),
+            Self::Backend(download) => download.is_end_stream(),
+            Self::Switched(_) => true,
+            Self::Other(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Full(data) => SizeHint::with_exact(data.len() as u64),
+            Self::Http2(incoming) => incoming.size_hint(),
+            Self::Client(incoming) => incoming
+                .length()
+                .map_or_else(SizeHint::default, SizeHint::with_exact),
+            Self::Backend(download) => download.size_hint(),
+            Self::Switched(_) => SizeHint::with_exact(0),
+            Self::Other(body) => body.size_hint(),
+        }
+    }
+}
+
+impl TimeoutBody {
+    fn new(incoming: Source, pause_max: Duration) -> Self {
+        Self {
+            incoming,
+            pause_max,
+            pause: None,
+            is_paused: false,
+        }
+    }
+
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) {
+            self.is_paused = false;
+            return Poll::Ready(frame);
+        }
+        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(self.pause_max)));
+        if !std::mem::replace(&mut self.is_paused, true) {
+            pause.as_mut().reset(Instant::now() + self.pause_max);
+        }
+        ready!(pause.as_mut().poll(context));
+        Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
+    }
+}
+
+impl Upload {
+    /// `max` is in bytes; 0 is no limit. The sender may pause for `pause_max`.
+    pub(super) fn new(incoming: Source, max: u64, pause_max: Duration) -> Self {
+        let finished = incoming.is_end_stream();
+        Self {
+            incoming: (!finished).then(|| TimeoutBody::new(incoming, pause_max)),
+            left: if max == 0 { u64::MAX } else { max },
+            progress: Arc::new(Progress::new(finished)),
+        }
+    }
+
+    pub(super) fn nothing() -> Self {
+        Self::empty(&Arc::new(Progress::new(true)))
+    }
+
+    /// Repeats an upload without a body.
+    pub(super) fn empty(progress: &Arc<Progress>) -> Self {
+        Self {
+            incoming: None,
+            left: 0,
+            progress: progress.clone(),
+        }
+    }
+
+    /// Replaces the source of the body, if there is one.
+    pub(super) fn map(mut self, change: impl FnOnce(Source) -> Source) -> Self {
+        if let Some(timed) = &mut self.incoming {
+            timed.incoming = change(std::mem::take(&mut timed.incoming));
+        }
+        self
+    }
+
+    pub(super) fn progress(&self) -> &Arc<Progress> {
+        &self.progress
+    }
+
+    /// Whether the announced length is over the limit.
+    pub(super) fn is_too_large(&self) -> bool {
+        self.size_hint().lower() > self.left
+    }
+}
+
+impl Progress {
+    fn new(finished: bool) -> Self {
+        Self {
+            started: Instant::now(),
+            last: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+            finished: finished.into(),
+            too_large: false.into(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_too_large(&self) -> bool {
+        self.too_large.load(Ordering::Relaxed)
+    }
+
+    /// Completes when the backend has neither read nor responded within the timeout.
+    pub(super) async fn timeout(&self, send: Duration, read: Duration) {
+        let started = Instant::now();
+        loop {
+            let last = self.started + Duration::from_millis(self.last.load(Ordering::Relaxed));
+            let pause_max = if self.finished.load(Ordering::Relaxed) {
+                read
+            } else {
+                send
+            };
+            let deadline = last.max(started) + pause_max;
+            if deadline <= Instant::now() {
+                return;
+            }
+            tokio::time::sleep_until(deadline).await;
+        }
+    }
+}
+
+impl HttpBody for Upload {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let Some(incoming) = &mut self.incoming else {
+            return Poll::Ready(None);
+        };
+        let frame = ready!(incoming.poll_frame(context));
+        let finished = frame.is_none() || incoming.incoming.is_end_stream();
+        let bytes = match &frame {
+            Some(Ok(frame)) => frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Err(_)) | None => 0,
+        };
+        let progress = &self.progress;
+        let elapsed = progress.started.elapsed().as_millis();
+        progress
+            .last
+            .store(u64::try_from(elapsed).unwrap_or(u64::MAX), Ordering::Relaxed);
+        progress.bytes.fetch_add(bytes, Ordering::Relaxed);
+        progress.finished.store(finished, Ordering::Relaxed);
+        match self.left.checked_sub(bytes) {
+            Some(left) => self.left = left,
+            None => {
+                self.progress.too_large.store(true, Ordering::Relaxed);
+                return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
+            }
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.incoming
+            .as_ref()
+            .is_none_or(|timed| timed.incoming.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.incoming
+            .as_ref()
+            .map_or_else(|| SizeHint::with_exact(0), |timed| timed.incoming.size_hint())
+    }
+}
+
+impl Body {
+    pub(super) fn text(text: impl Into<Bytes>) -> Self {
+        let text = Some(text.into()).filter(|text: &Bytes| !text.is_empty());
+        Self {
+            content: Content::Text(text),
+            record: None,
+            limiter: None,
+            ends_connection: false,
+        }
+    }
+
+    pub(super) fn relayed(incoming: Source, pause_max: Duration) -> Self {
+        Self {
+            content: Content::Relayed(TimeoutBody::new(incoming, pause_max)),
+            record: None,
+            limiter: None,
+            ends_connection: false,
+        }
+    }
+
+    pub(super) fn switch(switched: UpgradedBackend) -> Self {
+        Self {
+            content: Content::Switched(Some(switched)),
+            record: None,
+            limiter: None,
+            ends_connection: false,
+        }
+    }
+
+    /// Takes the connection to relay after the response.
+    pub(super) fn switched(&mut self) -> Option<UpgradedBackend> {
+        match &mut self.content {
+            Content::Switched(switched) => switched.take(),
+            Content::Text(_) | Content::Relayed(_) => None,
+        }
+    }
+
+    /// Whether the response is svcnet's own.
+    pub(super) fn is_own(&self) -> bool {
+        matches!(self.content, Content::Text(_))
+    }
+
+    /// Drops the content: a response to HEAD contains only its length.
+    pub(super) fn skip(&mut self) {
+        self.content = Content::Text(None);
+    }
+
+    pub(super) fn paced(mut self, rate: Rate) -> Self {
+        self.limiter = RateLimiter::new(rate).map(Box::new);
+        self
+    }
+
+    pub(super) fn recorded(mut self, record: Record, ends_connection: bool) -> Self {
+        self.record = Some(record);
+        self.ends_connection = ends_connection;
+        self
+    }
+}
+
+impl HttpBody for Body {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let body = &mut *self;
+        let frame = match &mut body.content {
+            Content::Text(text) => text.take().map(|text| Ok(Frame::data(text))),
+            Content::Relayed(timed) => match &mut body.limiter {
+                Some(limiter) => ready!(limiter.poll_frame(context, |context| timed.poll_frame(context))),
+                None => ready!(timed.poll_frame(context)),
+            },
+            Content::Switched(_) => None,
+        };
+        if let (Some(Ok(frame)), Some(record)) = (&frame, &mut self.record) {
+            record.sent += frame.data_ref().map_or(0, |data| data.len() as u64);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.content {
+            Content::Text(text) => text.is_none(),
+            Content::Relayed(timed) => {
+                let is_sent = self.limiter.as_ref().is_none_or(|limiter| limiter.is_empty());
+                is_sent && timed.incoming.is_end_stream()
+            }
+            Content::Switched(_) => true,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
+            Content::Relayed(timed) => timed.incoming.size_hint(),
+            Content::Switched(_) => SizeHint::with_exact(0),
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Compression of responses (`use-gzip`, `enable-brotli`), as nginx does it.
+
+use std::io::{self, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use brotli::CompressorWriter;
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use http::header::{self, HeaderValue};
+use http::response::Parts;
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as HttpBody, Frame};
+
+use super::body::Source;
+use crate::routing::defaults::{Compression, Defaults};
+use crate::routing::request::Request;
+
+/// Compressed data is collected up to this size, unless the backend pauses.
+const COLLECTED_MAX: usize = 16 << 10;
+/// The window of brotli is 2^19 bytes, as in ingress-nginx.
+const BROTLI_WINDOW: u32 = 19;
+const BROTLI_BUFFER: usize = 4096;
+
+/// Compresses the body if the options include the response and the client reads their coding, with brotli rather than gzip.
+pub(super) fn compress(
+    defaults: &Defaults,
+    request: &Request<'_>,
+    parts: &mut Parts,
+    body: Source,
+) -> Source {
+    let [brotli, gzip] = [&defaults.brotli, &defaults.gzip].map(|options| options.include(parts, &body));
+    if !brotli && !gzip {
+        return body;
+    }
+    // Caches must know that the response depends on the client.
+    let vary = HeaderValue::from_static("Accept-Encoding");
+    parts.headers.append(header::VARY, vary);
+    let (coding, encoder) = if brotli && accepts(request, "br") {
+        let encoder = CompressorWriter::new(Vec::new(), BROTLI_BUFFER, defaults.brotli.level, BROTLI_WINDOW);
+        ("br", Encoder::Brotli(Box::new(encoder)))
+    } else if gzip && accepts(request, "gzip") {
+        let encoder = GzEncoder::new(Vec::new(), flate2::Compression::new(defaults.gzip.level));
+        ("gzip", Encoder::Gzip(Box::new(encoder)))
+    } else {
+        return body;
+    };
+    parts.headers.remove(header::CONTENT_LENGTH);
+    parts.headers.remove(header::ACCEPT_RANGES);
+    parts
+        .headers
+        .insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding));
+    // The bytes differ from those that the backend named.
+    let tag = parts.headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
+    if let Some(tag) = tag.filter(|tag| !tag.starts_with("W/"))
+        && let Ok(weak) = format!("W/{tag}").parse()
+    {
+        parts.headers.insert(header::ETAG, weak);
+    }
+    let compressed = Compressed {
+        body,
+        encoder: Some(encoder),
+        is_flushed: true,
+    };
+    Source::Other(compressed.boxed_unsync())
+}
+
+fn accepts(request: &Request<'_>, wanted: &str) -> bool {
+    let codings = request.header("accept-encoding").unwrap_or_default().split(',');
+    let mut codings = codings.map(|coding| coding.split_once(';').unwrap_or((coding, "")));
+    let is_refused = |quality: &str| {
+        let quality = quality
+            .trim()
+            .strip_prefix("q=")
+            .and_then(|value| value.parse().ok());
+        quality == Some(0.0_f32)
+    };
+    codings.any(|(coding, quality)| coding.trim().eq_ignore_ascii_case(wanted) && !is_refused(quality))
+}
+
+impl Compression {
+    fn include(&self, parts: &Parts, body: &Source) -> bool {
+        let headers = &parts.headers;
+        let type_ = headers
+            .get(header::CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
+        let type_ = type_
+            .and_then(|type_| type_.split(';').next())
+            .unwrap_or_default()
+            .trim();
+        let is_listed = || {
+            let mut listed = self.types.iter();
+            listed.any(|listed| listed == "*" || listed.eq_ignore_ascii_case(type_))
+        };
+        self.enabled
+            && matches!(parts.status.as_u16(), 200 | 403 | 404)
+            && !headers.contains_key(header::CONTENT_ENCODING)
+            && !body.is_end_stream()
+            && body
+                .size_hint()
+                .exact()
+                .is_none_or(|length| length >= self.min_length)
+            && (type_.eq_ignore_ascii_case("text/html") || is_listed())
+    }
+}
+
+enum Encoder {
+    Gzip(Box<GzEncoder<Vec<u8>>>),
+    Brotli(Box<CompressorWriter<Vec<u8>>>),
+}
+
+impl Encoder {
+    fn input(&mut self) -> &mut dyn Write {
+        match self {
+            Self::Gzip(encoder) => encoder,
+            Self::Brotli(encoder) => encoder,
+        }
+    }
+
+    fn output(&mut self) -> &mut Vec<u8> {
+        match self {
+            Self::Gzip(encoder) => encoder.get_mut(),
+            Self::Brotli(encoder) => encoder.get_mut(),
+        }
+    }
+
+    fn finish(self) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Gzip(encoder) => encoder.finish(),
+            Self::Brotli(encoder) => encoder.finish(),
+        }
+    }
+}
+
+struct Compressed {
+    body: Source,
+    /// `None` after the end.
+    encoder: Option<Encoder>,
+    is_flushed: bool,
+}
+
+impl HttpBody for Compressed {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let this = &mut *self;
+        loop {
+            let Some(encoder) = &mut this.encoder else {
+                return Poll::Ready(None);
+            };
+            match Pin::new(&mut this.body).poll_frame(context) {
+                Poll::Ready(Some(frame)) => {
+                    if let Some(data) = frame?.data_ref() {
+                        encoder.input().write_all(data)?;
+                        this.is_flushed = false;
+                    }
+                    if encoder.output().len() < COLLECTED_MAX {
+                        continue;
+                    }
+                }
+                Poll::Ready(None) => {
+                    let rest = this.encoder.take().map(Encoder::finish).transpose()?;
+                    return Poll::Ready(rest.map(|rest| Ok(Frame::data(rest.into()))));
+                }
+                Poll::Pending if this.is_flushed => return Poll::Pending,
+                // The client gets everything that the backend has sent.
+                Poll::Pending => {
+                    encoder.input().flush()?;
+                    this.is_flushed = true;
+                }
+            }
+            let data = std::mem::take(encoder.output());
+            if !data.is_empty() {
+                return Poll::Ready(Some(Ok(Frame::data(data.into()))));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use flate2::read::GzDecoder;
+    use http::{HeaderMap, Method, Response};
+
+    use super::*;
+    use crate::routing::request::Scheme;
+
+    /// The headers and the body of a response to a client that accepts these codings.
+    async fn compressed(accepted: &str, type_: &str, body: &str) -> (HeaderMap, Bytes) {
+        let mut headers = HeaderMap::new();
+        headers.insert("accept-encoding", accepted.parse().unwrap());
+        let request = Request {
+            scheme: Scheme::Http,
+            method: &Method::GET,
+            host: "w.test",
+            uri: "/",
+            headers: &headers,
+            client: [192, 0, 2, 1].into(),
+            trusted: false,
+            handshake: None,
+            id: "",
+            entrance: crate::routing::entry_point::EntryPoint::Ingress,
+        };
+        let response = Response::builder()
+            .header("content-type", type_)
+            .header("etag", "\"a\"");
+        let (mut parts, ()) = response.body(()).unwrap().into_parts();
+        let body = compress(
+            &Defaults::parse(&[("use-gzip".to_string(), "true".to_string())].into()),
+            &request,
+            &mut parts,
+            Source::Full(body.to_string().into()),
+        );
+        (parts.headers, body.collect().await.unwrap().to_bytes())
+    }
+
+    #[tokio::test]
+    async fn texts_are_compressed_for_clients_that_read_gzip() {
+        let text = "text ".repeat(1000);
+        let (headers, body) = compressed("br, gzip;q=0.5", "application/json; charset=utf-8", &text).await;
+        assert_eq!(
+            (&headers["content-encoding"], &headers["etag"]),
+            (&"gzip".parse().unwrap(), &"W/\"a\"".parse().unwrap())
+        );
+        let mut read = String::new();
+        GzDecoder::new(&body[..]).read_to_string(&mut read).unwrap();
+        assert!(read == text && body.len() < 1000);
+        for (accepted, type_, body) in [
+            ("br", "text/html", text.as_str()),
+            ("gzip;q=0", "text/html", &text),
+            ("gzip", "image/png", &text),
+            ("gzip", "text/html", "short"),
+        ] {
+            let (headers, sent) = compressed(accepted, type_, body).await;
+            assert!(
+                !headers.contains_key("content-encoding") && sent == body,
+                "{accepted} {type_}"
+            );
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `custom-http-errors`: the default backend responds instead of errors. Headers describe the error to it.
+
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+
+use super::Worker;
+use super::balance::Order;
+use super::body::{Body, Upload};
+use super::exchange::strip;
+use super::forward::{Head, Route};
+use crate::routing::RouteMatch;
+use crate::routing::headers;
+use crate::routing::request::Request;
+use crate::routing::settings::Settings;
+use crate::routing::table::{Backend, Table};
+
+impl Worker {
+    /// The response of the default backend to an error, if it responds.
+    pub(super) async fn error_page(
+        &self,
+        table: &Table,
+        found: &RouteMatch<'_>,
+        request: &Request<'_>,
+        peer: IpAddr,
+        backend: &Backend,
+        status: StatusCode,
+    ) -> Option<Response<Body>> {
+        let mut headers = headers::to_backend_via(found, request, peer, &table.defaults);
+        headers::strip_body(&mut headers);
+        describe(&mut headers, found, request, status);
+        let head = Head {
+            method: request.method.clone(),
+            uri: "/".to_string(),
+            headers,
+        };
+        let route = Route {
+            endpoints: backend.endpoints.as_ref().ok()?,
+            order: Order::Turn(backend.turn.fetch_add(1, Ordering::Relaxed)),
+            settings: &Settings::default(),
+            defaults: &table.defaults,
+            scheme: request.scheme,
+            backend_tls: None,
+        };
+        let (mut response, _) = self.forward(route, &head, Upload::nothing()).await.ok()?;
+        strip(&mut response, &table.defaults.headers);
+        Some(response.map(|body| Body::relayed(body, table.defaults.read_timeout)))
+    }
+}
+
+/// The headers that error pages for ingress-nginx read.
+pub(super) fn describe(
+    headers: &mut HeaderMap,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    status: StatusCode,
+) {
+    let route = found.route;
+    let port = route.backend.port.to_string();
+    for (name, value) in [
+        ("x-code", status.as_str()),
+        ("x-format", request.header("accept").unwrap_or_default()),
+        ("x-original-uri", request.uri),
+        ("x-namespace", route.ingress.namespace.as_str()),
+        ("x-ingress-name", route.ingress.name.as_str()),
+        ("x-service-name", route.backend.service.name.as_str()),
+        ("x-service-port", port.as_str()),
+    ] {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            headers.insert(name, value);
+        }
+    }
+}

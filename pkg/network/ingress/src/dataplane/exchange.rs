@@ -1,0 +1,373 @@
+//! Handles one request, from its head to the head of the response.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use http::header::{self, HeaderValue};
+use http::response::Parts;
+use http::{HeaderMap, Response, StatusCode, Version};
+use jiff::Timestamp;
+
+use super::Worker;
+use super::balance::{self, Order};
+use super::body::{Body, Source, Upload};
+use super::external_auth::{AuthGrant, GrantedHeaders};
+use super::forward::{ConnectTime, Head, Route};
+use super::head::{self, Connection};
+use super::limits::LimitExceeded;
+use super::telemetry::{Record, Responded, Trace};
+use super::upgrade::{SILENCE_MAX, Upgrade, UpgradedBackend};
+use super::{compression, error_page};
+use crate::routing::defaults::{Defaults, Headers};
+use crate::routing::gateway::backend_ref::HeaderChanges;
+use crate::routing::headers;
+use crate::routing::request::Request;
+use crate::routing::settings::Affinity;
+use crate::routing::table::{Canary, Endpoints, Table};
+use crate::routing::{Answer, Reason, RouteMatch, SelectedBackend};
+
+impl Worker {
+    pub(super) async fn respond(
+        self: &Arc<Self>,
+        connection: Connection,
+        request: http::Request<Source>,
+        upgrade: Option<Upgrade>,
+    ) -> Response<Body> {
+        let started = Instant::now();
+        let (parts, incoming) = request.into_parts();
+        let table = self.shared.table.load();
+        let request = match head::read(&parts, &connection, &table.defaults) {
+            Ok(request) => request,
+            Err(status) => return invalid(status),
+        };
+        let id = request_id(&request, &table.defaults.headers);
+        let request = Request { id: &id, ..request };
+        let found = table.find(&request);
+        let settings = found.as_ref().ok().map(|found| &found.route.settings);
+        let body_max = settings
+            .and_then(|settings| settings.body_max)
+            .unwrap_or(table.defaults.body_max);
+        let upload = Upload::new(incoming, body_max, table.defaults.client_timeouts.body);
+        let progress = upload.progress().clone();
+        let mut trace = Trace::new(started, connection.client);
+        let (handled, page) = match &found {
+            Ok(found) => {
+                let handled = self
+                    .handle(&table, found, &request, upload, upgrade, &mut trace)
+                    .await;
+                let status = handled.as_ref().map_or_else(|own| own.status, Response::status);
+                match found.error_backend(&table, status, handled.is_err()) {
+                    // Boxed, because few requests need it: keeps the future small.
+                    Some(backend) => {
+                        let page =
+                            Box::pin(self.error_page(&table, found, &request, trace.peer, backend, status));
+                        (handled, page.await)
+                    }
+                    None => (handled, None),
+                }
+            }
+            Err(answer) => (Err(answer.clone()), None),
+        };
+        let (mut response, reason) = match handled {
+            Ok(response) => (page.unwrap_or(response), None),
+            Err(answer) => (page.unwrap_or_else(|| own_response(&answer)), Some(answer.reason)),
+        };
+        let status = response.status();
+        if let Ok(found) = &found {
+            headers::to_client(response.headers_mut(), found, &request, &table, status);
+        }
+        let route = found.as_ref().ok().map(|found| found.route);
+        let responded = Responded {
+            status,
+            reason: reason.as_ref(),
+            after: started.elapsed(),
+        };
+        let record = Record {
+            sent: 0,
+            upload: progress,
+            started,
+            responded: responded.after,
+            connected: trace.connected,
+            series: self.metrics.count(route, &trace, request.method, &responded),
+            line: self.shared.log.line(
+                &table.defaults.access_log,
+                (&request, parts.version),
+                route,
+                &trace,
+                &responded,
+            ),
+            _permit: trace.permit.take(),
+        };
+        let ends_connection = table.defaults.client_timeouts.idle.is_zero();
+        response.map(|body| body.recorded(record, ends_connection))
+    }
+
+    async fn handle<'t>(
+        self: &Arc<Self>,
+        table: &Table,
+        found: &RouteMatch<'t>,
+        request: &Request<'_>,
+        upload: Upload,
+        upgrade: Option<Upgrade>,
+        trace: &mut Trace<'t>,
+    ) -> Result<Response<Body>, Answer> {
+        let (settings, defaults) = (&found.route.settings, &table.defaults);
+        let granted = self.admit(table, found, request, trace).await?;
+        if upload.is_too_large() {
+            return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
+        }
+        let (chosen, order) = choose(found, request)?;
+        trace.backend = Some(chosen.backend);
+        trace.is_canary = chosen.canary.is_some();
+
+        let mut headers = headers::to_backend_via(found, request, trace.peer, defaults);
+        if chosen.stands_in {
+            error_page::describe(&mut headers, found, request, StatusCode::SERVICE_UNAVAILABLE);
+        }
+        complete(&mut headers, granted.headers, upgrade.as_ref());
+        if let Some(changes) = chosen.changes {
+            headers::change(&mut headers, &changes.request, found, request, StatusCode::OK);
+        }
+        let endpoints = chosen.backend.endpoints.as_ref();
+        let endpoints = endpoints
+            .map_err(|why| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Unavailable(why.clone())))?;
+        let head = Head {
+            method: request.method.clone(),
+            uri: found.uri_for(&chosen, request),
+            headers,
+        };
+        let upload = self.mirror(found, chosen.share, request, &head, upload);
+        let route = Route {
+            endpoints,
+            order,
+            settings: chosen.share.map_or(settings, |share| &share.settings),
+            defaults,
+            scheme: request.scheme,
+            backend_tls: chosen
+                .share
+                .map_or(&found.route.backend_tls, |share| &share.tls)
+                .as_ref(),
+        };
+        let (mut response, endpoint) = self.forward(route, &head, upload).await?;
+        trace.endpoint = Some(endpoint);
+        trace.connected = response.extensions_mut().remove::<ConnectTime>();
+
+        strip(&mut response, &defaults.headers);
+        filter(&mut response, chosen.changes, found, request);
+        if let (Some(upgrade), Source::Switched(_)) = (&upgrade, response.body()) {
+            upgrade.add_headers(response.headers_mut());
+        }
+        if settings.affinity.enabled && order != Order::Pinned(endpoint) {
+            pin(&mut response, found, request, endpoint);
+        }
+        let passes_cookies = granted.always_set_cookie || headers::is_success(response.status());
+        for cookie in granted.cookies.into_iter().filter(|_| passes_cookies) {
+            response.headers_mut().append(header::SET_COOKIE, cookie);
+        }
+        let (mut parts, body) = response.into_parts();
+        let body = match body {
+            Source::Switched(backend) if upgrade.is_some() => Body::switch(UpgradedBackend {
+                backend,
+                endpoint,
+                silence_max: settings.timeouts.read.unwrap_or(SILENCE_MAX),
+            }),
+            Source::Switched(_) => {
+                let reason =
+                    Reason::Backend("the backend switched protocols without a request for it".to_string());
+                return Err(Answer::new(StatusCode::BAD_GATEWAY, reason));
+            }
+            body => relayed(found, request, defaults, &mut parts, body),
+        };
+        Ok(Response::from_parts(parts, body))
+    }
+
+    /// All checks between the route and the backend that can end a request.
+    async fn admit(
+        &self,
+        table: &Table,
+        found: &RouteMatch<'_>,
+        request: &Request<'_>,
+        trace: &mut Trace<'_>,
+    ) -> Result<AuthGrant, Answer> {
+        if let Some(answer) = found.answer(table, request) {
+            return Err(answer);
+        }
+        let (route, settings) = (found.route, &found.route.settings);
+        let admitted =
+            self.shared
+                .limits
+                .admit(&settings.limits, &route.ingress, request.client, trace.started);
+        trace.permit = admitted.map_err(|exceeded| {
+            let status = match exceeded {
+                LimitExceeded::Rate => table.defaults.limit_status,
+                LimitExceeded::Connections => table.defaults.limit_connections_status,
+            };
+            Answer::new(status, Reason::Limit)
+        })?;
+        if route.is_open() {
+            return Ok(AuthGrant::default());
+        }
+        Box::pin(self.authorize(table, found, request, trace.peer)).await
+    }
+}
+
+/// Rewrites the backend's own URLs in its response, and applies the filters of that single backend.
+fn filter(
+    response: &mut Response<Source>,
+    filters: Option<&HeaderChanges>,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+) {
+    if let Some(urls) = &found.route.settings.backend_urls {
+        urls.rewrite(response.headers_mut(), |text| found.render(text, request));
+    }
+    let Some(filters) = filters else { return };
+    let status = response.status();
+    headers::change(response.headers_mut(), &filters.response, found, request, status);
+    if let Some(cors) = &filters.cors {
+        cors.add(response.headers_mut(), request);
+    }
+}
+
+/// Sets the cookie that keeps the client at its endpoint.
+fn pin(response: &mut Response<Source>, found: &RouteMatch<'_>, request: &Request<'_>, endpoint: SocketAddr) {
+    let (affinity, path) = (&found.route.settings.affinity, &found.route.path);
+    let cookie = affinity.set_cookie(endpoint, path, request.scheme, Timestamp::now());
+    let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
+    response.headers_mut().extend(cookie);
+}
+
+/// The body of a backend's response, compressed and paced as the options ask for.
+fn relayed(
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    defaults: &Defaults,
+    parts: &mut Parts,
+    body: Source,
+) -> Body {
+    let settings = &found.route.settings;
+    let pause_max = settings.timeouts.read.unwrap_or(defaults.read_timeout);
+    if found.route.gateway.is_some() {
+        return Body::relayed(body, pause_max);
+    }
+    let body = if defaults.gzip.enabled || defaults.brotli.enabled {
+        compression::compress(defaults, request, parts, body)
+    } else {
+        body
+    };
+    Body::relayed(body, pause_max).paced(settings.rate.unwrap_or(defaults.rate))
+}
+
+/// Removes the hop-by-hop headers of the backend's connection.
+pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
+    // The backend may use an older version than the client.
+    *response.version_mut() = Version::default();
+    headers::strip_connection(response.headers_mut());
+    // ingress-nginx does not name the server either.
+    if !options.keeps_server {
+        response.headers_mut().remove(header::SERVER);
+    }
+    for name in &options.hidden {
+        response.headers_mut().remove(name);
+    }
+}
+
+/// Adds the headers of the authentication service, and those of an upgrade.
+fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&Upgrade>) {
+    for (name, value) in granted {
+        match value {
+            Some(value) => _ = headers.insert(name, value),
+            None => _ = headers.remove(name),
+        }
+    }
+    if let Some(upgrade) = upgrade {
+        upgrade.add_headers(headers);
+    }
+    // The client gets `100 Continue` when the body is read.
+    headers.remove(header::EXPECT);
+}
+
+/// The backend and the order in which its endpoints are tried. A cookie of `affinity` also decides about canaries.
+fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(SelectedBackend<'t>, Order), Answer> {
+    let (route, settings) = (found.route, &found.route.settings);
+    let affinity = &settings.affinity;
+    let cookie = affinity
+        .enabled
+        .then(|| request.cookie(affinity.cookie_name()))
+        .flatten();
+    let pinned = |chosen: &SelectedBackend<'_>| match &chosen.backend.endpoints {
+        Ok(Endpoints::Addresses(addresses)) => Affinity::endpoint(cookie?, addresses),
+        Ok(Endpoints::Name { .. }) | Err(_) => None,
+    };
+    if !affinity.ignores_canary {
+        let main = SelectedBackend::from(&route.backend);
+        // ingress-nginx reads the annotation at the canary.
+        let sticky = |canary: &&Canary| !canary.settings.affinity.ignores_canary;
+        let canaries = route.canaries.iter().filter(sticky).map(SelectedBackend::from);
+        for chosen in std::iter::once(main).chain(canaries) {
+            if let Some(endpoint) = pinned(&chosen) {
+                return Ok((chosen, Order::Pinned(endpoint)));
+            }
+        }
+    }
+    let chosen = found.backend(request, rand::random())?;
+    let order = match (pinned(&chosen), &settings.hash_by) {
+        (Some(endpoint), _) => Order::Pinned(endpoint),
+        (None, Some(text)) => Order::Hash(balance::hash(found.render(text, request).as_bytes())),
+        (None, None) => Order::Turn(chosen.backend.turn.fetch_add(1, Ordering::Relaxed)),
+    };
+    Ok((chosen, order))
+}
+
+fn request_id(request: &Request<'_>, options: &Headers) -> String {
+    match request.header("x-request-id") {
+        Some(id) => id.to_string(),
+        None if options.generates_id => random_id(),
+        None => String::new(),
+    }
+}
+
+/// 32 hexadecimal digits. Formatting a number would be much slower.
+fn random_id() -> String {
+    let bytes: [u8; 16] = rand::random();
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits
+        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+        .collect()
+}
+
+/// The response to an ambiguous request, which two servers could interpret differently. The connection is then
+/// closed.
+pub(super) fn invalid(status: StatusCode) -> Response<Body> {
+    let mut response = own_response(&Answer::new(status, Reason::UnknownHost));
+    response
+        .headers_mut()
+        .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
+fn own_response(answer: &Answer) -> Response<Body> {
+    let mut headers: HeaderMap = HeaderMap::new();
+    for (name, value) in &answer.headers {
+        headers.append(name, value.clone());
+    }
+    let text = match (&answer.text, &answer.reason) {
+        (Some(text), _) => text.clone(),
+        (None, Reason::Preflight) => String::new(),
+        _ => format!("{}\n", answer.status),
+    };
+    if !text.is_empty() {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    }
+    let location = answer
+        .location
+        .as_ref()
+        .and_then(|location| location.parse().ok());
+    headers.extend(location.map(|location: HeaderValue| (header::LOCATION, location)));
+    let mut response = Response::new(Body::text(text));
+    *response.status_mut() = answer.status;
+    *response.headers_mut() = headers;
+    response
+}

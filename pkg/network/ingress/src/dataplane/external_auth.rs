@@ -1,0 +1,231 @@
+//! `auth-url`: another service authorizes requests.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::response::Parts;
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+
+use super::Worker;
+use super::auth_cache::Key;
+use super::balance::Order;
+use super::body::{Source, Upload};
+use super::forward::{Head, Route};
+use super::target::Target;
+use crate::routing::defaults::Defaults;
+use crate::routing::headers::{change, end_to_end, full_forwarded_for, strip_body};
+use crate::routing::request::{Request, escape};
+use crate::routing::settings::ExternalAuth;
+use crate::routing::table::AuthService;
+use crate::routing::template::Template;
+use crate::routing::{Answer, Reason, RouteMatch};
+
+/// Bodies up to this size are read and dropped, so that the connection can be used again.
+const BODY_MAX: usize = 64 << 10;
+const BODY_WITHIN: Duration = Duration::from_secs(1);
+
+/// Headers for the backend. `None` removes the client's header of this name.
+pub(super) type GrantedHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
+
+/// The headers that the authentication service adds.
+#[derive(Debug, Default)]
+pub(super) struct AuthGrant {
+    pub(super) headers: GrantedHeaders,
+    /// For the client.
+    pub(super) cookies: Vec<HeaderValue>,
+    /// Also with errors of the backend.
+    pub(super) always_set_cookie: bool,
+}
+
+impl Worker {
+    pub(super) async fn ask(
+        &self,
+        service: &Arc<AuthService>,
+        found: &RouteMatch<'_>,
+        request: &Request<'_>,
+        peer: IpAddr,
+        defaults: &Defaults,
+    ) -> Result<AuthGrant, Answer> {
+        let auth = &service.settings;
+        let url = found.render(&service.url, request);
+        let target = Target::of(&url);
+        let call = target.and_then(|target| {
+            let head = head(&target, auth, found, request, peer, defaults)?;
+            Some((target, head))
+        });
+        let Some((target, head)) = call else {
+            return Err(failed(format!("{url} is not a URL")));
+        };
+        let key = Key::of(auth, found, request);
+        let (cache, ingress) = (&self.shared.auth_cache, &found.route.ingress);
+        let hit = key
+            .as_ref()
+            .and_then(|key| cache.get(ingress, key, service, &head.headers));
+        if let Some(cached) = hit {
+            return judge(&cached, auth, found, request);
+        }
+        let response = self.call(service, &target, &head, defaults).await?;
+        let judged = judge(&response, auth, found, request);
+        if let Some(key) = key {
+            cache.put(ingress, key, service, &head.headers, response);
+        }
+        judged
+    }
+
+    async fn call(
+        &self,
+        service: &AuthService,
+        target: &Target,
+        head: &Head,
+        defaults: &Defaults,
+    ) -> Result<Parts, Answer> {
+        let (endpoints, turn) = match &service.backend {
+            Some(backend) => (
+                backend
+                    .endpoints
+                    .as_ref()
+                    .map_err(|why| failed(why.to_string()))?,
+                backend.turn.fetch_add(1, Ordering::Relaxed),
+            ),
+            None => (&target.endpoints, 0),
+        };
+        let route = Route {
+            endpoints,
+            order: Order::Turn(turn),
+            settings: &target.settings,
+            defaults,
+            scheme: target.scheme,
+            backend_tls: None,
+        };
+        let sent = self.forward(route, head, Upload::nothing()).await;
+        let (response, _) = sent.map_err(|answer| failed(answer.reason.to_string()))?;
+        let (parts, body) = response.into_parts();
+        drain(body).await;
+        Ok(parts)
+    }
+}
+
+/// Interprets a response of the service.
+fn judge(
+    response: &Parts,
+    auth: &ExternalAuth,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+) -> Result<AuthGrant, Answer> {
+    let (status, headers) = (response.status, &response.headers);
+    let cookies: Vec<HeaderValue> = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
+    if status.is_success() {
+        let header = |name: &HeaderName| (name.clone(), headers.get(name).cloned());
+        let copied = found.route.settings.external_auth.copied_headers.iter();
+        let copied = copied.map(|(name, source)| (name.clone(), headers.get(source).cloned()));
+        return Ok(AuthGrant {
+            headers: auth.response_headers.iter().map(header).chain(copied).collect(),
+            cookies,
+            always_set_cookie: auth.always_set_cookie,
+        });
+    }
+    let reason = Reason::ExternalAuth(format!("the service responded {}", status.as_u16()));
+    let mut answer = match (status, &auth.signin) {
+        (StatusCode::UNAUTHORIZED, Some(signin)) => Answer::redirect(
+            StatusCode::FOUND,
+            signin_url(signin, auth, found, request),
+            reason,
+        ),
+        (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => Answer::new(status, reason),
+        _ => Answer::new(StatusCode::INTERNAL_SERVER_ERROR, reason),
+    };
+    if let Some(challenge) = headers.get(header::WWW_AUTHENTICATE) {
+        answer.headers.push((header::WWW_AUTHENTICATE, challenge.clone()));
+    }
+    if answer.location.is_some() || auth.always_set_cookie {
+        answer
+            .headers
+            .extend(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
+    }
+    Err(answer)
+}
+
+fn failed(reason: String) -> Answer {
+    Answer::new(StatusCode::INTERNAL_SERVER_ERROR, Reason::ExternalAuth(reason))
+}
+
+async fn drain(body: Source) {
+    // A longer body only prevents reuse of the connection.
+    _ = tokio::time::timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await;
+}
+
+/// The URL of the login page, with the URL to return to unless the annotation contains one.
+fn signin_url(
+    signin: &Template,
+    auth: &ExternalAuth,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+) -> String {
+    let parameter = auth.signin_redirect_param.as_deref().unwrap_or("rd");
+    let url = found.render(signin, request);
+    if signin.contains(&format!("{parameter}=")) {
+        return url;
+    }
+    let separator = if signin.contains("?") { '&' } else { '?' };
+    let (scheme, host) = (request.scheme, request.public_host());
+    format!(
+        "{url}{separator}{parameter}={scheme}://{host}{}",
+        escape(request.uri)
+    )
+}
+
+/// The request to the authentication service. `None` if a header cannot have its value.
+fn head(
+    target: &Target,
+    auth: &ExternalAuth,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    peer: IpAddr,
+    defaults: &Defaults,
+) -> Option<Head> {
+    let mut headers = end_to_end(request.headers, defaults);
+    strip_body(&mut headers);
+    let client = request.client.to_string();
+    let redirect = match &auth.request_redirect {
+        Some(redirect) => found.render(redirect, request),
+        None => request.uri.to_string(),
+    };
+    add(&mut headers, "host", target.authority.as_str())?;
+    add(
+        &mut headers,
+        "x-original-url",
+        &format!("{}://{}{}", request.scheme, request.public_host(), request.uri),
+    )?;
+    add(&mut headers, "x-original-method", request.method.as_str())?;
+    add(&mut headers, "x-sent-from", "nginx-ingress-controller")?;
+    add(&mut headers, "x-real-ip", &client)?;
+    let forwarded_for = full_forwarded_for(request, peer, defaults);
+    add(
+        &mut headers,
+        "x-forwarded-for",
+        forwarded_for.as_ref().unwrap_or(&client),
+    )?;
+    add(&mut headers, "x-auth-request-redirect", &redirect)?;
+    add(&mut headers, "x-request-id", request.id)?;
+    change(
+        &mut headers,
+        &auth.request_headers,
+        found,
+        request,
+        StatusCode::OK,
+    );
+    Some(Head {
+        method: auth.method.clone().unwrap_or(Method::GET),
+        uri: target.uri.clone(),
+        headers,
+    })
+}
+
+fn add(headers: &mut HeaderMap, name: &'static str, value: &str) -> Option<()> {
+    headers.insert(name, value.parse().ok()?);
+    Some(())
+}

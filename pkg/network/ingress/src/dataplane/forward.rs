@@ -1,0 +1,405 @@
+//! Sends a request to an endpoint, and retries with others if that fails.
+
+use std::borrow::Cow;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header};
+use hyper::body::Body as _;
+use hyper::client::conn::http2::SendRequest;
+use rustls_pki_types::ServerName;
+use svcnet_api::connection_policy::PolicyDecision;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Worker;
+use super::balance::{self, Order};
+use super::body::{Progress, Source, Upload};
+use super::pool::{Peer, PoolReturn, Sender};
+use crate::routing::backend_tls::BackendTls;
+use crate::routing::defaults::Defaults;
+use crate::routing::request::Scheme;
+use crate::routing::settings::{BackendProtocol, RetryOn, Settings};
+use crate::routing::table::{Endpoints, Unavailable};
+use crate::routing::{Answer, Reason};
+
+/// `proxy-next-upstream-tries`
+const TRIES: u32 = 3;
+
+/// A request for the backend, without its body.
+pub(super) struct Head {
+    pub(super) method: Method,
+    /// Path and query.
+    pub(super) uri: String,
+    pub(super) headers: HeaderMap,
+}
+
+/// The destination of a request, and how to connect to it.
+pub(super) struct Route<'a> {
+    pub(super) endpoints: &'a Endpoints,
+    pub(super) order: Order,
+    pub(super) settings: &'a Settings,
+    pub(super) defaults: &'a Defaults,
+    /// Of the client's connection.
+    pub(super) scheme: Scheme,
+    pub(super) backend_tls: Option<&'a BackendTls>,
+}
+
+pub(super) struct Timeouts {
+    pub(super) connect: Duration,
+    pub(super) send: Duration,
+    pub(super) read: Duration,
+}
+
+/// How often, and until when, a request is sent.
+struct RetryLimits {
+    tries: u32,
+    deadline: Option<Instant>,
+    backoff: Option<Duration>,
+}
+
+/// How long it took to open the connection, in a response to the first request on it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConnectTime(pub(super) Duration);
+
+/// Why a request got no response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SendError {
+    #[error("invalid request")]
+    Request(#[source] io::Error),
+    #[error("the connection broke")]
+    Connection(#[source] io::Error),
+    #[error("invalid response")]
+    Response(#[source] io::Error),
+    #[error("no response in time")]
+    TimedOut,
+    /// Caused by the client.
+    #[error("the body of the request ended early")]
+    Body(#[source] io::Error),
+}
+
+/// Why an endpoint did not respond.
+struct Failure {
+    reason: String,
+    /// For the client, if no other endpoint responds.
+    status: StatusCode,
+    /// The backend may already have processed the request.
+    sent: bool,
+}
+
+impl Worker {
+    pub(super) async fn forward(
+        &self,
+        route: Route<'_>,
+        head: &Head,
+        upload: Upload,
+    ) -> Result<(Response<Source>, SocketAddr), Answer> {
+        let addresses = self.addresses(route.endpoints).await?;
+        let (mut timeouts, limits) = (Timeouts::of(&route), RetryLimits::of(&route));
+        let usual = RetryOn::usual();
+        let (own, common) = (&route.settings.retries, &route.defaults.retries);
+        let retry_on = own.on.as_ref().or(common.on.as_ref()).unwrap_or(&usual);
+        let idempotent =
+            !matches!(head.method.as_str(), "POST" | "PATCH" | "LOCK") || retry_on.non_idempotent;
+        let repeatable = upload.is_end_stream() && idempotent;
+        let (progress, mut upload) = (upload.progress().clone(), Some(upload));
+        let (mut tried, mut attempts, mut last) = (Vec::new(), 0, None);
+        // The attempts before the current pass over the endpoints.
+        let mut earlier = 0;
+        loop {
+            let Some(address) = balance::next(&addresses, &tried, route.order) else {
+                if limits.backoff.is_none() || attempts == earlier {
+                    break;
+                }
+                earlier = attempts;
+                tried.clear();
+                continue;
+            };
+            tried.push(address);
+            let Some(peer) = self.peer(address, &route) else {
+                continue;
+            };
+            if let Some(backoff) = limits.backoff.filter(|_| attempts > 0) {
+                // Boxed, because few requests need it: keeps the future small.
+                Box::pin(sleep(backoff)).await;
+                timeouts.end_at(limits.deadline);
+            }
+            attempts += 1;
+            match self
+                .attempt(&peer, head, &mut upload, &progress, repeatable, &timeouts)
+                .await
+            {
+                Ok(response) => {
+                    let retry = retry_on.statuses.contains(&response.status())
+                        && repeatable
+                        && limits.allow(attempts);
+                    if !retry || limits.backoff.is_none() && tried.len() == addresses.len() {
+                        return Ok((response, address));
+                    }
+                }
+                Err(_) if progress.is_too_large() => {
+                    return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
+                }
+                Err(failure) => {
+                    let stop = !failure.is_retried(retry_on)
+                        || !limits.allow(attempts)
+                        || failure.sent && !repeatable;
+                    last = Some(failure);
+                    if stop {
+                        break;
+                    }
+                }
+            }
+        }
+        Err(match last {
+            Some(Failure { reason, status, .. }) => failed(status, reason),
+            None => Answer::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                Reason::Unavailable(Unavailable::Denied),
+            ),
+        })
+    }
+
+    async fn addresses<'e>(&self, endpoints: &'e Endpoints) -> Result<Cow<'e, [SocketAddr]>, Answer> {
+        match endpoints {
+            Endpoints::Addresses(addresses) => Ok(addresses.into()),
+            Endpoints::Name { host, port } => {
+                let found = Box::pin(self.shared.names.lookup(host, *port)).await;
+                found
+                    .map(Cow::Owned)
+                    .map_err(|error| failed(StatusCode::BAD_GATEWAY, error.to_string()))
+            }
+        }
+    }
+
+    /// `None` if a NetworkPolicy denies the connection.
+    fn peer(&self, address: SocketAddr, route: &Route<'_>) -> Option<Peer> {
+        let PolicyDecision::Allowed { from: source } = self.shared.decide(address) else {
+            return None;
+        };
+        let (secure, http2) = match route.settings.protocol {
+            BackendProtocol::Http => (false, false),
+            BackendProtocol::Https => (true, false),
+            BackendProtocol::Grpc => (false, true),
+            BackendProtocol::Grpcs => (true, true),
+            BackendProtocol::Auto => (route.scheme == Scheme::Https, false),
+        };
+        let name = route
+            .settings
+            .backend_tls_name
+            .as_ref()
+            .and_then(|name| ServerName::try_from(name.clone()).ok());
+        // For an address, TLS sends no server name.
+        let tls = secure.then(|| name.unwrap_or_else(|| ServerName::IpAddress(address.ip().into())));
+        let required = route.backend_tls.and_then(|tls| tls.server_name.clone());
+        let tls = required.or(tls);
+        Some(Peer {
+            address,
+            source,
+            http2,
+            tls,
+            backend_tls: route.backend_tls.cloned(),
+        })
+    }
+
+    /// Tries one endpoint. Pooled connections that it has closed in the meantime do not count.
+    async fn attempt(
+        &self,
+        peer: &Peer,
+        head: &Head,
+        upload: &mut Option<Upload>,
+        progress: &Arc<Progress>,
+        repeatable: bool,
+        timeouts: &Timeouts,
+    ) -> Result<Response<Source>, Failure> {
+        loop {
+            let pooled = self.pool.take(peer, !repeatable);
+            let is_pooled = pooled.is_some();
+            let mut connected = None;
+            let sender = match pooled {
+                Some(sender) => sender,
+                // Boxed, because most requests use a pooled connection: keeps the future small.
+                None => {
+                    let started = Instant::now();
+                    let sender = Box::pin(self.connect(peer, timeouts)).await?;
+                    connected = Some(ConnectTime(started.elapsed()));
+                    sender
+                }
+            };
+            let body = upload.take().unwrap_or_else(|| Upload::empty(progress));
+            let sent = match sender {
+                Sender::Http1(backend) => {
+                    let pool_return = PoolReturn::new(&self.pool, peer);
+                    let sent = backend.send(head, body, timeouts, pool_return).await;
+                    sent.map_err(|error| (None, error))
+                }
+                Sender::Http2(sender) => Box::pin(send_http2(sender, peer, head, body, timeouts)).await,
+            };
+            match sent {
+                Ok(mut response) => {
+                    if let Some(connected) = connected {
+                        response.extensions_mut().insert(connected);
+                    }
+                    return Ok(response);
+                }
+                // The backend closed the connection while the request was being sent.
+                Err((Some(body), _)) if is_pooled => *upload = Some(body),
+                Err((None, SendError::Connection(_))) if is_pooled && repeatable => {}
+                Err((unsent, error)) => {
+                    let sent = unsent.is_none() && !matches!(error, SendError::Request(_));
+                    *upload = unsent;
+                    return Err(Failure::new(peer, &error, sent));
+                }
+            }
+        }
+    }
+
+    async fn connect(&self, peer: &Peer, timeouts: &Timeouts) -> Result<Sender, Failure> {
+        let failed = |status, reason| Failure {
+            reason,
+            status,
+            sent: false,
+        };
+        match timeout(timeouts.connect, peer.connect(timeouts)).await {
+            Ok(Ok(sender)) => {
+                if let Sender::Http2(shared) = &sender {
+                    self.pool.put(peer, Sender::Http2(shared.clone()));
+                }
+                Ok(sender)
+            }
+            Ok(Err(error)) => {
+                let reason = format!("cannot connect to {}: {error}", peer.address);
+                Err(failed(StatusCode::BAD_GATEWAY, reason))
+            }
+            Err(_) => {
+                let reason = format!("{} did not accept the connection in time", peer.address);
+                Err(failed(StatusCode::GATEWAY_TIMEOUT, reason))
+            }
+        }
+    }
+}
+
+/// Returns the body with the error if nothing was sent.
+async fn send_http2(
+    mut sender: SendRequest<Upload>,
+    peer: &Peer,
+    head: &Head,
+    body: Upload,
+    timeouts: &Timeouts,
+) -> Result<Response<Source>, (Option<Upload>, SendError)> {
+    let progress = body.progress().clone();
+    let request = head
+        .request(peer, body)
+        .map_err(|error| (None, SendError::Request(io::Error::other(error))))?;
+    let sent = tokio::select! {
+        sent = sender.try_send_request(request) => sent,
+        () = progress.timeout(timeouts.send, timeouts.read) => return Err((None, SendError::TimedOut)),
+    };
+    sent.map(|response| response.map(Source::Http2))
+        .map_err(|mut error| {
+            let unsent = error.take_message().map(Request::into_body);
+            (
+                unsent,
+                SendError::Connection(io::Error::other(error.into_error())),
+            )
+        })
+}
+
+impl Timeouts {
+    fn of(route: &Route<'_>) -> Self {
+        let (given, defaults) = (route.settings.timeouts, route.defaults);
+        Self {
+            connect: given.connect.unwrap_or(defaults.connect_timeout),
+            send: given.send.unwrap_or(defaults.send_timeout),
+            read: given.read.unwrap_or(defaults.read_timeout),
+        }
+    }
+
+    fn end_at(&mut self, deadline: Option<Instant>) {
+        if let Some(left) = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
+            for limit in [&mut self.connect, &mut self.send, &mut self.read] {
+                *limit = left.min(*limit);
+            }
+        }
+    }
+}
+
+impl RetryLimits {
+    fn of(route: &Route<'_>) -> Self {
+        let (own, common) = (&route.settings.retries, &route.defaults.retries);
+        Self {
+            tries: match own.tries.or(common.tries).unwrap_or(TRIES) {
+                0 => u32::MAX,
+                tries => tries,
+            },
+            deadline: own
+                .timeout
+                .or(common.timeout)
+                .map(|timeout| Instant::now() + timeout),
+            backoff: own.backoff,
+        }
+    }
+
+    /// Whether another attempt may follow these.
+    fn allow(&self, attempts: u32) -> bool {
+        let start = Instant::now() + self.backoff.unwrap_or_default();
+        attempts < self.tries && self.deadline.is_none_or(|deadline| start < deadline)
+    }
+}
+
+fn failed(status: StatusCode, reason: String) -> Answer {
+    Answer::new(status, Reason::Backend(reason))
+}
+
+impl Failure {
+    fn is_retried(&self, retry_on: &RetryOn) -> bool {
+        match self.status {
+            StatusCode::GATEWAY_TIMEOUT => retry_on.timeout,
+            StatusCode::BAD_GATEWAY => retry_on.error,
+            _ => false,
+        }
+    }
+
+    fn new(peer: &Peer, error: &SendError, sent: bool) -> Self {
+        let status = match error {
+            SendError::Request(_) | SendError::Connection(_) | SendError::Response(_) => {
+                StatusCode::BAD_GATEWAY
+            }
+            SendError::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+            SendError::Body(error) if error.kind() == io::ErrorKind::TimedOut => StatusCode::REQUEST_TIMEOUT,
+            SendError::Body(_) => StatusCode::BAD_REQUEST,
+        };
+        Self {
+            reason: format!("{}: {}", peer.address, svcnet_runtime::reason(error)),
+            status,
+            sent,
+        }
+    }
+}
+
+impl Head {
+    /// For HTTP/2.
+    fn request(&self, peer: &Peer, body: Upload) -> Result<Request<Upload>, http::Error> {
+        let mut headers = self.headers.clone();
+        let uri = match headers.get(header::HOST).and_then(|host| host.to_str().ok()) {
+            None => self.uri.parse::<Uri>()?,
+            Some(host) => {
+                let scheme = if peer.tls.is_some() { "https" } else { "http" };
+                let uri = Uri::builder()
+                    .scheme(scheme)
+                    .authority(host)
+                    .path_and_query(self.uri.as_str())
+                    .build()?;
+                headers.remove(header::HOST);
+                uri
+            }
+        };
+        let mut request = Request::builder()
+            .method(self.method.clone())
+            .uri(uri)
+            .body(body)?;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+}

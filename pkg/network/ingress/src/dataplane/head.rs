@@ -1,0 +1,204 @@
+//! Reads the fields that routing needs from the head of a request, and rejects heads that two servers could
+//! interpret differently.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::request::Parts;
+use http::{Method, StatusCode, Version, header};
+
+use crate::routing::defaults::Defaults;
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::handshake::Handshake;
+use crate::routing::request::{Request, Scheme, without_port};
+
+/// Longer ones get 414.
+const URI_MAX: usize = 8 << 10;
+
+/// The client of a connection.
+#[derive(Debug, Clone)]
+pub(super) struct Connection {
+    /// From the PROXY protocol, if it is used.
+    pub(super) client: IpAddr,
+    pub(super) scheme: Scheme,
+    pub(super) handshake: Option<Arc<Handshake>>,
+    pub(super) entrance: EntryPoint,
+}
+
+/// Validates the head, and determines the client and the host.
+pub(super) fn read<'a>(
+    parts: &'a Parts,
+    connection: &'a Connection,
+    defaults: &Defaults,
+) -> Result<Request<'a>, StatusCode> {
+    let headers = &parts.headers;
+    if parts.method == Method::CONNECT {
+        return Err(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    if headers.contains_key(header::TRANSFER_ENCODING) && headers.contains_key(header::CONTENT_LENGTH) {
+        return Err(StatusCode::BAD_REQUEST);
+    }
+    let uri = parts.uri.path_and_query().map_or("/", |uri| uri.as_str());
+    if uri.len() > URI_MAX {
+        return Err(StatusCode::URI_TOO_LONG);
+    }
+    let trusted = defaults.trusts(connection.client);
+    let (forwarded, real_ip) = (
+        trusted && defaults.use_forwarded_headers,
+        trusted && defaults.enable_real_ip,
+    );
+    let mut request = Request {
+        scheme: connection.scheme,
+        method: &parts.method,
+        host: host(parts)?,
+        uri,
+        headers,
+        client: connection.client,
+        trusted: forwarded,
+        handshake: connection.handshake.as_deref(),
+        id: "",
+        entrance: connection.entrance,
+    };
+    if forwarded || real_ip {
+        request.client = client(&request, defaults).unwrap_or(connection.client);
+    }
+    if forwarded {
+        request.scheme = match request.header("x-forwarded-proto") {
+            Some("http") => Scheme::Http,
+            Some("https") => Scheme::Https,
+            _ => connection.scheme,
+        };
+    }
+    Ok(request)
+}
+
+/// The host that the client requests. An absolute URI takes precedence over `Host` in HTTP/1; in HTTP/2, both must agree.
+fn host(parts: &Parts) -> Result<&str, StatusCode> {
+    let mut given = parts.headers.get_all(header::HOST).into_iter();
+    let (host, second) = (given.next(), given.next());
+    let host = host
+        .map(|host| host.to_str().map_err(|_| StatusCode::BAD_REQUEST))
+        .transpose()?;
+    let authority = parts.uri.authority().map(|authority| authority.as_str());
+    let named = match (authority, host) {
+        _ if second.is_some() => None,
+        (Some(authority), Some(host)) if parts.version == Version::HTTP_2 && host != authority => None,
+        (Some(authority), _) => Some(authority),
+        (None, Some(host)) => Some(host),
+        // Health checks of load balancers.
+        (None, None) if parts.version < Version::HTTP_11 => Some(""),
+        (None, None) => None,
+    };
+    let valid = |host: &&str| {
+        host.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte))
+    };
+    named.filter(valid).ok_or(StatusCode::BAD_REQUEST)
+}
+
+/// The last address in the header that is not a trusted proxy, or the first one if all are.
+fn client(request: &Request<'_>, defaults: &Defaults) -> Option<IpAddr> {
+    let values = request.headers.get_all(&defaults.forwarded_for).into_iter();
+    let values: Vec<&str> = values.filter_map(|value| value.to_str().ok()).collect();
+    let mut found = None;
+    for text in values.iter().rev().flat_map(|value| value.rsplit(',')) {
+        let text = text.trim();
+        let address = text
+            .parse()
+            .or_else(|_| without_port(text).trim_matches(['[', ']']).parse());
+        let Ok(address) = address else { break };
+        found = Some(address);
+        if !defaults.trusts(address) {
+            break;
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parts(uri: &str, version: Version, headers: &[(&str, &str)]) -> Parts {
+        let mut request = http::Request::builder().uri(uri).version(version);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        request.body(()).unwrap().into_parts().0
+    }
+
+    const CONNECTION: Connection = Connection {
+        client: IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)),
+        scheme: Scheme::Http,
+        handshake: None,
+        entrance: EntryPoint::Ingress,
+    };
+
+    fn host_of(uri: &str, version: Version, headers: &[(&str, &str)]) -> Result<String, u16> {
+        let parts = parts(uri, version, headers);
+        let request = read(&parts, &CONNECTION, &Defaults::default());
+        request
+            .map(|request| request.host.to_string())
+            .map_err(|status| status.as_u16())
+    }
+
+    #[test]
+    fn a_request_is_for_one_host() {
+        let (one, two) = (Version::HTTP_11, Version::HTTP_2);
+        assert_eq!(host_of("/", one, &[("host", "a.test:80")]).unwrap(), "a.test:80");
+        assert_eq!(
+            host_of("http://b.test/", one, &[("host", "a.test")]).unwrap(),
+            "b.test"
+        );
+        assert_eq!(host_of("http://b.test/", two, &[("host", "a.test")]), Err(400));
+        assert_eq!(
+            host_of("http://b.test/", two, &[("host", "b.test")]).unwrap(),
+            "b.test"
+        );
+        assert_eq!(host_of("/", one, &[("host", "a"), ("host", "a")]), Err(400));
+        assert_eq!(host_of("/", one, &[]), Err(400));
+        assert_eq!(host_of("/", Version::HTTP_10, &[]).unwrap(), "");
+        assert_eq!(host_of("/", one, &[("host", "a b")]), Err(400));
+        let both = [
+            ("host", "a"),
+            ("content-length", "1"),
+            ("transfer-encoding", "chunked"),
+        ];
+        assert_eq!(host_of("/", one, &both), Err(400));
+        assert_eq!(
+            host_of(&format!("/{}", "a".repeat(9000)), one, &[("host", "a")]),
+            Err(414)
+        );
+    }
+
+    #[test]
+    fn only_trusted_proxies_name_the_client() {
+        let headers = [
+            ("host", "a"),
+            ("x-forwarded-for", "1.1.1.1, 2.2.2.2:80"),
+            ("x-forwarded-for", "10.0.0.2"),
+        ];
+        let parts = parts(
+            "/",
+            Version::HTTP_11,
+            &[&headers[..], &[("x-forwarded-proto", "https")]].concat(),
+        );
+        let read = |trusted: &str, use_forwarded_headers: bool| {
+            let data = [
+                ("proxy-real-ip-cidr".to_string(), trusted.to_string()),
+                (
+                    "use-forwarded-headers".to_string(),
+                    use_forwarded_headers.to_string(),
+                ),
+            ];
+            let defaults = Defaults::parse(&data.into());
+            let request = read(&parts, &CONNECTION, &defaults).unwrap();
+            format!("{} {}", request.scheme, request.client)
+        };
+        assert_eq!(read("", false), "http 10.0.0.1");
+        assert_eq!(read("10.0.0.0/8", true), "https 2.2.2.2");
+        assert_eq!(read("", true), "https 1.1.1.1", "all proxies are trusted");
+        assert_eq!(read("10.0.0.9", true), "http 10.0.0.1");
+        assert_eq!(read("10.0.0.0/33", true), "http 10.0.0.1", "no proxy is trusted");
+    }
+}

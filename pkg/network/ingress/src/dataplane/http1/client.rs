@@ -1,0 +1,266 @@
+//! Requests to backends.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, Method, Response, StatusCode, header};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+
+use super::deadline::Deadline;
+use super::decoder::Decoder;
+use super::head::{self, ResponseHead};
+use super::outgoing::{Outgoing, SendFailure, Waiting, write_field, write_fields};
+use super::{Connection, Framing};
+use crate::dataplane::body::{Source, Upload};
+use crate::dataplane::forward::{Head, SendError, Timeouts};
+use crate::dataplane::pool::PoolReturn;
+
+/// The capacity for a typical head.
+const HEAD_USUAL: usize = 1 << 10;
+
+/// A connection to a backend.
+pub(in crate::dataplane) struct Backend {
+    connection: Connection,
+    deadline: Deadline,
+}
+
+/// The body of a response. The connection returns to its pool when the body has ended.
+pub(in crate::dataplane) struct Download {
+    backend: Option<Backend>,
+    /// The rest of the request, if the backend responded before reading all of it.
+    request: Option<Outgoing<Upload>>,
+    persistent: bool,
+    pool_return: PoolReturn,
+}
+
+impl Backend {
+    pub(in crate::dataplane) fn new(connection: Connection, timeouts: &Timeouts) -> Self {
+        Self {
+            connection,
+            deadline: Deadline::after(timeouts.send),
+        }
+    }
+
+    /// Whether it can take a request. For requests that must not be sent twice, `surely` also checks the
+    /// kernel's state.
+    pub(in crate::dataplane) fn is_open(&mut self, surely: bool) -> bool {
+        self.connection.is_idle(surely)
+    }
+
+    /// Sends a request and reads the head of the response.
+    pub(in crate::dataplane) async fn send(
+        mut self,
+        head: &Head,
+        upload: Upload,
+        timeouts: &Timeouts,
+        pool_return: PoolReturn,
+    ) -> Result<Response<Source>, SendError> {
+        let mut request = Some(outgoing(head, upload)?);
+        let mut broken = None;
+        self.deadline.set(timeouts.send);
+        let received =
+            poll_fn(|context| self.poll_response(context, &head.method, &mut request, &mut broken, timeouts));
+        let ResponseHead {
+            response,
+            framing,
+            persistent,
+        } = received.await?;
+        let (parts, ()) = response.into_parts();
+        let body = self.body(
+            &parts.status,
+            framing,
+            request,
+            persistent && broken.is_none(),
+            pool_return,
+        );
+        Ok(Response::from_parts(parts, body))
+    }
+
+    fn poll_response(
+        &mut self,
+        context: &mut Context<'_>,
+        method: &Method,
+        request: &mut Option<Outgoing<Upload>>,
+        broken: &mut Option<io::Error>,
+        timeouts: &Timeouts,
+    ) -> Poll<Result<ResponseHead, SendError>> {
+        let Self { connection, deadline } = self;
+        let mut waits_for_client = false;
+        if let Some(outgoing) = request {
+            let written = outgoing.written();
+            match outgoing.poll(context, |context, output| output.poll_write(context, connection)) {
+                Ok(None) => {
+                    *request = None;
+                    deadline.set(timeouts.read);
+                }
+                Ok(Some(waiting)) => {
+                    waits_for_client = waiting == Waiting::ForBody;
+                    if outgoing.written() > written || waits_for_client {
+                        deadline.set(timeouts.send);
+                    }
+                }
+                Err(SendFailure::Body(error)) => return Poll::Ready(Err(SendError::Body(error))),
+                // The backend may have responded before it closed the connection.
+                Err(SendFailure::Connection(error)) => {
+                    (*request, *broken) = (None, Some(error));
+                }
+            }
+        }
+        loop {
+            match head::response(&mut connection.received, &mut connection.searched, method) {
+                // Interim responses, such as 100 and 103.
+                Ok(Some(head))
+                    if head.response.status().is_informational()
+                        && head.response.status() != StatusCode::SWITCHING_PROTOCOLS => {}
+                Ok(Some(head)) => return Poll::Ready(Ok(head)),
+                Ok(None) => match connection.poll_receive(context) {
+                    Poll::Ready(Ok(1..)) => {}
+                    Poll::Ready(closed) => {
+                        let error = closed.err().or(broken.take());
+                        let error = error.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
+                        return Poll::Ready(Err(SendError::Connection(error)));
+                    }
+                    Poll::Pending => break,
+                },
+                Err(invalid) => return Poll::Ready(Err(SendError::Response(io::Error::other(invalid)))),
+            }
+        }
+        if !waits_for_client && deadline.poll(context).is_ready() {
+            return Poll::Ready(Err(SendError::TimedOut));
+        }
+        Poll::Pending
+    }
+
+    fn body(
+        mut self,
+        status: &StatusCode,
+        framing: Framing,
+        request: Option<Outgoing<Upload>>,
+        persistent: bool,
+        pool_return: PoolReturn,
+    ) -> Source {
+        if *status == StatusCode::SWITCHING_PROTOCOLS {
+            return Source::Switched(Box::new(self.connection));
+        }
+        let persistent = persistent && framing != Framing::UntilClose;
+        // Most responses have already arrived completely.
+        if request.is_none() && framing == Framing::Length(self.connection.received.len() as u64) {
+            let body = self.connection.received.split().freeze();
+            if persistent {
+                pool_return.put(self);
+            }
+            return Source::Full(body);
+        }
+        self.connection.decoder = Decoder::new(framing);
+        Source::Backend(Box::new(Download {
+            backend: Some(self),
+            request,
+            persistent,
+            pool_return,
+        }))
+    }
+
+    /// Frees the buffers of a connection that has been idle for a while.
+    pub(in crate::dataplane) fn rest(&mut self) {
+        self.connection.release();
+    }
+}
+
+/// The request with its framing.
+pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, SendError> {
+    let Head { method, uri, headers } = head;
+    if uri.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {
+        let invalid = io::Error::new(io::ErrorKind::InvalidInput, format!("{uri:?} is not a URI"));
+        return Err(SendError::Request(invalid));
+    }
+    let mut text = BytesMut::with_capacity(HEAD_USUAL);
+    for part in [method.as_str(), " ", uri, " HTTP/1.1\r\n"] {
+        text.extend_from_slice(part.as_bytes());
+    }
+    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
+        write_joining_cookies(&mut text, headers);
+    } else {
+        write_fields(&mut text, headers);
+    }
+    let framing = upload
+        .size_hint()
+        .exact()
+        .map_or(Framing::Chunked, Framing::Length);
+    let announced = headers.contains_key(header::CONTENT_LENGTH)
+        || [Method::POST, Method::PUT, Method::PATCH].contains(method);
+    Ok(if framing == Framing::Length(0) && !announced {
+        text.extend_from_slice(b"\r\n");
+        Outgoing::complete(text, framing, upload)
+    } else {
+        Outgoing::new(text, framing, upload)
+    })
+}
+
+/// HTTP/2 may split cookies over several fields, HTTP/1 may not (RFC 9113, section 8.2.3).
+fn write_joining_cookies(text: &mut BytesMut, headers: &HeaderMap) {
+    let mut others = headers.clone();
+    others.remove(header::COOKIE);
+    write_fields(text, &others);
+    let cookies = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .map(|cookie| cookie.as_bytes());
+    write_field(text, "cookie", &cookies.collect::<Vec<_>>().join(&b"; "[..]));
+}
+
+impl Download {
+    /// Continues sending the request. A failure does not affect the response, but the connection cannot be
+    /// reused.
+    fn send(&mut self, context: &mut Context<'_>) {
+        let (Some(request), Some(backend)) = (&mut self.request, &mut self.backend) else {
+            return;
+        };
+        let connection = &mut backend.connection;
+        match request.poll(context, |context, output| output.poll_write(context, connection)) {
+            Ok(Some(_)) => {}
+            Ok(None) => self.request = None,
+            Err(_) => (self.request, self.persistent) = (None, false),
+        }
+    }
+}
+
+impl HttpBody for Download {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        self.send(context);
+        let Some(backend) = &mut self.backend else {
+            return Poll::Ready(None);
+        };
+        let part = ready!(backend.connection.poll_body(context));
+        let is_done = backend.connection.decoder.is_done();
+        if (is_done || !matches!(part, Some(Ok(_))))
+            && let Some(backend) = self.backend.take()
+            && is_done
+            && self.persistent
+            && self.request.is_none()
+        {
+            self.pool_return.put(backend);
+        }
+        Poll::Ready(part.map(|part| part.map(Frame::data)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.backend.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let decoder = self.backend.as_ref().map(|backend| backend.connection.decoder);
+        match decoder.unwrap_or(Decoder::Done).known_length() {
+            Some(length) => SizeHint::with_exact(length),
+            None => SizeHint::default(),
+        }
+    }
+}

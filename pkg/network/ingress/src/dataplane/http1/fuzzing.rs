@@ -1,0 +1,303 @@
+//! Parses messages here and with hyper. Both must read an accepted message alike, or a client or backend could smuggle
+//! requests past the ingress.
+#![allow(clippy::expect_used, clippy::unwrap_used, reason = "panics are findings")]
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Mutex;
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper::client;
+use hyper::server;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::client::outgoing;
+use super::decoder::{BodyFrame, Decoder};
+use super::{FIELDS_MAX, Framing, HEAD_MAX, head};
+use crate::dataplane::body::{Source, Upload};
+use crate::dataplane::forward::Head;
+
+#[derive(Debug, Clone, PartialEq)]
+struct Message {
+    /// Method and URI, or the status.
+    line: String,
+    /// Without the hop-by-hop headers.
+    headers: HeaderMap,
+    /// `None` if it is invalid or not complete.
+    body: Option<Vec<u8>>,
+}
+
+impl Message {
+    fn new(line: String, headers: &HeaderMap, body: Option<Vec<u8>>) -> Self {
+        let mut headers = headers.clone();
+        for name in [
+            header::CONNECTION,
+            header::CONTENT_LENGTH,
+            header::TRANSFER_ENCODING,
+        ] {
+            headers.remove(name);
+        }
+        Self { line, headers, body }
+    }
+}
+
+/// Requests of one connection.
+pub fn request(data: &[u8]) {
+    let theirs = requests_in_hyper(data);
+    let (mut received, mut read) = (BytesMut::from(data), 0);
+    while let Ok(Some(head)) = head::request(&mut received, &mut 0) {
+        let body = body(head.framing, &mut received);
+        let parts = head.parts;
+        let ours = Message::new(format!("{} {}", parts.method, parts.uri), &parts.headers, body);
+        let same = theirs.get(read);
+        assert!(
+            ours.body.is_none() || same == Some(&ours),
+            "hyper reads {same:?}, not {ours:?}"
+        );
+        read += 1;
+        let Some(body) = ours.body.clone() else { return };
+        // HTTP/1.0, CONNECT and upgrades have rules of their own after a request.
+        let ends = !head.persistent || parts.method == Method::CONNECT;
+        forwarded(ours, parts.method, body);
+        if ends || parts.headers.contains_key(header::UPGRADE) {
+            return;
+        }
+    }
+}
+
+/// The backend gets a single valid request with the same body.
+fn forwarded(wanted: Message, method: Method, body: Vec<u8>) {
+    let Some((_, uri)) = wanted.line.split_once(' ') else {
+        return;
+    };
+    // Other forms are not forwarded.
+    if !uri.starts_with('/') || method == Method::CONNECT {
+        return;
+    }
+    let head = Head {
+        method,
+        uri: uri.to_string(),
+        headers: wanted.headers.clone(),
+    };
+    let upload = Upload::new(Source::Full(body.into()), 0, std::time::Duration::MAX);
+    let mut message = outgoing(&head, upload).expect("a valid request");
+    let mut sent = Vec::new();
+    let context = &mut Context::from_waker(Waker::noop());
+    let waiting = message.poll(context, |_, output| {
+        sent.extend(output.take());
+        Poll::Ready(Ok(()))
+    });
+    assert!(matches!(waiting, Ok(None)), "{waiting:?}");
+    let mut read = requests_in_hyper(&sent);
+    // Repeated fields are joined into one.
+    for message in &mut read {
+        message.headers.remove(header::COOKIE);
+    }
+    let mut wanted = wanted;
+    wanted.headers.remove(header::COOKIE);
+    assert_eq!(read, [wanted], "{}", String::from_utf8_lossy(&sent));
+}
+
+/// A response to a GET.
+pub fn response(data: &[u8]) {
+    let mut received = BytesMut::from(data);
+    let ours = loop {
+        match head::response(&mut received, &mut 0, &Method::GET) {
+            Ok(Some(head)) if head.response.status() == StatusCode::SWITCHING_PROTOCOLS => return,
+            Ok(Some(head)) if head.response.status().is_informational() => {}
+            Ok(Some(head)) => {
+                let status = head.response.status().to_string();
+                let body = body(head.framing, &mut received);
+                break Message::new(status, head.response.headers(), body);
+            }
+            Ok(None) | Err(_) => return,
+        }
+    };
+    if ours.body.is_some() {
+        assert_eq!(response_in_hyper(data), Some(ours));
+    }
+}
+
+fn body(framing: Framing, received: &mut BytesMut) -> Option<Vec<u8>> {
+    let (mut decoder, mut body) = (Decoder::new(framing), Vec::new());
+    loop {
+        match decoder.decode(received).ok()? {
+            BodyFrame::Data(data) => body.extend(data),
+            BodyFrame::End => return Some(body),
+            BodyFrame::Missing => return decoder.close().then_some(body),
+        }
+    }
+}
+
+fn run<F: Future>(future: F) -> F::Output {
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.expect("a runtime").block_on(future)
+}
+
+async fn collected(body: Incoming) -> Option<Vec<u8>> {
+    Some(body.collect().await.ok()?.to_bytes().to_vec())
+}
+
+fn requests_in_hyper(data: &[u8]) -> Vec<Message> {
+    let read = Mutex::new(Vec::new());
+    let service = service_fn(async |request: Request<Incoming>| {
+        let (parts, body) = request.into_parts();
+        let body = collected(body).await;
+        let line = format!("{} {}", parts.method, parts.uri);
+        read.lock()
+            .unwrap()
+            .push(Message::new(line, &parts.headers, body));
+        Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
+    });
+    let mut builder = server::conn::http1::Builder::new();
+    builder
+        .half_close(true)
+        // What is forwarded has one more, with the length.
+        .max_headers(FIELDS_MAX + 1)
+        .max_buf_size(HEAD_MAX);
+    let stream = TokioIo::new(tokio::io::join(data, tokio::io::sink()));
+    // Ends with an error after an invalid request.
+    _ = run(builder.serve_connection(stream, service));
+    read.into_inner().unwrap()
+}
+
+fn response_in_hyper(data: &[u8]) -> Option<Message> {
+    run(async {
+        let stream = Backend {
+            data,
+            asked: false,
+            reader: None,
+        };
+        let mut builder = client::conn::http1::Builder::new();
+        builder.max_headers(FIELDS_MAX).max_buf_size(HEAD_MAX);
+        let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
+        let request = Request::get("/").body(Empty::<Bytes>::new()).unwrap();
+        let responding = async {
+            let (parts, body) = sender.send_request(request).await.ok()?.into_parts();
+            Some(Message::new(
+                parts.status.to_string(),
+                &parts.headers,
+                collected(body).await,
+            ))
+        };
+        tokio::pin!(responding, connection);
+        let mut is_open = true;
+        poll_fn(|context| {
+            if is_open {
+                is_open = connection.as_mut().poll(context).is_pending();
+            }
+            responding.as_mut().poll(context)
+        })
+        .await
+    })
+}
+
+/// Responds once it has received a request.
+struct Backend<'a> {
+    data: &'a [u8],
+    asked: bool,
+    reader: Option<Waker>,
+}
+
+impl AsyncRead for Backend<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.asked {
+            self.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        Pin::new(&mut self.data).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Backend<'_> {
+    fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.asked = true;
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    /// Pieces of messages, valid and not.
+    const PIECES: &[&str] = &[
+        "GET / HTTP/1.1\r\n",
+        "POST /a?b HTTP/1.1\r\n",
+        "HTTP/1.1 200 OK\r\n",
+        "HTTP/1.0 200 OK\r\n",
+        "HTTP/1.1 100 Continue\r\n\r\n",
+        "HTTP/1.1 204 X\r\n",
+        "Host: a\r\n",
+        "Content-Length: 3\r\n",
+        "Content-Length: 10\r\n",
+        "Content-Length: +3\r\n",
+        "Content-Length: 3, 3\r\n",
+        "Transfer-Encoding: chunked\r\n",
+        "Transfer-Encoding: gzip, chunked\r\n",
+        "Transfer-Encoding : chunked\r\n",
+        "Transfer-Encoding:\r\n chunked\r\n",
+        "Connection: close\r\n",
+        "Cookie: a=b\r\n",
+        "X: a\r\n",
+        "\r\n",
+        "\r\n",
+        "\r\n",
+        "\n",
+        "\r",
+        "\0",
+        " ",
+        ";",
+        ":",
+        "0\r\n\r\n",
+        "0\r\n",
+        "3\r\nabc\r\n",
+        "3;x=y\r\nabc\r\n",
+        "0003 \r\nabc\r\n",
+        "3\nabc\r\n",
+        "abc",
+        "F",
+    ];
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(3000))]
+
+        #[test]
+        fn hyper_reads_the_same(pieces in vec(select(PIECES), 1..12)) {
+            let data = pieces.concat();
+            for start in ["", "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n"] {
+                request(format!("{start}{data}").as_bytes());
+            }
+            for start in ["", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n"] {
+                response(format!("{start}{data}").as_bytes());
+            }
+        }
+    }
+}

@@ -1,0 +1,459 @@
+//! Serves connections of clients.
+
+use std::cell::RefCell;
+use std::fmt::Write as _;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Version, header};
+use hyper::body::Body as _;
+use hyper::ext::ReasonPhrase;
+use jiff::Timestamp;
+use tokio::io::AsyncWrite as _;
+use tokio::time::timeout;
+use tokio_util::sync::WaitForCancellationFuture;
+
+use super::deadline::Deadline;
+use super::decoder::{BodyFrame, Decoder};
+use super::head::{self, RequestHead, has_option};
+use super::outgoing::{Outgoing, SendFailure, Waiting, write_field, write_fields};
+use super::{Connection, Framing, HEAD_MAX};
+use crate::dataplane::body::{Body, Source};
+use crate::dataplane::exchange::invalid;
+use crate::dataplane::head::Connection as Origin;
+use crate::dataplane::upgrade::{Upgrade, UpgradedBackend, relay};
+use crate::dataplane::{HEAD_WITHIN, Worker};
+
+/// Between two writes, as nginx's `send_timeout`.
+const WRITE_WITHIN: Duration = Duration::from_secs(60);
+/// The rest of a request's body is read for this long after the response, and up to this size.
+const REST_WITHIN: Duration = Duration::from_secs(2);
+const REST_MAX: usize = 256 << 10;
+/// The capacity for a typical head.
+const HEAD_USUAL: usize = 1 << 10;
+/// After an idle period of this length, a connection frees its buffers.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A client's connection. The body of a request reads from it while the response is written to it.
+#[derive(Clone)]
+struct Client(Arc<Mutex<Connection>>);
+
+/// The body of a request.
+pub(in crate::dataplane) struct Incoming(Client);
+
+/// Properties of the request that determine the form of the response.
+struct ResponseContext {
+    is_head: bool,
+    version: Version,
+    persistent: bool,
+}
+
+/// How a connection continues after a response.
+enum AfterResponse {
+    Request,
+    Close,
+    /// It was upgraded.
+    Relay(UpgradedBackend),
+}
+
+/// The input from a client.
+enum ClientInput {
+    Request(Box<RequestHead>),
+    Invalid(StatusCode),
+    /// The client has disconnected, or the server is shutting down.
+    Nothing,
+    /// The client sent nothing within the timeout.
+    Late,
+}
+
+impl Worker {
+    pub(in crate::dataplane) async fn http1(
+        self: &Arc<Self>,
+        connection: Connection,
+        origin: Origin,
+    ) -> io::Result<()> {
+        let mut deadline = Deadline::after(connection.head_within);
+        let client = Client(Arc::new(Mutex::new(connection)));
+        // A change of the options applies to new connections.
+        let idle_max = self.shared.table.load().defaults.client_timeouts.idle;
+        let mut shutdown = pin!(self.shared.close_idle.cancelled());
+        let mut is_first = true;
+        loop {
+            let received =
+                poll_fn(|context| client.poll_head(context, &mut deadline, shutdown.as_mut(), true)).await?;
+            // Boxed, and freed while the connection is idle. Most clients pause after the first request.
+            let next = if std::mem::take(&mut is_first) {
+                Box::pin(self.serve_one(&client, &mut deadline, received, &origin)).await?
+            } else {
+                let shutdown = shutdown.as_mut();
+                Box::pin(self.serve_until_pause(&client, &mut deadline, shutdown, received, &origin)).await?
+            };
+            match next {
+                AfterResponse::Request => deadline.set(idle_max),
+                AfterResponse::Close => return Ok(()),
+                AfterResponse::Relay(switched) => {
+                    // No body refers to it any more: such a request has none.
+                    let connection = Arc::into_inner(client.0).map(Mutex::into_inner);
+                    let Some(Ok(connection)) = connection else {
+                        return Ok(());
+                    };
+                    let UpgradedBackend {
+                        backend,
+                        endpoint,
+                        silence_max,
+                    } = switched;
+                    let denied = self.shared.denied(endpoint);
+                    return Box::pin(relay(connection, *backend, silence_max, denied)).await;
+                }
+            }
+        }
+    }
+
+    /// Serves this request and further ones, reusing the same memory until the client pauses.
+    async fn serve_until_pause(
+        self: &Arc<Self>,
+        client: &Client,
+        deadline: &mut Deadline,
+        mut shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
+        mut received: ClientInput,
+        origin: &Origin,
+    ) -> io::Result<AfterResponse> {
+        loop {
+            match self.serve_one(client, deadline, received, origin).await? {
+                AfterResponse::Request if client.lock().received.is_empty() => deadline.set(PAUSE_MAX),
+                // Part of the next head has already arrived.
+                AfterResponse::Request => deadline.set(HEAD_WITHIN),
+                next => return Ok(next),
+            }
+            received =
+                poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), false)).await?;
+            if matches!(received, ClientInput::Late) && client.lock().received.is_empty() {
+                return Ok(AfterResponse::Request);
+            }
+        }
+    }
+
+    async fn serve_one(
+        self: &Arc<Self>,
+        client: &Client,
+        deadline: &mut Deadline,
+        received: ClientInput,
+        origin: &Origin,
+    ) -> io::Result<AfterResponse> {
+        match received {
+            ClientInput::Request(head) => {
+                return self.exchange(client, deadline, *head, origin.clone()).await;
+            }
+            ClientInput::Invalid(status) => {
+                let asked = ResponseContext {
+                    is_head: false,
+                    version: Version::HTTP_11,
+                    persistent: false,
+                };
+                client.respond(invalid(status), &asked, deadline).await?;
+            }
+            ClientInput::Nothing | ClientInput::Late => {}
+        }
+        client.close().await;
+        Ok(AfterResponse::Close)
+    }
+
+    async fn exchange(
+        self: &Arc<Self>,
+        client: &Client,
+        deadline: &mut Deadline,
+        head: RequestHead,
+        origin: Origin,
+    ) -> io::Result<AfterResponse> {
+        let RequestHead { parts, framing, .. } = head;
+        let upgrade = Upgrade::requested(&parts, framing != Framing::Length(0));
+        let mut asked = ResponseContext {
+            is_head: parts.method == Method::HEAD,
+            version: parts.version,
+            persistent: head.persistent,
+        };
+        let body = client.body(framing, head.expects_continue);
+        let request = Request::from_parts(parts, body);
+        let mut response = {
+            let responding = pin!(self.respond(origin, request, upgrade));
+            client.while_open(responding).await?
+        };
+        asked.persistent &= !self.shared.shutdown.is_cancelled() && !response.body().ends_connection;
+        if let Some(switched) = response.body_mut().switched() {
+            client.respond(response, &asked, deadline).await?;
+            return Ok(AfterResponse::Relay(switched));
+        }
+        if client.respond(response, &asked, deadline).await? && client.skip_body().await {
+            return Ok(AfterResponse::Request);
+        }
+        client.close().await;
+        Ok(AfterResponse::Close)
+    }
+}
+
+impl Client {
+    fn lock(&self) -> MutexGuard<'_, Connection> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// With `rests`, the connection uses no buffer while it waits.
+    fn poll_head(
+        &self,
+        context: &mut Context<'_>,
+        deadline: &mut Deadline,
+        shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
+        rests: bool,
+    ) -> Poll<io::Result<ClientInput>> {
+        let mut connection = self.lock();
+        let mut is_first = connection.received.is_empty();
+        loop {
+            let Connection {
+                received, searched, ..
+            } = &mut *connection;
+            if received.len() > *searched {
+                match head::request(received, searched) {
+                    Ok(Some(head)) => return Poll::Ready(Ok(ClientInput::Request(Box::new(head)))),
+                    Ok(None) => {}
+                    Err(status) => return Poll::Ready(Ok(ClientInput::Invalid(status))),
+                }
+            }
+            match connection.poll_receive(context)? {
+                Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Nothing)),
+                Poll::Ready(_) if std::mem::take(&mut is_first) => deadline.set(connection.head_within),
+                Poll::Ready(_) => {}
+                Poll::Pending => break,
+            }
+        }
+        if connection.received.is_empty() {
+            if rests {
+                connection.release();
+            }
+            if shutdown.poll(context).is_ready() {
+                return Poll::Ready(Ok(ClientInput::Nothing));
+            }
+        }
+        deadline.poll(context).map(|()| Ok(ClientInput::Late))
+    }
+
+    fn body(&self, framing: Framing, expects_continue: bool) -> Source {
+        let decoder = Decoder::new(framing);
+        let mut connection = self.lock();
+        connection.decoder = decoder;
+        if decoder.is_done() {
+            return Source::default();
+        }
+        if expects_continue && connection.received.is_empty() {
+            connection.interim = b"HTTP/1.1 100 Continue\r\n\r\n";
+        }
+        Source::Client(Incoming(self.clone()))
+    }
+
+    /// Stops when the client has closed the connection.
+    async fn while_open<F: Future>(&self, mut work: Pin<&mut F>) -> io::Result<F::Output> {
+        poll_fn(|context| match work.as_mut().poll(context) {
+            Poll::Ready(done) => Poll::Ready(Ok(done)),
+            Poll::Pending => self.poll_closed(context).map(Err),
+        })
+        .await
+    }
+
+    /// Reads what the client sends after its request, to detect a closed connection.
+    fn poll_closed(&self, context: &mut Context<'_>) -> Poll<io::Error> {
+        let mut connection = self.lock();
+        while connection.decoder.is_done() && connection.received.len() < HEAD_MAX {
+            match ready!(connection.poll_receive(context)) {
+                Ok(1..) => {}
+                Ok(0) => return Poll::Ready(io::ErrorKind::ConnectionAborted.into()),
+                Err(error) => return Poll::Ready(error),
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Writes a response. Returns whether the connection stays open, as the response says.
+    async fn respond(
+        &self,
+        response: Response<Body>,
+        asked: &ResponseContext,
+        deadline: &mut Deadline,
+    ) -> io::Result<bool> {
+        let (mut parts, mut body) = response.into_parts();
+        let status = parts.status;
+        let is_bodiless = asked.is_head
+            || status.is_informational()
+            || [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
+        let framing = match body.size_hint().exact() {
+            _ if is_bodiless => Framing::Length(0),
+            Some(length) => Framing::Length(length),
+            None if asked.version == Version::HTTP_11 => Framing::Chunked,
+            None => Framing::UntilClose,
+        };
+        let persistent = asked.persistent
+            && framing != Framing::UntilClose
+            && !has_option(&parts.headers, "close")
+            && (!body.is_own() || self.has_read_body());
+        if status != StatusCode::SWITCHING_PROTOCOLS {
+            parts.headers.remove(header::CONNECTION);
+        }
+        let mut head = write_head(status, parts.extensions.get(), &parts.headers);
+        match (persistent, asked.version) {
+            _ if status == StatusCode::SWITCHING_PROTOCOLS => {}
+            (false, _) => write_field(&mut head, "connection", b"close"),
+            (true, Version::HTTP_10) => write_field(&mut head, "connection", b"keep-alive"),
+            (true, _) => {}
+        }
+        let mut outgoing = if is_bodiless {
+            write_length(&mut head, status, &parts.headers, &body);
+            head.extend_from_slice(b"\r\n");
+            body.skip();
+            Outgoing::complete(head, framing, body)
+        } else {
+            Outgoing::new(head, framing, body)
+        };
+        let mut sending = None;
+        poll_fn(|context| {
+            let write = |context: &mut Context<'_>, output: &mut super::outgoing::Output| {
+                output.poll_write(context, &mut self.lock())
+            };
+            match outgoing.poll(context, write) {
+                Ok(None) => return Poll::Ready(Ok(())),
+                Ok(Some(Waiting::ForBody)) => sending = None,
+                Ok(Some(Waiting::ForConnection)) => {
+                    let written = outgoing.written();
+                    if sending.replace(written) != Some(written) {
+                        deadline.set(WRITE_WITHIN);
+                    }
+                    if deadline.poll(context).is_ready() {
+                        return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                    }
+                }
+                Err(SendFailure::Body(error) | SendFailure::Connection(error)) => {
+                    return Poll::Ready(Err(error));
+                }
+            }
+            self.poll_closed(context).map(Err)
+        })
+        .await?;
+        Ok(persistent)
+    }
+
+    /// Whether the request has arrived completely.
+    fn has_read_body(&self) -> bool {
+        let mut connection = self.lock();
+        let Connection {
+            received, decoder, ..
+        } = &mut *connection;
+        while let Ok(BodyFrame::Data(_)) = decoder.decode(received) {}
+        decoder.is_done()
+    }
+
+    /// Reads the rest of the request's body, if it is short.
+    async fn skip_body(&self) -> bool {
+        if self.has_read_body() {
+            return true;
+        }
+        if !self.lock().interim.is_empty() {
+            return false;
+        }
+        let mut left = REST_MAX;
+        let skipped = poll_fn(|context| {
+            let mut connection = self.lock();
+            loop {
+                match ready!(connection.poll_body(context)) {
+                    None => return Poll::Ready(true),
+                    Some(Ok(data)) if data.len() <= left => left -= data.len(),
+                    Some(_) => return Poll::Ready(false),
+                }
+            }
+        });
+        timeout(REST_WITHIN, skipped).await.unwrap_or(false)
+    }
+
+    /// Closes the connection gracefully: reads until the client has closed it too, because the kernel resets connections
+    /// with unread data, and the client could then lose the response.
+    async fn close(&self) {
+        let is_read = self.has_read_body() && self.lock().received.is_empty();
+        let closed = async {
+            let shut = poll_fn(|context| Pin::new(&mut *self.lock()).poll_shutdown(context));
+            if shut.await.is_err() || is_read {
+                return;
+            }
+            poll_fn(|context| {
+                let mut connection = self.lock();
+                (connection.decoder, connection.interim) = (Decoder::UntilClose, b"");
+                while let Some(Ok(_)) = ready!(connection.poll_body(context)) {}
+                Poll::Ready(())
+            })
+            .await;
+        };
+        // The client may keep sending for any time.
+        _ = timeout(REST_WITHIN, closed).await;
+    }
+}
+
+/// The status line and the fields, except those of the connection and of the length.
+fn write_head(status: StatusCode, reason: Option<&ReasonPhrase>, headers: &HeaderMap) -> BytesMut {
+    let mut head = BytesMut::with_capacity(HEAD_USUAL);
+    let canonical = status.canonical_reason().unwrap_or_default().as_bytes();
+    let reason = reason.map_or(canonical, ReasonPhrase::as_bytes);
+    for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
+        head.extend_from_slice(part);
+    }
+    write_fields(&mut head, headers);
+    if !headers.contains_key(header::DATE) {
+        write_date(&mut head);
+    }
+    head
+}
+
+/// The length of the body. Its field is optional in responses without one.
+fn write_length(head: &mut BytesMut, status: StatusCode, headers: &HeaderMap, body: &Body) {
+    let may_have_length = status != StatusCode::NO_CONTENT && !status.is_informational();
+    if let Some(length) = headers.get(header::CONTENT_LENGTH).filter(|_| may_have_length) {
+        write_field(head, "content-length", length.as_bytes());
+    } else if let Some(length @ 1..) = body.size_hint().exact() {
+        // Writing to memory cannot fail.
+        _ = write!(head, "content-length: {length}\r\n");
+    }
+}
+
+/// Formats the date once a second.
+fn write_date(head: &mut BytesMut) {
+    thread_local! {
+        static DATE: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
+    }
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
+    DATE.with_borrow_mut(|(second, date)| {
+        if *second != now {
+            *date = Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+            *second = now;
+        }
+        write_field(head, "date", date.as_bytes());
+    });
+}
+
+impl Incoming {
+    pub(in crate::dataplane) fn poll_data(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Bytes>>> {
+        self.0.lock().poll_body(context)
+    }
+
+    pub(in crate::dataplane) fn is_done(&self) -> bool {
+        self.0.lock().decoder.is_done()
+    }
+
+    /// The content length, unless the body is chunked.
+    pub(in crate::dataplane) fn length(&self) -> Option<u64> {
+        self.0.lock().decoder.known_length()
+    }
+}

@@ -1,0 +1,158 @@
+//! Limits per client and Ingress, counted for the whole node.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::settings;
+
+/// The maximum number of clients; beyond it, inactive ones are dropped.
+const CLIENTS_MAX: usize = 100_000;
+/// Requests beyond the rate, as a multiple of it (`limit-burst-multiplier`).
+const BURST: u32 = 5;
+
+/// Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Limits(Arc<Mutex<Clients>>);
+
+#[derive(Debug, Default)]
+struct Clients {
+    rates: HashMap<(Key, Duration), Instant>,
+    open: HashMap<Key, u32>,
+}
+
+type Key = (ObjectKey, IpAddr);
+
+/// A request that counts for `limit-connections`.
+#[derive(Debug)]
+pub(super) struct Permit {
+    limits: Limits,
+    key: Key,
+}
+
+/// The client is over a limit.
+#[derive(Debug)]
+pub(super) enum LimitExceeded {
+    /// `limit-rps` or `limit-rpm`
+    Rate,
+    Connections,
+}
+
+impl Limits {
+    pub(super) fn admit(
+        &self,
+        limits: &settings::Limits,
+        ingress: &ObjectKey,
+        client: IpAddr,
+        now: Instant,
+    ) -> Result<Option<Permit>, LimitExceeded> {
+        let none = limits.per_second.is_none() && limits.per_minute.is_none() && limits.connections.is_none();
+        if none || limits.exempt.iter().any(|network| network.contains(&client)) {
+            return Ok(None);
+        }
+        let key = (ingress.clone(), client);
+        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let burst = limits.burst.unwrap_or(BURST);
+        for (rate, per) in [(limits.per_second, 1), (limits.per_minute, 60)] {
+            if let Some(rate) = rate {
+                clients.count(
+                    &key,
+                    Duration::from_secs(per) / rate,
+                    rate.saturating_mul(burst),
+                    now,
+                )?;
+            }
+        }
+        let Some(most) = limits.connections else {
+            return Ok(None);
+        };
+        let open = clients.open.entry(key.clone()).or_default();
+        if *open >= most {
+            return Err(LimitExceeded::Connections);
+        }
+        *open += 1;
+        Ok(Some(Permit {
+            limits: self.clone(),
+            key,
+        }))
+    }
+}
+
+impl Clients {
+    /// Each request pays for one interval, and a client may pay for `burst` of them in advance: nginx's leaky bucket.
+    fn count(
+        &mut self,
+        key: &Key,
+        interval: Duration,
+        burst: u32,
+        now: Instant,
+    ) -> Result<(), LimitExceeded> {
+        if self.rates.len() >= CLIENTS_MAX {
+            self.rates.retain(|_, paid_until| *paid_until > now);
+        }
+        if self.rates.len() >= CLIENTS_MAX {
+            self.rates.clear();
+        }
+        let paid_until = self.rates.entry((key.clone(), interval)).or_insert(now);
+        let ahead = paid_until.saturating_duration_since(now);
+        if ahead > interval.saturating_mul(burst) {
+            return Err(LimitExceeded::Rate);
+        }
+        *paid_until = now + ahead + interval;
+        Ok(())
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut clients = self.limits.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(open) = clients.open.get_mut(&self.key) {
+            *open -= 1;
+            if *open == 0 {
+                clients.open.remove(&self.key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_allows_bursts_and_recovers() {
+        let limits = settings::Limits {
+            per_second: Some(1),
+            ..settings::Limits::default()
+        };
+        let (counted, ingress, now) = (Limits::default(), ObjectKey::new("default", "w"), Instant::now());
+        let admitted = |client: [u8; 4], after: u64| {
+            let now = now + Duration::from_secs(after);
+            (0..8)
+                .filter(|_| counted.admit(&limits, &ingress, client.into(), now).is_ok())
+                .count()
+        };
+        assert_eq!(admitted([1, 1, 1, 1], 0), 6);
+        assert_eq!(admitted([1, 1, 1, 1], 2), 2);
+        assert_eq!(admitted([2, 2, 2, 2], 2), 6);
+    }
+
+    #[test]
+    fn connections_are_counted_until_they_end() {
+        let mut limits = settings::Limits {
+            connections: Some(1),
+            ..settings::Limits::default()
+        };
+        let (counted, ingress, now) = (Limits::default(), ObjectKey::new("default", "w"), Instant::now());
+        let client = IpAddr::from([1, 1, 1, 1]);
+        let first = counted.admit(&limits, &ingress, client, now).unwrap();
+        assert!(counted.admit(&limits, &ingress, client, now).is_err());
+        drop(first);
+        assert!(counted.admit(&limits, &ingress, client, now).unwrap().is_some());
+        limits.exempt = vec![client.into()];
+        assert!(counted.admit(&limits, &ingress, client, now).unwrap().is_none());
+    }
+}

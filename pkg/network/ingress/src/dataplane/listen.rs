@@ -1,0 +1,262 @@
+//! Listeners for HTTP and HTTPS, and the connections that they accept.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr, TcpListener as StdListener};
+use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
+
+use http::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use socket2::{Domain, Protocol, Socket, Type};
+use svcnet_handover::Inherited;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::body::Source;
+use super::head::Connection;
+use super::http1::{self, HEAD_MAX, Stream};
+use super::telemetry::OpenConnection;
+use super::{HEAD_WITHIN, IDLE_MAX, Server, Worker, proxy_protocol};
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::request::Scheme;
+
+const BACKLOG: i32 = 4096;
+/// The pause after a failure to accept a connection.
+const PAUSE: Duration = Duration::from_millis(100);
+const STREAMS_MAX: u32 = 128;
+const HTTPS: u16 = 443;
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address}")]
+pub struct ListenError {
+    address: SocketAddr,
+    source: io::Error,
+}
+
+impl ListenError {
+    /// Whether another program uses the port.
+    pub fn is_taken(&self) -> bool {
+        self.source.kind() == io::ErrorKind::AddrInUse
+    }
+}
+
+/// An address to listen on, closed when this is dropped. Accepted connections stay open.
+#[derive(Debug)]
+pub struct Listener {
+    pub address: SocketAddr,
+    pub scheme: Scheme,
+    /// Owned by the tasks that accept, so that they close at shutdown.
+    sockets: Vec<Weak<Socket>>,
+    _open: DropGuard,
+}
+
+impl Listener {
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = Arc<Socket>> {
+        self.sockets.iter().filter_map(Weak::upgrade)
+    }
+}
+
+impl Server {
+    /// For Ingresses and the Gateways that share their address.
+    pub fn listen(&self, address: SocketAddr, scheme: Scheme) -> Result<Listener, ListenError> {
+        self.listen_for(address, scheme, EntryPoint::Ingress)
+    }
+
+    /// Opens one socket for each worker, among which the kernel distributes connections.
+    pub fn listen_for(
+        &self,
+        address: SocketAddr,
+        scheme: Scheme,
+        entrance: EntryPoint,
+    ) -> Result<Listener, ListenError> {
+        let failed = |source| ListenError { address, source };
+        let (bound, sockets) = self.sockets(address).map_err(failed)?;
+        let sockets: Vec<Arc<Socket>> = sockets.into_iter().map(Arc::new).collect();
+        let closed = self.shared.shutdown.child_token();
+        let open = closed.clone().drop_guard();
+        for (socket, (runtime, worker)) in sockets.iter().zip(self.workers.iter().cycle()) {
+            let listener: StdListener = socket.try_clone().map_err(failed)?.into();
+            let (worker, closed, socket) = (worker.clone(), closed.clone(), socket.clone());
+            runtime.spawn(async move {
+                let _socket = socket;
+                match TcpListener::from_std(listener) {
+                    Ok(listener) => worker.accept(listener, (scheme, entrance), closed).await,
+                    Err(error) => tracing::warn!(%error, "cannot accept connections"),
+                }
+            });
+        }
+        Ok(Listener {
+            address: bound,
+            scheme,
+            sockets: sockets.iter().map(Arc::downgrade).collect(),
+            _open: open,
+        })
+    }
+
+    /// Replaces the listeners of the previous process. [`listen_for`](Self::listen_for) uses them instead of new sockets.
+    pub(crate) fn inherit(&self, inherited: Inherited) {
+        *self.inherited.lock().unwrap_or_else(PoisonError::into_inner) = inherited;
+    }
+
+    /// The bound address, and at least one socket for each worker. Closing an inherited one would reset the clients in its queue.
+    fn sockets(&self, address: SocketAddr) -> io::Result<(SocketAddr, Vec<Socket>)> {
+        let mut inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner);
+        let claimed = inherited.claim(Type::STREAM, address);
+        let mut sockets: Vec<Socket> = claimed.into_iter().map(Socket::from).collect();
+
+        let mut bound = address;
+        if sockets.is_empty() {
+            // Sockets that share a port would also share it with other programs.
+            bound = bind(address, false)?.local_addr()?.as_socket().unwrap_or(address);
+        }
+        while sockets.len() < self.workers.len() {
+            sockets.push(bind(bound, true)?);
+        }
+        Ok((bound, sockets))
+    }
+}
+
+fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if address == (Ipv6Addr::UNSPECIFIED, address.port()).into() {
+        // IPv4 too.
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(shared)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    if shared {
+        socket.listen(BACKLOG)?;
+    }
+    Ok(socket)
+}
+
+impl Worker {
+    async fn accept(
+        self: Arc<Self>,
+        listener: TcpListener,
+        kind: (Scheme, EntryPoint),
+        closed: CancellationToken,
+    ) {
+        // The drain must not complete between `accept` and the task of the connection.
+        let _accepting = self.shared.open.token();
+        loop {
+            let accepted = tokio::select! {
+                () = closed.cancelled() => return,
+                accepted = listener.accept() => accepted,
+            };
+            let (stream, from) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::debug!(%error, "accepting a connection failed");
+                    sleep(PAUSE).await;
+                    continue;
+                }
+            };
+            let Ok(permit) = self.shared.connections.admit(from.ip()) else {
+                continue;
+            };
+            let worker = self.clone();
+            tokio::spawn(self.shared.open.track_future(async move {
+                let _permit = permit;
+                let _open = OpenConnection::new(&worker.shared.open_connections);
+                if let Err(error) = worker.serve(stream, from, kind).await {
+                    tracing::debug!(src.addr = %from, error = %svcnet_runtime::reason(&*error), "a connection broke");
+                }
+            }));
+        }
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        from: SocketAddr,
+        (scheme, entrance): (Scheme, EntryPoint),
+    ) -> Result<(), BoxError> {
+        stream.set_nodelay(true)?;
+        let mut connection = Connection {
+            client: from.ip().to_canonical(),
+            scheme,
+            handshake: None,
+            entrance,
+        };
+        if entrance == EntryPoint::Ingress && self.shared.table.load().defaults.use_proxy_protocol {
+            let named = timeout(HEAD_WITHIN, proxy_protocol::read(&mut stream)).await??;
+            if let Some(client) = named {
+                connection.client = client.address.to_canonical();
+                // The load balancer has terminated TLS.
+                if client.port == HTTPS {
+                    connection.scheme = Scheme::Https;
+                }
+            }
+        }
+        match scheme {
+            Scheme::Http => self.http(Stream::Plain(stream), connection).await,
+            Scheme::Https => {
+                // Boxed, because few connections need it: keeps the future small.
+                let Some(stream) = Box::pin(self.pass_through(stream, entrance)).await? else {
+                    return Ok(());
+                };
+                let accepted = Box::pin(timeout(HEAD_WITHIN, self.accept_tls(stream, entrance))).await;
+                let (stream, handshake) = accepted??;
+                let name = handshake.server_name.as_deref();
+                let Some(stream) = Box::pin(self.relay_terminated(stream, entrance, name)).await? else {
+                    return Ok(());
+                };
+                connection.handshake = Some(Arc::new(handshake));
+                self.http(Stream::Tls(Box::new(stream.into())), connection).await
+            }
+        }
+    }
+
+    async fn http(self: Arc<Self>, stream: Stream, connection: Connection) -> Result<(), BoxError> {
+        let mut stream = http1::Connection::new(stream);
+        stream.head_within = self.shared.table.load().defaults.client_timeouts.head;
+        let close_idle = self.shared.close_idle.clone();
+        let is_http2 = tokio::select! {
+            is_http2 = timeout(HEAD_WITHIN, stream.is_http2()) => is_http2??,
+            () = close_idle.cancelled() => return Ok(()),
+        };
+        if is_http2 {
+            // Boxed: connections with HTTP/1 need much less memory.
+            Box::pin(self.http2(stream, connection)).await
+        } else {
+            Ok(self.http1(stream, connection).await?)
+        }
+    }
+
+    async fn http2(
+        self: Arc<Self>,
+        stream: http1::Connection,
+        connection: Connection,
+    ) -> Result<(), BoxError> {
+        let shutdown = self.shared.shutdown.clone();
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .keep_alive_interval(IDLE_MAX)
+            .max_header_list_size(HEAD_MAX as u32)
+            .max_concurrent_streams(STREAMS_MAX);
+        let service = service_fn(move |request: Request<Incoming>| {
+            let (worker, connection) = (self.clone(), connection.clone());
+            async move {
+                let request = request.map(Source::Http2);
+                Ok::<_, Infallible>(worker.respond(connection, request, None).await)
+            }
+        });
+        let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            served = serving.as_mut() => return Ok(served?),
+            () = shutdown.cancelled() => serving.as_mut().graceful_shutdown(),
+        }
+        Ok(serving.await?)
+    }
+}
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -1,0 +1,262 @@
+//! Copies of requests for other servers (`mirror-target` and the filter RequestMirror). They are sent in the
+//! background, and their responses are dropped.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use http::{HeaderValue, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
+use svcnet_api::types::ObjectKey;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::balance::Order;
+use super::body::{Source, Upload};
+use super::forward::{Head, Route};
+use super::target::Target;
+use super::{Worker, tee};
+use crate::routing::RouteMatch;
+use crate::routing::backend_tls::BackendTls;
+use crate::routing::defaults::Defaults;
+use crate::routing::headers::{strip_body, strip_connection};
+use crate::routing::request::{Request, Scheme};
+use crate::routing::settings::{Retries, Settings};
+use crate::routing::table::routes::Weighted;
+use crate::routing::table::{Destination, Endpoints, Mirror};
+
+/// The maximum number of copies in flight, so that slow mirrors cannot exhaust memory and sockets.
+const OPEN_MAX: u32 = 1000;
+/// The maximum for one Ingress or route.
+const OPEN_MAX_EACH: u32 = 250;
+/// The maximum size of all bodies that are buffered for mirrors, in bytes.
+const BYTES_MAX: usize = 16 << 20;
+/// The timeout for the body of a response. A connection can only be reused after a complete one.
+const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
+
+/// The state that all copies share. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Mirrors {
+    /// By Ingress or route.
+    open: Arc<Mutex<HashMap<ObjectKey, u32>>>,
+    free: Arc<Semaphore>,
+}
+
+/// A copy in flight.
+struct Permit {
+    mirrors: Mirrors,
+    key: ObjectKey,
+}
+
+/// A copy of a request without its body.
+struct MirroredRequest {
+    head: Head,
+    endpoints: Endpoints,
+    turn: usize,
+    settings: Settings,
+    scheme: Scheme,
+    tls: Option<BackendTls>,
+}
+
+impl Default for Mirrors {
+    fn default() -> Self {
+        Self {
+            open: Arc::default(),
+            free: Arc::new(Semaphore::new(BYTES_MAX)),
+        }
+    }
+}
+
+impl Mirrors {
+    fn admit(&self, key: &ObjectKey) -> Option<Permit> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let total: u32 = open.values().sum();
+        let own = open.get(key).copied().unwrap_or_default();
+        if total >= OPEN_MAX || own >= OPEN_MAX_EACH {
+            return None;
+        }
+        open.insert(key.clone(), own + 1);
+        Some(Permit {
+            mirrors: self.clone(),
+            key: key.clone(),
+        })
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut open = self.mirrors.open.lock().unwrap_or_else(PoisonError::into_inner);
+        match open.get_mut(&self.key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = open.remove(&self.key),
+        }
+    }
+}
+
+impl Worker {
+    /// Sends copies of a request to the mirrors of its route and backend. Returns the body, which fills the copies as it is read.
+    pub(super) fn mirror(
+        self: &Arc<Self>,
+        found: &RouteMatch<'_>,
+        share: Option<&Weighted>,
+        request: &Request<'_>,
+        head: &Head,
+        upload: Upload,
+    ) -> Upload {
+        let of_backend = share.map_or(&[][..], |share| &share.mirrors);
+        if found.route.mirrors.is_empty() && of_backend.is_empty() {
+            return upload;
+        }
+        let key = &found.route.ingress;
+        let mut writers = Vec::new();
+        for mirror in found.route.mirrors.iter().chain(of_backend) {
+            if mirror.share < 1.0 && rand::random::<f64>() >= mirror.share {
+                continue;
+            }
+            let Some(permit) = self.shared.mirrors.admit(key) else {
+                missed(key, "busy");
+                continue;
+            };
+            let Some(copy) = MirroredRequest::new(mirror, found, request, head) else {
+                missed(key, "unavailable");
+                continue;
+            };
+            let body = if mirror.without_body || upload.is_end_stream() {
+                Upload::nothing()
+            } else {
+                let (writer, reader) = tee::copy(upload.size_hint(), &self.shared.mirrors.free);
+                writers.push(writer);
+                Upload::new(Source::Other(reader.boxed_unsync()), 0, RESPONSE_WITHIN)
+            };
+            let worker = self.clone();
+            tokio::spawn(async move { worker.send_copy(copy, body, permit).await });
+        }
+        if writers.is_empty() {
+            upload
+        } else {
+            upload.map(|body| Source::Other(tee::Tee::new(body, writers).boxed_unsync()))
+        }
+    }
+
+    async fn send_copy(&self, copy: MirroredRequest, body: Upload, permit: Permit) {
+        let route = Route {
+            endpoints: &copy.endpoints,
+            order: Order::Turn(copy.turn),
+            settings: &copy.settings,
+            defaults: &Defaults::default(),
+            scheme: copy.scheme,
+            backend_tls: copy.tls.as_ref(),
+        };
+        match self.forward(route, &copy.head, body).await {
+            Ok((response, _)) => {
+                let mut body = response.into_body();
+                let reading = async { while let Some(Ok(_)) = body.frame().await {} };
+                _ = timeout(RESPONSE_WITHIN, reading).await;
+            }
+            Err(answer) => {
+                tracing::debug!(object.name = %permit.key, reason = %answer.reason, "cannot mirror a request");
+                missed(&permit.key, "failed");
+            }
+        }
+    }
+}
+
+/// Counts a request that a mirror did not receive, or only in part.
+fn missed(key: &ObjectKey, reason: &'static str) {
+    let (namespace, name) = (key.namespace.clone(), key.name.clone());
+    metrics::counter!(
+        "svcnet_ingress_mirror_failures_total",
+        "exported_namespace" => namespace, "ingress" => name, "reason" => reason
+    )
+    .increment(1);
+}
+
+impl MirroredRequest {
+    /// `head` is the head for the backend. `None` if the mirror has no endpoint, or an invalid URL.
+    fn new(mirror: &Mirror, found: &RouteMatch<'_>, request: &Request<'_>, head: &Head) -> Option<Self> {
+        let mut headers = head.headers.clone();
+        // Only the client's request is upgraded.
+        strip_connection(&mut headers);
+        if mirror.without_body {
+            strip_body(&mut headers);
+        }
+        let (backend, target) = match &mirror.destination {
+            Destination::Service {
+                backend, protocol, ..
+            } => {
+                let settings = Settings {
+                    protocol: *protocol,
+                    ..Settings::default()
+                };
+                let endpoints = backend.endpoints.clone().ok()?;
+                (
+                    Some(backend),
+                    (head.uri.clone(), endpoints, settings, Scheme::Http),
+                )
+            }
+            Destination::Url { url, host, backend } => {
+                let url = found.render(url, request);
+                let target = Target::of(&url)?;
+                let host = match host {
+                    Some(host) => found.render(host, request),
+                    None => target.authority.host().to_string(),
+                };
+                headers.insert(header::HOST, HeaderValue::from_str(&host).ok()?);
+                let is_host_alone = url.ends_with(&format!("://{}", target.authority));
+                let uri = if is_host_alone {
+                    request.uri.to_string()
+                } else {
+                    target.uri
+                };
+                let endpoints = match backend {
+                    Some(backend) => backend.endpoints.clone().ok()?,
+                    None => target.endpoints,
+                };
+                (backend.as_ref(), (uri, endpoints, target.settings, target.scheme))
+            }
+        };
+        let (uri, endpoints, settings, scheme) = target;
+        Some(Self {
+            head: Head {
+                method: head.method.clone(),
+                uri,
+                headers,
+            },
+            endpoints,
+            turn: backend.map_or(0, |backend| backend.turn.fetch_add(1, Ordering::Relaxed)),
+            settings: Settings {
+                // Each request is sent to a mirror at most once.
+                retries: Retries {
+                    tries: Some(1),
+                    ..Retries::default()
+                },
+                ..settings
+            },
+            scheme,
+            tls: match &mirror.destination {
+                Destination::Service { tls, .. } => tls.clone(),
+                Destination::Url { .. } => None,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_mirror_does_not_take_the_place_of_others() {
+        let mirrors = Mirrors::default();
+        let (a, b) = (ObjectKey::new("d", "a"), ObjectKey::new("d", "b"));
+        let mut open: Vec<_> = std::iter::from_fn(|| mirrors.admit(&a)).collect();
+        assert_eq!(open.len(), 250);
+        assert!(mirrors.admit(&b).is_some());
+        open.pop();
+        assert!(mirrors.admit(&a).is_some());
+        open.clear();
+        assert!(mirrors.open.lock().unwrap().is_empty());
+    }
+}

@@ -1,0 +1,295 @@
+//! The data plane: listeners, connections to backends, and what happens to a request between them.
+//!
+//! Each worker is a thread with its own runtime, sockets and backend connections. All of them use the same routing table,
+//! which every change replaces as a whole, so that changes do not affect connections.
+
+pub(crate) mod access_log;
+mod auth_cache;
+mod authorize;
+mod balance;
+mod body;
+mod compression;
+mod error_page;
+mod exchange;
+mod external_auth;
+mod forward;
+mod head;
+mod http1;
+mod limits;
+mod listen;
+mod mirror;
+mod names;
+mod outbound;
+mod passthrough;
+mod password;
+mod pool;
+mod proxy_protocol;
+mod rate_limiter;
+mod recent;
+mod response_window;
+pub mod responses;
+mod target;
+mod tee;
+mod telemetry;
+mod tls;
+mod upgrade;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use metrics::Gauge;
+use rustls::sign::CertifiedKey;
+use svcnet_api::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
+use svcnet_api::types::Protocol;
+use svcnet_handover::{Handover, Inherited, Part};
+use svcnet_runtime::connections::{Connections, files_max};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+#[cfg(any(test, fuzzing))]
+pub(crate) use http1::fuzzing;
+pub use listen::{ListenError, Listener};
+pub use names::Names;
+pub use recent::RecentLines;
+pub use response_window::ResponseReader;
+pub use telemetry::AccessLog;
+pub use tls::self_signed;
+
+pub use crate::routing::log_format::Entry;
+
+use crate::routing::certificate::Certificate;
+use crate::routing::table::Table;
+
+/// The timeout for a request's head, and for a TLS handshake.
+const HEAD_WITHIN: Duration = Duration::from_secs(60);
+/// Between requests, as nginx's `keepalive_timeout`.
+const IDLE_MAX: Duration = Duration::from_secs(75);
+/// The interval at which idle connections to backends are checked.
+const CLEANING_INTERVAL: Duration = Duration::from_secs(30);
+/// How long idle connections stay open after the next process has taken over. Closing one loses a request that the client is
+/// sending at that moment, so active clients get `Connection: close` with their next response instead.
+const IDLE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
+
+pub struct Config {
+    pub threads: usize,
+    pub names: Names,
+    /// For hosts without a certificate.
+    pub default_certificate: Certificate,
+    /// The Pod that represents the ingress.
+    pub pod: HostNetworkPod,
+    pub policy: Option<Arc<dyn ConnectionPolicy>>,
+}
+
+/// The running data plane.
+pub struct Server {
+    shared: Arc<Shared>,
+    workers: Vec<(Handle, Arc<Worker>)>,
+    /// The listeners of the previous process.
+    inherited: Mutex<Inherited>,
+}
+
+/// The state that all workers share.
+struct Shared {
+    table: ArcSwap<Table>,
+    /// Notifies of each new table.
+    changes: watch::Sender<()>,
+    default_certificate: ArcSwap<CertifiedKey>,
+    tls: tls::Configs,
+    names: Names,
+    policy: Option<Arc<dyn ConnectionPolicy>>,
+    limits: limits::Limits,
+    passwords: password::Passwords,
+    auth_cache: auth_cache::AuthCache,
+    mirrors: mirror::Mirrors,
+    log: AccessLog,
+    /// The origin of the time slots in which recent responses are counted.
+    epoch: Instant,
+    pod: HostNetworkPod,
+    open_connections: Gauge,
+    connections: Connections,
+    /// Tracks requests and upgraded connections until they end.
+    open: TaskTracker,
+    /// Closes the listeners, and connections after their next response.
+    shutdown: CancellationToken,
+    /// Closes idle connections.
+    close_idle: CancellationToken,
+    /// Cancelled when the connections are closed or their time is up.
+    drained: CancellationToken,
+    handover: Handover,
+}
+
+impl Shared {
+    /// Whether NetworkPolicies let the ingress connect to an endpoint.
+    fn decide(&self, endpoint: SocketAddr) -> PolicyDecision {
+        self.policy
+            .as_ref()
+            .map_or(PolicyDecision::Allowed { from: None }, |policy| {
+                policy.decide(Client::Pod(&self.pod), endpoint, Protocol::Tcp)
+            })
+    }
+}
+
+struct Worker {
+    shared: Arc<Shared>,
+    pool: Arc<pool::Pool>,
+    metrics: telemetry::Metrics,
+}
+
+impl Server {
+    pub fn start(config: Config) -> io::Result<Self> {
+        Self::start_with(config, Handover::none(Part::Ingress))
+    }
+
+    /// The workers continue in the keeper.
+    pub(crate) fn start_with(config: Config, handover: Handover) -> io::Result<Self> {
+        let shared = Arc::new(Shared {
+            table: ArcSwap::default(),
+            changes: watch::Sender::default(),
+            default_certificate: ArcSwap::from(config.default_certificate.key),
+            tls: tls::Configs::new().map_err(io::Error::other)?,
+            names: config.names,
+            policy: config.policy,
+            limits: limits::Limits::default(),
+            passwords: password::Passwords::new(),
+            auth_cache: auth_cache::AuthCache::default(),
+            mirrors: mirror::Mirrors::default(),
+            log: AccessLog::default(),
+            epoch: Instant::now(),
+            open_connections: telemetry::open_connections(&config.pod.key.name),
+            pod: config.pod,
+            connections: Connections::new(files_max() / 4),
+            open: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
+            close_idle: CancellationToken::new(),
+            drained: CancellationToken::new(),
+            handover,
+        });
+        let workers = (0..config.threads.max(1))
+            .map(|index| Worker::start(&shared, index == 0))
+            .collect::<io::Result<_>>()?;
+        Ok(Self {
+            shared,
+            workers,
+            inherited: Mutex::default(),
+        })
+    }
+
+    /// Uses a new table from the next request on.
+    pub fn publish(&self, table: impl Into<Arc<Table>>) {
+        let table = table.into();
+        telemetry::reloaded(&self.shared.pod.key.name, &table.defaults);
+        self.shared.table.store(table);
+        self.shared.changes.send_replace(());
+    }
+
+    /// Updates the metrics about this process.
+    pub fn measure(&self) {
+        telemetry::measure_process(&self.shared.pod.key.name);
+    }
+
+    pub fn set_default_certificate(&self, certificate: &Certificate) {
+        self.shared.default_certificate.store(certificate.key.clone());
+    }
+
+    pub fn access_log(&self) -> &AccessLog {
+        &self.shared.log
+    }
+
+    pub fn responses(&self) -> ResponseReader {
+        let workers = self.workers.iter().map(|(_, worker)| Arc::downgrade(worker));
+        ResponseReader {
+            epoch: self.shared.epoch,
+            workers: workers.collect(),
+        }
+    }
+
+    /// Stops accepting connections, and closes the open ones when their requests are complete.
+    pub fn shutdown(&self) {
+        self.shared.shutdown.cancel();
+        self.shared.close_idle.cancel();
+    }
+
+    /// Like [`shutdown`](Self::shutdown), when the next process has the listeners.
+    pub(crate) fn hand_over(&self) {
+        self.shared.shutdown.cancel();
+    }
+
+    /// Waits for the open connections after a shutdown.
+    pub async fn drained(&self) {
+        self.shared.drained.cancelled().await;
+    }
+
+    /// Like [`drained`](Self::drained), without borrowing the server.
+    pub(crate) fn when_drained(&self) -> impl Future<Output = ()> + use<> {
+        self.shared.drained.clone().cancelled_owned()
+    }
+}
+
+impl Shared {
+    /// Completes when the connections have been closed after a shutdown, or their time is up.
+    async fn drain(&self) {
+        tokio::select! {
+            () = self.shutdown.cancelled() => {}
+            // The role has stopped without offering its listeners.
+            () = self.handover.abandoned() => self.shutdown.cancel(),
+        }
+        self.open.close();
+
+        let closed = async {
+            _ = tokio::time::timeout(IDLE_AFTER_HANDOVER, self.open.wait()).await;
+            self.close_idle.cancel();
+            self.open.wait().await;
+        };
+        tokio::select! {
+            () = closed => {}
+            () = self.handover.drain_timeout() => {
+                tracing::info!(connections = self.open.len(), "closing connections that are still in use");
+            }
+        }
+    }
+}
+
+impl Worker {
+    fn start(shared: &Arc<Shared>, is_first: bool) -> io::Result<(Handle, Arc<Self>)> {
+        let worker = Arc::new(Self {
+            shared: shared.clone(),
+            pool: Arc::default(),
+            metrics: telemetry::Metrics::new(&shared.pod.key.name, shared.epoch),
+        });
+        let handle = shared.handover.spawn("ingress", worker.clone().run(is_first))?;
+        Ok((handle, worker))
+    }
+
+    /// Cleans the pool periodically. The runtime serves connections as long as this runs. The first worker
+    /// decides when all stop.
+    async fn run(self: Arc<Self>, is_first: bool) {
+        let mut changes = self.shared.changes.subscribe();
+        let mut endpoints = self.shared.table.load().endpoints.clone();
+        let cleaning = async {
+            loop {
+                // Fails only without a sender, and `self` has one.
+                _ = tokio::time::timeout(CLEANING_INTERVAL, changes.changed()).await;
+                let next = self.shared.table.load().endpoints.clone();
+                self.pool.clean(&next, &endpoints);
+                self.shared.auth_cache.clean();
+                endpoints = next;
+            }
+        };
+        let stopped = async {
+            if is_first {
+                let _drained = self.shared.drained.clone().drop_guard();
+                self.shared.drain().await;
+            }
+            self.shared.drained.cancelled().await;
+        };
+        tokio::select! {
+            () = cleaning => {}
+            () = stopped => {}
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Passes TLS connections through to a backend, as configured by a TLSRoute or `ssl-passthrough`: only the server name is
+//! read.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rustls::server::Acceptor;
+use svcnet_api::connection_policy::PolicyDecision;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::server::TlsStream;
+
+use super::balance::{self, Order};
+use super::{Worker, outbound, tls, upgrade};
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::table::routes::pick;
+use crate::routing::table::{Backend, Endpoints};
+
+/// A ClientHello is at most one record of 16 kB with its header.
+const HELLO_MAX: usize = (16 << 10) + 5;
+/// The pause before an incomplete ClientHello is read again. It doubles each time.
+const PAUSE: Duration = Duration::from_millis(2);
+/// After this, the TLS server waits for the rest.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+impl Worker {
+    /// Relays the connection if it should be passed through. Otherwise returns it untouched.
+    pub(super) async fn pass_through(
+        &self,
+        client: TcpStream,
+        entrance: EntryPoint,
+    ) -> io::Result<Option<TcpStream>> {
+        let table = self.shared.table.load_full();
+        let own = match entrance {
+            EntryPoint::Ingress => None,
+            EntryPoint::Gateway(port) => table.ports.get(&port),
+        };
+        if own
+            .map_or(&*table.passthrough, |port| &port.passthrough)
+            .is_empty()
+        {
+            return Ok(Some(client));
+        }
+        let Some(name) = server_name(&client).await? else {
+            return Ok(Some(client));
+        };
+        let backend = match own {
+            Some(port) => port.pass_through(&name, rand::random()),
+            None => table.pass_through(&name, rand::random()),
+        };
+        let Some(backend) = backend else {
+            return Ok(Some(client));
+        };
+        let backend = backend.map_err(io::Error::other)?;
+        let (backend, endpoint) = self.dial(backend, table.defaults.connect_timeout).await?;
+        let denied = self.shared.denied(endpoint);
+        upgrade::relay(client, backend, upgrade::SILENCE_MAX, denied).await?;
+        Ok(None)
+    }
+
+    /// Relays what a terminated connection carries, if a TLSRoute has its server name. Otherwise returns it untouched.
+    pub(super) async fn relay_terminated(
+        &self,
+        client: TlsStream<TcpStream>,
+        entrance: EntryPoint,
+        name: Option<&str>,
+    ) -> io::Result<Option<TlsStream<TcpStream>>> {
+        let table = self.shared.table.load_full();
+        let Some(backends) = table.terminated(entrance, name.unwrap_or_default()) else {
+            return Ok(Some(client));
+        };
+        let (backend, share) = pick(backends, rand::random()).map_err(io::Error::other)?;
+        let within = table.defaults.connect_timeout;
+        let (backend, endpoint) = self.dial(backend, within).await?;
+        let denied = self.shared.denied(endpoint);
+        match share
+            .tls
+            .as_ref()
+            .and_then(|tls| Some((tls.for_streams(), tls.server_name.clone()?)))
+        {
+            Some((config, name)) => {
+                let backend = timeout(within, TlsConnector::from(config).connect(name, backend)).await??;
+                upgrade::relay(client, backend, upgrade::SILENCE_MAX, denied).await?;
+            }
+            None => upgrade::relay(client, backend, upgrade::SILENCE_MAX, denied).await?,
+        }
+        Ok(None)
+    }
+
+    /// Connects to one of the endpoints, trying each once.
+    async fn dial(&self, backend: &Backend, within: Duration) -> io::Result<(TcpStream, SocketAddr)> {
+        let endpoints = backend
+            .endpoints
+            .as_ref()
+            .map_err(|why| io::Error::other(why.clone()))?;
+        let addresses = match endpoints {
+            Endpoints::Addresses(addresses) => addresses.clone(),
+            Endpoints::Name { host, port } => self.shared.names.lookup(host, *port).await?,
+        };
+        let order = Order::Turn(backend.turn.fetch_add(1, Ordering::Relaxed));
+        let (mut tried, mut last) = (Vec::new(), io::Error::other("NetworkPolicies deny all endpoints"));
+        while let Some(address) = balance::next(&addresses, &tried, order) {
+            tried.push(address);
+            let PolicyDecision::Allowed { from: source } = self.shared.decide(address) else {
+                continue;
+            };
+            let socket = outbound::socket(address, source)?;
+            match timeout(within, socket.connect(address)).await {
+                Ok(Ok(stream)) => {
+                    stream.set_nodelay(true)?;
+                    return Ok((stream, address));
+                }
+                Ok(Err(error)) => last = error,
+                Err(_) => last = io::ErrorKind::TimedOut.into(),
+            }
+        }
+        Err(last)
+    }
+}
+
+/// The server name in the ClientHello, which stays in the socket. `None` for other data.
+async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
+    let mut buffer = vec![0; HELLO_MAX];
+    let (mut seen, mut pause) = (0, PAUSE);
+    loop {
+        let length = stream.peek(&mut buffer).await?;
+        if length == seen {
+            if length == 0 || length == HELLO_MAX || pause > PAUSE_MAX {
+                return Ok(None);
+            }
+            sleep(pause).await;
+            pause *= 2;
+            continue;
+        }
+        seen = length;
+        let mut acceptor = Acceptor::default();
+        let mut bytes = &buffer[..length];
+        while !bytes.is_empty() {
+            if acceptor.read_tls(&mut bytes).is_err() {
+                return Ok(None);
+            }
+        }
+        match acceptor.accept() {
+            Ok(None) => {}
+            Ok(Some(accepted)) => {
+                return Ok(tls::requested_name(&accepted.client_hello()));
+            }
+            // The TLS server reports the error to the client.
+            Err(_) => return Ok(None),
+        }
+    }
+}

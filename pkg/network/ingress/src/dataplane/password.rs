@@ -1,0 +1,224 @@
+//! Basic authentication.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::HeaderMap;
+use md5::{Digest as _, Md5};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use ring::hmac;
+use tokio::sync::Semaphore;
+
+use crate::routing::request::credentials;
+use crate::routing::secret::Users;
+
+/// Hashing is slow by design: more at once would use up the CPU.
+const HASHED_AT_ONCE: usize = 2;
+/// The maximum number of cached passwords.
+const VERIFIED_MAX: usize = 1000;
+
+/// Verifies passwords, and caches valid ones.
+#[derive(Debug)]
+pub(super) struct Passwords {
+    key: hmac::Key,
+    hashing: Arc<Semaphore>,
+    verified: Mutex<HashSet<Vec<u8>>>,
+}
+
+impl Passwords {
+    pub(super) fn new() -> Self {
+        let key: [u8; 32] = rand::random();
+        Self {
+            key: hmac::Key::new(hmac::HMAC_SHA256, &key),
+            hashing: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
+            verified: Mutex::default(),
+        }
+    }
+
+    /// Whether the request names a user with the right password.
+    pub(super) async fn verify(&self, headers: &HeaderMap, users: &Users) -> bool {
+        let Some((user, password)) = credentials(headers) else {
+            return false;
+        };
+        let Some(hash) = users.get(&user).cloned() else {
+            return false;
+        };
+        // The key includes the hash, so that a changed password is verified again.
+        let pair = hmac::sign(&self.key, format!("{hash}\0{password}").as_bytes())
+            .as_ref()
+            .to_vec();
+        let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified().contains(&pair) {
+            return true;
+        }
+        let Ok(permit) = self.hashing.clone().acquire_owned().await else {
+            return false;
+        };
+        // The hash continues if its request is cancelled, so it owns the permit.
+        let matches = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            matches(&password, &hash)
+        });
+        let matches = matches.await.unwrap_or(false);
+        if matches {
+            let mut verified = verified();
+            if verified.len() >= VERIFIED_MAX {
+                verified.clear();
+            }
+            verified.insert(pair);
+        }
+        matches
+    }
+}
+
+/// The formats that nginx supports: those of htpasswd and crypt(5), and LDAP's.
+fn matches(password: &str, hash: &str) -> bool {
+    let sha1 = |salt: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password.as_bytes(), salt].concat());
+    let computed = if let Some(plain) = hash.strip_prefix("{PLAIN}") {
+        return equal(password.as_bytes(), plain.as_bytes());
+    } else if let Some(encoded) = hash.strip_prefix("{SHA}") {
+        return STANDARD
+            .decode(encoded)
+            .is_ok_and(|hash| equal(sha1(b"").as_ref(), &hash));
+    } else if let Some(encoded) = hash.strip_prefix("{SSHA}") {
+        let hash = STANDARD.decode(encoded).ok();
+        let parts = hash.as_deref().and_then(|hash| hash.split_at_checked(20));
+        return parts.is_some_and(|(hash, salt)| equal(sha1(salt).as_ref(), hash));
+    } else if let Some(rest) = hash.strip_prefix("$apr1$") {
+        md5_crypt(password, "$apr1$", rest)
+    } else if let Some(rest) = hash.strip_prefix("$1$") {
+        md5_crypt(password, "$1$", rest)
+    } else {
+        return pwhash::unix::verify(password, hash);
+    };
+    equal(computed.as_bytes(), hash.as_bytes())
+}
+
+/// Compares in constant time.
+fn equal(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+}
+
+/// crypt's MD5, which htpasswd uses under its own name. `rest` is salt and hash.
+fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
+    let salt = rest.split('$').next().unwrap_or_default();
+    let salt = salt.get(..8).unwrap_or(salt);
+    let (password, magic_and_salt) = (password.as_bytes(), format!("{magic}{salt}"));
+    let both = Md5::new()
+        .chain_update(password)
+        .chain_update(salt)
+        .chain_update(password)
+        .finalize();
+    let mut first = Md5::new().chain_update(password).chain_update(&magic_and_salt);
+    for chunk in (0..password.len()).step_by(16) {
+        first.update(&both[..(password.len() - chunk).min(16)]);
+    }
+    let mut length = password.len();
+    while length > 0 {
+        // A bug in the first implementation that all others reproduce: a zero, or the first letter.
+        first.update(if length & 1 == 1 { &[0] } else { &password[..1] });
+        length >>= 1;
+    }
+    let mut hash = first.finalize();
+    for round in 0..1000 {
+        let mut next = Md5::new();
+        let (odd, even): (&[u8], &[u8]) = (password, &hash);
+        next.update(if round & 1 == 1 { odd } else { even });
+        if round % 3 != 0 {
+            next.update(salt);
+        }
+        if round % 7 != 0 {
+            next.update(password);
+        }
+        next.update(if round & 1 == 1 { even } else { odd });
+        hash = next.finalize();
+    }
+    const ALPHABET: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    let groups = [(0, 6, 12), (1, 7, 13), (2, 8, 14), (3, 9, 15), (4, 10, 5)];
+    let triples = groups.map(|(a, b, c)| {
+        (
+            u32::from(hash[a]) << 16 | u32::from(hash[b]) << 8 | u32::from(hash[c]),
+            4,
+        )
+    });
+    let mut text = format!("{magic_and_salt}$");
+    for (mut bits, letters) in triples.into_iter().chain([(u32::from(hash[11]), 2)]) {
+        for _ in 0..letters {
+            text.push(char::from(ALPHABET[(bits & 63) as usize]));
+            bits >>= 6;
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Written by htpasswd, slappasswd and mkpasswd.
+    const HASHES: [&str; 9] = [
+        "$apr1$abcdefgh$h9FWgUz3n9YxylKLlR5SQ/",
+        "$1$abcdefgh$cHJi5PXp/ki/ktXzqlk6I1",
+        "$5$abcdefgh$gruCpC7VkOTspMQTTSAR8mtlO9Upms.fwqE5y16JVM.",
+        "$6$abcdefgh$ltjgWl6579NluT/Vi1nwEvcil.G5Nbc4NiXZaNGStk8PSwGfQv72N2CKPPrVACtLtip/cZ/1GM/O6IND4WQhG.",
+        "abNANd1rDfiNc",
+        "$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a",
+        "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
+        "{SSHA}gVK8WC9YyFT1gMsQHTGCgT3sSv5zYWx0",
+        "{PLAIN}secret",
+    ];
+
+    #[test]
+    fn every_format_of_nginx_is_verified() {
+        for hash in HASHES {
+            assert!(matches("secret", hash), "{hash}");
+            assert!(!matches("Secret", hash), "{hash}");
+            assert!(!matches("", hash), "{hash}");
+        }
+        assert!(!matches("secret", "") && !matches("secret", "{SSHA}AAAA") && !matches("secret", "$apr1$"));
+    }
+
+    #[test]
+    fn a_cancelled_request_holds_its_permit_until_the_hash_is_done() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            // Hashes queue behind this task.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            let passwords = Passwords::new();
+            let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
+            let pair = format!("Basic {}", STANDARD.encode("u:wrong"));
+            let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, pair.parse().unwrap())]);
+
+            for _ in 0..HASHED_AT_ONCE {
+                assert_eq!(
+                    futures::FutureExt::now_or_never(passwords.verify(&headers, &users)),
+                    None
+                );
+            }
+            assert_eq!(passwords.hashing.available_permits(), 0);
+
+            drop(release);
+            assert!(!passwords.verify(&headers, &users).await);
+        });
+    }
+
+    #[tokio::test]
+    async fn users_are_verified_once() {
+        let passwords = Passwords::new();
+        let users = Users::from([("u".to_string(), HASHES[0].to_string())]);
+        let mut headers = HeaderMap::new();
+        assert!(!passwords.verify(&headers, &users).await);
+        let pair = format!("Basic {}", STANDARD.encode("u:secret"));
+        headers.insert(http::header::AUTHORIZATION, pair.parse().unwrap());
+        assert!(passwords.verify(&headers, &users).await && passwords.verify(&headers, &users).await);
+        assert_eq!(passwords.verified.lock().unwrap().len(), 1);
+        let changed = Users::from([("u".to_string(), HASHES[1].replace('a', "b"))]);
+        assert!(!passwords.verify(&headers, &changed).await);
+    }
+}

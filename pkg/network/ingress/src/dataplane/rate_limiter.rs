@@ -1,0 +1,112 @@
+//! `limit-rate`: sends a response no faster than this.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::Frame;
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::routing::settings::Rate;
+
+/// How often a paced response continues.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct RateLimiter {
+    bytes_per_second: u64,
+    /// Bytes at full speed, at the beginning.
+    after: u64,
+    started: Instant,
+    sent: u64,
+    /// Received from the backend, and not sent yet.
+    held: Bytes,
+    pause: Pin<Box<Sleep>>,
+}
+
+type Polled = Poll<Option<io::Result<Frame<Bytes>>>>;
+
+impl RateLimiter {
+    /// `None` without a limit.
+    pub(super) fn new(rate: Rate) -> Option<Self> {
+        let kilobytes = rate.kilobytes?;
+        Some(Self {
+            bytes_per_second: u64::from(kilobytes) << 10,
+            after: rate.after.saturating_mul(1 << 10),
+            started: Instant::now(),
+            sent: 0,
+            held: Bytes::new(),
+            pause: Box::pin(sleep(Duration::ZERO)),
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// `next` reads from the backend.
+    pub(super) fn poll_frame(
+        &mut self,
+        context: &mut Context<'_>,
+        next: impl FnOnce(&mut Context<'_>) -> Polled,
+    ) -> Polled {
+        if self.held.is_empty() {
+            match ready!(next(context)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.held = data,
+                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+                },
+                end => return Poll::Ready(end),
+            }
+        }
+        loop {
+            let allowed = self.allowed();
+            if allowed > 0 || self.held.is_empty() {
+                let length = usize::try_from(allowed).map_or(self.held.len(), |max| max.min(self.held.len()));
+                self.sent += length as u64;
+                return Poll::Ready(Some(Ok(Frame::data(self.held.split_to(length)))));
+            }
+            ready!(self.pause.as_mut().poll(context));
+            self.pause.as_mut().reset(Instant::now() + INTERVAL);
+        }
+    }
+
+    /// The number of bytes that may be sent now.
+    fn allowed(&self) -> u64 {
+        let milliseconds = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let earned = self.bytes_per_second.saturating_mul(milliseconds) / 1000;
+        self.after.saturating_add(earned).saturating_sub(self.sent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_continues_as_time_passes() {
+        let rate = Rate {
+            kilobytes: Some(1),
+            after: 1,
+        };
+        let mut limiter = RateLimiter::new(rate).unwrap();
+        let mut context = Context::from_waker(Waker::noop());
+        let data = Bytes::from(vec![0; 4 << 10]);
+        let sent = |polled: Polled| match polled {
+            Poll::Ready(Some(Ok(frame))) => frame.into_data().unwrap().len(),
+            _ => 0,
+        };
+        let first = sent(limiter.poll_frame(&mut context, |_| Poll::Ready(Some(Ok(Frame::data(data))))));
+        assert!((1 << 10..2 << 10).contains(&first), "{first}");
+        assert!(!limiter.is_empty());
+        limiter.started -= Duration::from_secs(60);
+        assert_eq!(
+            sent(limiter.poll_frame(&mut context, |_| Poll::Pending)),
+            (4 << 10) - first
+        );
+        assert!(limiter.is_empty() && RateLimiter::new(Rate::default()).is_none());
+    }
+}

@@ -1,0 +1,274 @@
+//! The end of the access log, in memory, for `kubectl logs` of the ingress's Pod.
+//!
+//! Every request passes here, and most lines are never read. So a request only copies its texts into one allocation, and readers
+//! format the lines.
+
+use std::collections::VecDeque;
+use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::Stream;
+use http::{HeaderValue, StatusCode, Version, header};
+use jiff::Timestamp;
+
+use crate::routing::log_format::{Entry, local_time};
+use crate::routing::request::{Request, credentials};
+use crate::routing::table::Backend;
+
+/// The memory for all lines: about 3,000 typical ones.
+const BYTES_MAX: usize = 1 << 20;
+/// Longer texts of a request are truncated, so that a few requests cannot displace all others.
+const FIELD_MAX: usize = 2048;
+/// The number of lines that a reader copies while it holds the lock, for which workers wait.
+const BATCH_MAX: usize = 64;
+/// Readers poll, so that requests need not wake them.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The most recent lines of the access log. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct RecentLines(Arc<Mutex<Ring>>);
+
+#[derive(Default)]
+struct Ring {
+    lines: VecDeque<(Timestamp, Stored)>,
+    /// The sequence number of the oldest line.
+    first: u64,
+    bytes: usize,
+}
+
+#[derive(Clone)]
+pub(super) enum Stored {
+    Compact(Compact),
+    /// With `log-format-upstream`.
+    Formatted(String),
+}
+
+/// The values of a line in the default format.
+#[derive(Clone)]
+pub(super) struct Compact {
+    /// Method, URI, referer, user agent, request ID, user and backend.
+    texts: String,
+    /// Where each of the first six ends.
+    ends: [u16; 6],
+    client: IpAddr,
+    version: Version,
+    status: StatusCode,
+    endpoint: Option<SocketAddr>,
+    pub(super) sent: u64,
+    pub(super) received: u64,
+    pub(super) seconds: f64,
+}
+
+impl Compact {
+    pub(super) fn new(
+        (request, version): (&Request<'_>, Version),
+        status: StatusCode,
+        backend: Option<&Backend>,
+        endpoint: Option<SocketAddr>,
+    ) -> Self {
+        let header = |name| {
+            request
+                .headers
+                .get(name)
+                .and_then(|value: &HeaderValue| value.to_str().ok())
+        };
+        let user = credentials(request.headers).map(|(user, _)| user);
+        let fields = [
+            request.method.as_str(),
+            request.uri,
+            header(header::REFERER).unwrap_or("-"),
+            header(header::USER_AGENT).unwrap_or("-"),
+            request.id,
+            user.as_deref().unwrap_or_default(),
+        ]
+        .map(truncated);
+
+        // With two dashes and a port number.
+        let of_backend = backend.map_or(0, |backend| {
+            backend.service.namespace.len() + backend.service.name.len() + 7
+        });
+        let mut texts =
+            String::with_capacity(fields.iter().map(|field| field.len()).sum::<usize>() + of_backend);
+        let ends = fields.map(|field| {
+            texts.push_str(field);
+            u16::try_from(texts.len()).unwrap_or(u16::MAX)
+        });
+        if let Some(Backend { service, port, .. }) = backend {
+            texts.extend([&service.namespace, "-", &service.name, "-"]);
+            _ = write!(texts, "{port}");
+        }
+        Self {
+            texts,
+            ends,
+            client: request.client,
+            version,
+            status,
+            endpoint,
+            sent: 0,
+            received: 0,
+            seconds: 0.0,
+        }
+    }
+
+    fn entry(&self, time: Timestamp) -> Entry {
+        let mut start = 0;
+        let [method, uri, referer, user_agent, request_id, user] = self.ends.map(|end| {
+            let end = usize::from(end);
+            self.texts[std::mem::replace(&mut start, end)..end].to_string()
+        });
+        Entry {
+            client: self.client,
+            user,
+            time: local_time(time),
+            protocol: format!("{:?}", self.version),
+            method,
+            uri,
+            status: self.status.as_u16(),
+            sent: self.sent,
+            referer,
+            user_agent,
+            received: self.received,
+            seconds: self.seconds,
+            backend: self.texts[start..].to_string(),
+            endpoint: self.endpoint,
+            request_id,
+            ..Entry::default()
+        }
+    }
+}
+
+fn truncated(text: &str) -> &str {
+    let end = (0..=text.len().min(FIELD_MAX)).rfind(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or_default()]
+}
+
+impl Stored {
+    fn bytes(&self) -> usize {
+        let text = match self {
+            Self::Compact(compact) => &compact.texts,
+            Self::Formatted(text) => text,
+        };
+        size_of::<(Timestamp, Self)>() + text.capacity()
+    }
+
+    fn into_text(self, time: Timestamp) -> String {
+        match self {
+            Self::Compact(compact) => compact.entry(time).to_string(),
+            Self::Formatted(text) => text,
+        }
+    }
+}
+
+impl RecentLines {
+    fn lock(&self) -> MutexGuard<'_, Ring> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn push(&self, line: Stored) {
+        let now = Timestamp::now();
+        let mut ring = self.lock();
+        ring.bytes += line.bytes();
+        while ring.bytes > BYTES_MAX
+            && let Some((_, oldest)) = ring.lines.pop_front()
+        {
+            ring.bytes -= oldest.bytes();
+            ring.first += 1;
+        }
+        ring.lines.push_back((now, line));
+    }
+
+    /// Batches of lines with their times: the last `tail`, or all. With `follow`, the stream continues with new ones. A line
+    /// tells a reader that falls behind how many it has missed.
+    pub fn read(
+        &self,
+        tail: Option<u64>,
+        follow: bool,
+    ) -> impl Stream<Item = Vec<(Timestamp, String)>> + use<> {
+        let ring = self.lock();
+        let present = ring.first + ring.lines.len() as u64;
+        let start = present.saturating_sub(tail.unwrap_or(u64::MAX)).max(ring.first);
+        let end = if follow { u64::MAX } else { present };
+        futures::stream::unfold((self.clone(), start), move |(this, mut next)| async move {
+            while next < end {
+                let batch = this.batch(&mut next, end);
+                if !batch.is_empty() {
+                    return Some((batch, (this, next)));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            None
+        })
+    }
+
+    /// Advances `next` past the returned lines.
+    fn batch(&self, next: &mut u64, end: u64) -> Vec<(Timestamp, String)> {
+        let ring = self.lock();
+        let missed = ring.first.min(end).saturating_sub(*next);
+        *next += missed;
+        let offset = usize::try_from(next.saturating_sub(ring.first)).unwrap_or(usize::MAX);
+        let count = usize::try_from(end - *next).map_or(BATCH_MAX, |left| left.min(BATCH_MAX));
+        let stored: Vec<_> = ring.lines.iter().skip(offset).take(count).cloned().collect();
+        drop(ring);
+
+        *next += stored.len() as u64;
+        let gap = (missed > 0).then(|| {
+            let time = stored.first().map_or_else(Timestamp::now, |(time, _)| *time);
+            (
+                time,
+                format!("svcnet: {missed} lines were dropped before they could be read"),
+            )
+        });
+        let lines = stored
+            .into_iter()
+            .map(|(time, line)| (time, line.into_text(time)));
+        gap.into_iter().chain(lines).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+
+    use super::*;
+
+    fn push(recent: &RecentLines, numbers: std::ops::Range<usize>) {
+        numbers.for_each(|number| recent.push(Stored::Formatted(number.to_string())));
+    }
+
+    fn texts(batch: Vec<(Timestamp, String)>) -> Vec<String> {
+        batch.into_iter().map(|(_, text)| text).collect()
+    }
+
+    #[tokio::test]
+    async fn readers_get_the_tail_and_may_follow() {
+        let recent = RecentLines::default();
+        assert!(recent.read(None, false).concat().await.is_empty());
+        push(&recent, 0..100);
+        let (all, last) = (recent.read(None, false), recent.read(Some(2), false));
+        let mut followed = Box::pin(recent.read(Some(0), true));
+        push(&recent, 100..101);
+        assert_eq!(all.concat().await.len(), 100);
+        assert_eq!(texts(last.concat().await), ["98", "99"]);
+        assert_eq!(texts(followed.next().await.unwrap()), ["100"]);
+    }
+
+    #[tokio::test]
+    async fn memory_is_bounded_and_slow_readers_learn_of_the_gap() {
+        let recent = RecentLines::default();
+        push(&recent, 0..3);
+        let (slow, mut followed) = (recent.read(None, false), Box::pin(recent.read(None, true)));
+        push(&recent, 3..50_000);
+        let used: usize = recent.lock().lines.iter().map(|(_, line)| line.bytes()).sum();
+        assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&used), "{used}");
+
+        let gap = |missed| format!("svcnet: {missed} lines were dropped before they could be read");
+        assert_eq!(texts(slow.concat().await), [gap(3)]);
+        let first = recent.lock().first;
+        assert_eq!(
+            texts(followed.next().await.unwrap())[..2],
+            [gap(first), first.to_string()]
+        );
+    }
+}

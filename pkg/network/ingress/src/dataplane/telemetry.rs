@@ -1,0 +1,482 @@
+//! Records requests: metrics with the names of ingress-nginx, and its access log.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use foldhash::fast::RandomState;
+use http::{Method, StatusCode, Version};
+use jiff::Timestamp;
+use metrics::{Counter, Gauge};
+use svcnet_runtime::histogram::Histogram;
+use tokio::sync::broadcast;
+
+use super::balance;
+use super::body::Progress;
+use super::forward::ConnectTime;
+use super::limits::Permit;
+use super::recent::{Compact, RecentLines, Stored};
+use super::response_window::{Window, route_id};
+use crate::dataplane::responses::Origin;
+use crate::routing::Reason;
+use crate::routing::defaults::{AccessLogOptions, Defaults};
+use crate::routing::log_format::{Entry, PartialLine, local_time};
+use crate::routing::regex::Captures;
+use crate::routing::request::{Request, credentials};
+use crate::routing::table::{Backend, Route};
+use crate::routing::variables::Matched;
+use crate::{NAMESPACE, NGINX_CONTROLLER};
+
+/// The number of lines that a reader of the access log may lag behind before it loses some.
+const LINES_MAX: usize = 1024;
+const SECONDS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const BYTES: &[f64] = &[10.0, 100.0, 1e3, 1e4, 1e5, 1e6, 1e7];
+
+/// The metrics of requests with the same labels.
+pub(super) struct Series {
+    requests: Counter,
+    request_seconds: Histogram,
+    response_seconds: Histogram,
+    header_seconds: Histogram,
+    connect_seconds: Histogram,
+    request_bytes: Histogram,
+    response_bytes: Histogram,
+    /// The older name of `response_bytes`.
+    sent_bytes: Histogram,
+}
+
+/// The series of one worker, because finding a series by its labels is slower than counting.
+pub(super) struct Metrics {
+    controller_pod: String,
+    /// By the hash of the values that determine the labels, and of the response's origin.
+    series: Mutex<HashMap<u64, Box<Counters>, RandomState>>,
+    hashes: RandomState,
+    epoch: Instant,
+}
+
+struct Counters {
+    series: Arc<Series>,
+    recent: Window,
+}
+
+/// The head of a response.
+pub(super) struct Responded<'a> {
+    pub(super) status: StatusCode,
+    /// Why the ingress generated it, if it did.
+    pub(super) reason: Option<&'a Reason>,
+    /// Since the request's head.
+    pub(super) after: Duration,
+}
+
+/// An open connection of a client, counted until this is dropped.
+pub(super) struct OpenConnection(Gauge);
+
+/// A request in flight. Dropping it records the request.
+pub(super) struct Record {
+    /// Bytes of the response's body.
+    pub(super) sent: u64,
+    pub(super) upload: Arc<Progress>,
+    pub(super) started: Instant,
+    pub(super) responded: Duration,
+    pub(super) connected: Option<ConnectTime>,
+    pub(super) series: Arc<Series>,
+    pub(super) line: Option<Line>,
+    /// Counts for `limit-connections` until the response ends.
+    pub(super) _permit: Option<Permit>,
+}
+
+/// A line of the access log, before the request has ended.
+pub(super) struct Line {
+    log: AccessLog,
+    /// For the recent lines, unless the log has a custom format.
+    compact: Option<Compact>,
+    /// Only for subscribers and custom formats: it takes many allocations.
+    entry: Option<Box<Entry>>,
+    format: Option<PartialLine>,
+}
+
+/// The outcome of a request.
+pub(super) struct Trace<'t> {
+    pub(super) started: Instant,
+    /// The other end of the connection. Behind a trusted proxy, it differs from the request's client.
+    pub(super) peer: IpAddr,
+    pub(super) backend: Option<&'t Arc<Backend>>,
+    pub(super) is_canary: bool,
+    pub(super) endpoint: Option<SocketAddr>,
+    /// Of a new connection to the backend.
+    pub(super) connected: Option<ConnectTime>,
+    pub(super) permit: Option<Permit>,
+}
+
+/// Keeps the recent lines, and distributes new ones to subscribers. Cheap to clone.
+#[derive(Clone)]
+pub struct AccessLog(Arc<Readers>);
+
+struct Readers {
+    subscribers: broadcast::Sender<Arc<Entry>>,
+    recent: RecentLines,
+}
+
+impl Trace<'_> {
+    pub(super) fn new(started: Instant, peer: IpAddr) -> Self {
+        Self {
+            started,
+            peer,
+            backend: None,
+            is_canary: false,
+            endpoint: None,
+            connected: None,
+            permit: None,
+        }
+    }
+}
+
+impl Default for AccessLog {
+    fn default() -> Self {
+        Self(Arc::new(Readers {
+            subscribers: broadcast::Sender::new(LINES_MAX),
+            recent: RecentLines::default(),
+        }))
+    }
+}
+
+impl AccessLog {
+    pub fn subscribe(&self) -> broadcast::Receiver<Arc<Entry>> {
+        self.0.subscribers.subscribe()
+    }
+
+    pub fn recent(&self) -> &RecentLines {
+        &self.0.recent
+    }
+
+    /// The line for a request, if the options include it.
+    pub(super) fn line(
+        &self,
+        options: &AccessLogOptions,
+        (request, version): (&Request<'_>, Version),
+        route: Option<&Route>,
+        trace: &Trace<'_>,
+        responded: &Responded<'_>,
+    ) -> Option<Line> {
+        let is_skipped = || {
+            options.disabled
+                || route.is_some_and(|route| route.settings.no_access_log)
+                || options.skipped.iter().any(|pattern| pattern.matches(request.uri))
+        };
+        if is_skipped() {
+            return None;
+        }
+
+        let backend = trace.backend.map(Arc::as_ref);
+        let compact = || Compact::new((request, version), responded.status, backend, trace.endpoint);
+        let mut line = Line {
+            log: self.clone(),
+            compact: options.format.is_none().then(compact),
+            entry: None,
+            format: None,
+        };
+        if options.format.is_none() && self.0.subscribers.receiver_count() == 0 {
+            return Some(line);
+        }
+
+        let captures = Captures::new();
+        let variables = Matched {
+            request,
+            captures: &captures,
+            route,
+        };
+        let header = |name| request.header(name).unwrap_or("-").to_string();
+        line.entry = Some(Box::new(Entry {
+            client: request.client,
+            user: credentials(request.headers).map_or_else(String::new, |(user, _)| user),
+            protocol: format!("{version:?}"),
+            time: local_time(Timestamp::now()),
+            method: request.method.to_string(),
+            host: request.host.to_string(),
+            uri: request.uri.to_string(),
+            status: responded.status.as_u16(),
+            sent: 0,
+            referer: header("referer"),
+            user_agent: header("user-agent"),
+            received: 0,
+            seconds: 0.0,
+            backend: trace.backend.map_or_else(String::new, |backend| name(backend)),
+            endpoint: trace.endpoint,
+            reason: responded.reason.map(ToString::to_string),
+            request_id: request.id.to_string(),
+            formatted: None,
+        }));
+        line.format = options.format.as_ref().map(|format| format.begin(&variables));
+        Some(line)
+    }
+}
+
+impl Line {
+    fn finish(self, sent: u64, received: u64, seconds: f64) {
+        let Readers { subscribers, recent } = &*self.log.0;
+        if let Some(mut compact) = self.compact {
+            (compact.sent, compact.received, compact.seconds) = (sent, received, seconds);
+            recent.push(Stored::Compact(compact));
+        }
+        let Some(mut entry) = self.entry else { return };
+        (entry.sent, entry.received, entry.seconds) = (sent, received, seconds);
+        entry.formatted = self.format.map(|format| format.finish(&entry));
+        if let Some(text) = &entry.formatted {
+            recent.push(Stored::Formatted(text.clone()));
+        }
+        // There may be no subscriber.
+        _ = subscribers.send(Arc::from(entry));
+    }
+}
+
+/// As ingress-nginx calls its upstreams.
+fn name(backend: &Backend) -> String {
+    format!(
+        "{}-{}-{}",
+        backend.service.namespace, backend.service.name, backend.port
+    )
+}
+
+/// The labels by which dashboards select a controller.
+fn controller(pod: &str) -> [(&'static str, String); 3] {
+    [
+        ("controller_class", NGINX_CONTROLLER.to_string()),
+        ("controller_namespace", NAMESPACE.to_string()),
+        ("controller_pod", pod.to_string()),
+    ]
+}
+
+/// The number of open connections of clients. nginx has more states, but dashboards add them up.
+pub(super) fn open_connections(controller_pod: &str) -> Gauge {
+    let [class, namespace, pod] = controller(controller_pod);
+    let labels = [class, namespace, pod, ("state", "active".to_string())];
+    metrics::gauge!("nginx_ingress_controller_nginx_process_connections", &labels)
+}
+
+/// Counts a new table, as ingress-nginx counts a successful reload.
+pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
+    let labels = controller(controller_pod);
+    // Dashboards read the names of controllers from it.
+    let hash = balance::hash(format!("{defaults:?}").as_bytes()) >> 32;
+    metrics::gauge!("nginx_ingress_controller_config_hash", &labels).set(hash as f64);
+    metrics::gauge!("nginx_ingress_controller_config_last_reload_successful", &labels).set(1.0);
+    metrics::counter!("nginx_ingress_controller_success", &labels).increment(1);
+    let now = Timestamp::now().as_second() as f64;
+    metrics::gauge!(
+        "nginx_ingress_controller_config_last_reload_successful_timestamp_seconds",
+        &labels
+    )
+    .set(now);
+}
+
+/// Names the version, and measures the process as ingress-nginx measures nginx.
+pub(super) fn measure_process(controller_pod: &str) {
+    let labels = controller(controller_pod);
+    let [class, namespace, pod] = labels.clone();
+    let version = ("release", env!("CARGO_PKG_VERSION").to_string());
+    metrics::gauge!(
+        "nginx_ingress_controller_build_info",
+        &[class, namespace, pod, version]
+    )
+    .set(1.0);
+    let Some(usage) = ProcessUsage::read() else {
+        return;
+    };
+    metrics::gauge!(
+        "nginx_ingress_controller_nginx_process_cpu_seconds_total",
+        &labels
+    )
+    .set(usage.cpu_seconds);
+    metrics::gauge!(
+        "nginx_ingress_controller_nginx_process_resident_memory_bytes",
+        &labels
+    )
+    .set(usage.resident_bytes);
+    metrics::gauge!(
+        "nginx_ingress_controller_nginx_process_virtual_memory_bytes",
+        &labels
+    )
+    .set(usage.virtual_bytes);
+    metrics::gauge!("nginx_ingress_controller_nginx_process_num_procs", &labels).set(1.0);
+}
+
+struct ProcessUsage {
+    cpu_seconds: f64,
+    virtual_bytes: f64,
+    resident_bytes: f64,
+}
+
+impl ProcessUsage {
+    /// From `/proc/self/stat` (proc_pid_stat(5)).
+    fn read() -> Option<Self> {
+        const TICKS_PER_SECOND: f64 = 100.0;
+        const PAGE: f64 = 4096.0;
+        let text = std::fs::read_to_string("/proc/self/stat").ok()?;
+        // The name before may contain spaces.
+        let (_, fields) = text.rsplit_once(')')?;
+        let fields: Vec<f64> = fields
+            .split_whitespace()
+            .map(|field| field.parse().unwrap_or_default())
+            .collect();
+        // The first one is field 3.
+        let field = |number: usize| fields.get(number - 3).copied();
+        Some(Self {
+            cpu_seconds: (field(14)? + field(15)?) / TICKS_PER_SECOND,
+            virtual_bytes: field(23)?,
+            resident_bytes: field(24)? * PAGE,
+        })
+    }
+}
+
+impl OpenConnection {
+    pub(super) fn new(gauge: &Gauge) -> Self {
+        gauge.increment(1.0);
+        Self(gauge.clone())
+    }
+}
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        self.0.decrement(1.0);
+    }
+}
+
+impl Metrics {
+    pub(super) fn new(controller_pod: &str, epoch: Instant) -> Self {
+        Self {
+            controller_pod: controller_pod.to_string(),
+            series: Mutex::default(),
+            hashes: RandomState::default(),
+            epoch,
+        }
+    }
+
+    pub(super) fn for_each_window(&self, mut visit: impl FnMut(&Window)) {
+        let known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        known.values().for_each(|counters| visit(&counters.recent));
+    }
+
+    /// Counts a response among the recent ones, and returns the series in which to record the request when it completes.
+    pub(super) fn count(
+        &self,
+        route: Option<&Route>,
+        trace: &Trace<'_>,
+        method: &Method,
+        responded: &Responded<'_>,
+    ) -> Arc<Series> {
+        let (status, origin) = (responded.status, Origin::of(responded.reason));
+        // Text from clients must not become a label: it could exhaust the memory.
+        let method = match *method {
+            Method::GET
+            | Method::HEAD
+            | Method::POST
+            | Method::PUT
+            | Method::DELETE
+            | Method::PATCH
+            | Method::OPTIONS => method.as_str(),
+            _ => "OTHER",
+        };
+        let mut hasher = self.hashes.build_hasher();
+        let kind = route.and_then(|route| Some(route.gateway.as_ref()?.kind));
+        (method, status.as_u16(), trace.is_canary, origin, kind).hash(&mut hasher);
+        route
+            .map(|route| (&route.ingress, &route.host, &route.path))
+            .hash(&mut hasher);
+        trace
+            .backend
+            .map(|backend| (&backend.service, &backend.port))
+            .hash(&mut hasher);
+
+        let mut known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = known.entry(hasher.finish()).or_insert_with(|| {
+            let id = route.map(|route| route_id(route, trace.backend.map(Arc::as_ref)));
+            Box::new(Counters {
+                series: Arc::new(Series::open(&self.controller_pod, route, trace, method, status)),
+                recent: Window::new(id, status, origin),
+            })
+        });
+        let now = trace.started.saturating_duration_since(self.epoch) + responded.after;
+        counters.recent.record(now, responded.after, responded.reason);
+        counters.series.clone()
+    }
+}
+
+impl Series {
+    fn open(pod: &str, route: Option<&Route>, trace: &Trace<'_>, method: &str, status: StatusCode) -> Self {
+        let of_route = |text: fn(&Route) -> &str| route.map_or("", text);
+        let canary = trace
+            .backend
+            .filter(|_| trace.is_canary)
+            .map_or_else(String::new, |backend| name(backend));
+        let labels = [
+            ("controller_class", NGINX_CONTROLLER),
+            ("controller_namespace", NAMESPACE),
+            ("controller_pod", pod),
+            ("ingress", of_route(|route| &route.ingress.name)),
+            ("exported_namespace", of_route(|route| &route.ingress.namespace)),
+            (
+                "service",
+                trace.backend.map_or("", |backend| &backend.service.name),
+            ),
+            ("status", status.as_str()),
+            ("method", method),
+            ("host", of_route(|route| &route.host)),
+            (
+                "path",
+                of_route(|route| if route.path.is_empty() { "/" } else { &route.path }),
+            ),
+            ("canary", canary.as_str()),
+        ];
+        let owned: Vec<_> = labels
+            .iter()
+            .map(|(label, value)| metrics::Label::new(*label, value.to_string()))
+            .collect();
+        Self {
+            requests: metrics::counter!("nginx_ingress_controller_requests", owned),
+            request_seconds: Histogram::new(
+                "nginx_ingress_controller_request_duration_seconds",
+                &labels,
+                SECONDS,
+            ),
+            response_seconds: Histogram::new(
+                "nginx_ingress_controller_response_duration_seconds",
+                &labels,
+                SECONDS,
+            ),
+            header_seconds: Histogram::new(
+                "nginx_ingress_controller_header_duration_seconds",
+                &labels,
+                SECONDS,
+            ),
+            connect_seconds: Histogram::new(
+                "nginx_ingress_controller_connect_duration_seconds",
+                &labels,
+                SECONDS,
+            ),
+            request_bytes: Histogram::new("nginx_ingress_controller_request_size", &labels, BYTES),
+            response_bytes: Histogram::new("nginx_ingress_controller_response_size", &labels, BYTES),
+            sent_bytes: Histogram::new("nginx_ingress_controller_bytes_sent", &labels, BYTES),
+        }
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let (seconds, received) = (self.started.elapsed().as_secs_f64(), self.upload.bytes());
+        self.series.requests.increment(1);
+        self.series.request_seconds.record(seconds);
+        self.series.response_seconds.record(self.responded.as_secs_f64());
+        self.series.header_seconds.record(self.responded.as_secs_f64());
+        if let Some(ConnectTime(connected)) = self.connected {
+            self.series.connect_seconds.record(connected.as_secs_f64());
+        }
+        self.series.request_bytes.record(received as f64);
+        self.series.response_bytes.record(self.sent as f64);
+        self.series.sent_bytes.record(self.sent as f64);
+        if let Some(line) = self.line.take() {
+            line.finish(self.sent, received, seconds);
+        }
+    }
+}

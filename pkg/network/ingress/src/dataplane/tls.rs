@@ -1,0 +1,192 @@
+//! TLS for clients and backends.
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::{Arc, LazyLock};
+
+use arc_swap::ArcSwap;
+use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Acceptor, ClientHello, ProducesTickets, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{ALL_VERSIONS, ClientConfig, Error, ServerConfig, SupportedProtocolVersion};
+use svcnet_runtime::any_certificate::AnyCertificate;
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::{Server, Worker};
+use crate::routing::certificate::{Certificate, wildcard};
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::handshake::Handshake;
+
+/// The name in ingress-nginx's default certificate, which users recognise.
+const DEFAULT_NAME: &str = "ingress.local";
+/// Browsers and curl show it when they reject the certificate.
+const DEFAULT_SUBJECT: &str = "svcnet ingress default certificate";
+static ONLY_LATEST: &[&SupportedProtocolVersion] = &[&TLS13];
+
+/// A self-signed certificate for hosts without one.
+pub fn self_signed() -> Result<Certificate, rcgen::Error> {
+    let mut params = rcgen::CertificateParams::new([DEFAULT_NAME.to_string()])?;
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, DEFAULT_SUBJECT);
+    let key = rcgen::KeyPair::generate()?;
+    let (certificate, key) = (params.self_signed(&key)?.pem(), key.serialize_pem());
+    Certificate::parse(certificate.as_bytes(), key.as_bytes())
+        .map_err(|_| rcgen::Error::CouldNotParseCertificate)
+}
+
+/// The configurations for clients. Each handshake adds the certificate for its server name from the current table, so that a new one
+/// applies to the next handshake.
+pub(super) struct Configs {
+    /// Without and with a request for the client's certificate.
+    usual: [Arc<ServerConfig>; 2],
+    /// Without TLS 1.2.
+    latest: [Arc<ServerConfig>; 2],
+    /// See [`Server::set_unavailable_certificates`].
+    unavailable: ArcSwap<HashSet<String>>,
+}
+
+impl Configs {
+    pub(super) fn new() -> Result<Self, Error> {
+        let ticketer = Ticketer::new()?;
+        let config = |versions, asks: bool| {
+            let verifier = asks.then(|| Arc::new(AnyCertificate::new(Arc::new(default_provider()))) as _);
+            server_config(versions, verifier, ticketer.clone()).map(Arc::new)
+        };
+        Ok(Self {
+            usual: [config(ALL_VERSIONS, false)?, config(ALL_VERSIONS, true)?],
+            latest: [config(ONLY_LATEST, false)?, config(ONLY_LATEST, true)?],
+            unavailable: ArcSwap::default(),
+        })
+    }
+
+    fn is_unavailable(&self, name: &str) -> bool {
+        let hosts = self.unavailable.load();
+        let has_wildcard = || wildcard(name).is_some_and(|wildcard| hosts.contains(&wildcard));
+        !hosts.is_empty() && (hosts.contains(name) || hosts.contains("") || has_wildcard())
+    }
+}
+
+impl Server {
+    /// Sets the hosts whose certificate may exist, but is not available on this node. Their connections are closed, because the
+    /// default certificate would look like an attack to clients. The empty name stands for all hosts without a certificate.
+    pub(crate) fn set_unavailable_certificates(&self, hosts: HashSet<String>) {
+        self.shared.tls.unavailable.store(Arc::new(hosts));
+    }
+}
+
+/// Refuses the handshake.
+#[derive(Debug)]
+struct NoCertificate;
+
+impl ResolvesServerCert for NoCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        None
+    }
+}
+
+impl Worker {
+    /// Requests a client certificate if the host needs one.
+    pub(super) async fn accept_tls(
+        &self,
+        stream: TcpStream,
+        entrance: EntryPoint,
+    ) -> io::Result<(TlsStream<TcpStream>, Handshake)> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let name = requested_name(&start.client_hello());
+        let config = self
+            .tls_config(entrance, name.as_deref())
+            .map_err(io::Error::other)?
+            .ok_or_else(|| io::Error::other("no certificate for the server name"))?;
+        let stream = start.into_stream(Arc::new(config)).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let handshake = Handshake::new(name, chain);
+        Ok((stream, handshake))
+    }
+
+    /// `None` closes the connection without a response.
+    fn tls_config(&self, entrance: EntryPoint, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
+        let table = self.shared.table.load();
+        let (options, choice) = (table.defaults.tls, table.tls(entrance, name));
+        let configs = if options.only_latest {
+            &self.shared.tls.latest
+        } else {
+            &self.shared.tls.usual
+        };
+        let asks = choice.as_ref().is_some_and(|choice| choice.asks_for_certificate);
+        let mut config = ServerConfig::clone(&configs[usize::from(asks)]);
+        let Some(choice) = choice else {
+            // `ssl-reject-handshake` sends an alert, as in nginx. The Gateway API requires a closed connection
+            // (conformance test TLSRouteHostnameIntersection).
+            let sends_alert = entrance == EntryPoint::Ingress && options.refuses_unknown;
+            return Ok(sends_alert.then_some(config));
+        };
+        if let Some(auth) = choice.client_auth {
+            let versions = if options.only_latest {
+                ONLY_LATEST
+            } else {
+                ALL_VERSIONS
+            };
+            config = server_config(versions, Some(auth.verifier()), config.ticketer)?;
+        }
+        let key = match choice.certificate {
+            Some(certificate) => certificate.key.clone(),
+            None if self.shared.tls.is_unavailable(name.unwrap_or_default()) => return Ok(None),
+            None => self.shared.default_certificate.load_full(),
+        };
+        config.cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        if !choice.is_http {
+            config.alpn_protocols.clear();
+        } else if !options.http2 {
+            config.alpn_protocols.retain(|protocol| protocol != b"h2");
+        }
+        Ok(Some(config))
+    }
+}
+
+/// The server name in the form of hosts in the table: in lower case, and without a trailing dot.
+pub(super) fn requested_name(hello: &ClientHello<'_>) -> Option<String> {
+    Some(hello.server_name()?.trim_end_matches('.').to_ascii_lowercase())
+}
+
+/// With a verifier, clients are asked for a certificate.
+fn server_config(
+    versions: &[&'static SupportedProtocolVersion],
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    ticketer: Arc<dyn ProducesTickets>,
+) -> Result<ServerConfig, Error> {
+    let provider = Arc::new(default_provider());
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let builder = match verifier {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(NoCertificate));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.ticketer = ticketer;
+    Ok(config)
+}
+
+/// The configuration for backends. Like ingress-nginx, it does not verify their certificates.
+pub(super) fn backend_config(http2: bool) -> &'static Arc<ClientConfig> {
+    static HTTP1: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| unverified(b"http/1.1"));
+    static HTTP2: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| unverified(b"h2"));
+    if http2 { &HTTP2 } else { &HTTP1 }
+}
+
+#[expect(clippy::expect_used, reason = "ring supports the default protocol versions")]
+fn unverified(protocol: &[u8]) -> Arc<ClientConfig> {
+    let provider = Arc::new(default_provider());
+    let mut config = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default protocol versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate::new(provider)))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![protocol.to_vec()];
+    Arc::new(config)
+}

@@ -1,0 +1,435 @@
+//! Builds the routing table from the watched objects, and lists the problems of each Ingress.
+
+mod access;
+mod guards;
+mod headers;
+pub mod problem;
+mod update;
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use svcnet_api::types::ObjectKey;
+
+use crate::desired::problem::Problem;
+use crate::gateway;
+use crate::nginx::annotations::{Effect, Finding, is_snippet};
+use crate::routing::certificate::wildcard;
+use crate::routing::path::PathMatch;
+use crate::routing::rules::Access;
+use crate::routing::settings::Settings;
+use crate::routing::table::{Backend, Canary, Destination, Host, Mirror, Name, Route, Table};
+use crate::view::backends::Backends;
+use crate::view::{BackendRef, Ingress, PathType, Rule, Tls, View};
+
+pub(crate) use headers::missing_headers;
+pub use update::Changes;
+
+#[derive(Debug, Default)]
+pub struct Desired {
+    pub table: Arc<Table>,
+    /// By Ingress, for all that svcnet serves.
+    pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
+    /// The number of [`Desired::update`] calls since everything was last computed.
+    updates: usize,
+}
+
+/// A path that only one Ingress can have.
+type Claim = (String, PathType, String);
+
+struct Builder<'v> {
+    view: &'v View,
+    backends: Backends<'v>,
+    hosts: HashMap<String, Host>,
+    /// The index of the route that has each claim.
+    claims: HashMap<Claim, usize>,
+    names: HashMap<String, Name>,
+    table: Table,
+    problems: BTreeMap<ObjectKey, Vec<Problem>>,
+    /// Of Ingresses without rules of their own.
+    default_access: Access,
+}
+
+pub fn desired(view: &View) -> Desired {
+    let mut builder = Builder::new(view);
+    builder.add_all(&served(view, view.ingresses.iter()));
+    gateway::desired::add(view, &mut builder.backends, &mut builder.table);
+    builder.table.names.extend(builder.names);
+    builder.table.endpoints = Arc::new(builder.backends.addresses());
+    Desired {
+        table: Arc::new(builder.table),
+        problems: builder.problems,
+        updates: 0,
+    }
+}
+
+type Listed<'v> = (&'v ObjectKey, &'v Ingress);
+
+/// Those that svcnet serves, the oldest first.
+fn served<'v>(view: &View, ingresses: impl Iterator<Item = Listed<'v>>) -> Vec<Listed<'v>> {
+    let mut served: Vec<_> = ingresses
+        .filter(|(_, ingress)| view.serves(&ingress.class))
+        .collect();
+    served.sort_by_key(|(key, ingress)| (ingress.created, *key));
+    served
+}
+
+fn refused(ingress: &Ingress, snippets: bool) -> Vec<Problem> {
+    let treated = ingress.annotations.findings.iter().map(|finding| {
+        if snippets || !is_snippet(&finding.name) {
+            return finding.clone();
+        }
+        let reason = "allow-snippet-annotations of the controller's ConfigMap is false";
+        Finding {
+            name: finding.name.clone(),
+            effect: Effect::refused(reason, false),
+        }
+    });
+    let refused = treated.filter(|finding| matches!(finding.effect, Effect::Refused { .. }));
+    refused.map(Problem::Annotation).collect()
+}
+
+impl<'v> Builder<'v> {
+    fn new(view: &'v View) -> Self {
+        Self {
+            view,
+            backends: Backends::new(view),
+            hosts: HashMap::new(),
+            claims: HashMap::new(),
+            names: HashMap::new(),
+            table: Table {
+                defaults: headers::with_headers_for_all(view),
+                ..Table::default()
+            },
+            problems: BTreeMap::new(),
+            default_access: guards::source_ranges(&Settings::default(), &view.defaults.restrictions),
+        }
+    }
+
+    /// Adds Ingresses, the oldest first.
+    fn add_all(&mut self, ingresses: &[Listed<'v>]) {
+        for (key, ingress) in ingresses {
+            let snippets = self.view.defaults.snippets;
+            self.problems.insert((*key).clone(), refused(ingress, snippets));
+        }
+        let is_canary = |(_, ingress): &Listed<'_>| ingress.annotations.settings.canary.enabled;
+        let (canaries, mains): (Vec<_>, Vec<_>) = ingresses.iter().partition(|listed| is_canary(listed));
+        mains.iter().for_each(|(key, ingress)| self.add(key, ingress));
+        canaries
+            .iter()
+            .for_each(|(key, ingress)| self.add_canary(key, ingress));
+        self.add_client_auth(&mains);
+        self.add_guards(&mains);
+        self.add_default_service();
+        self.add_passthrough(&mains);
+        self.add_certificates(&mains);
+        self.add_names(&mains);
+    }
+
+    fn report(&mut self, ingress: &ObjectKey, problem: Problem) {
+        self.problems.entry(ingress.clone()).or_default().push(problem);
+    }
+
+    /// The settings that all routes of an Ingress share.
+    fn common(&mut self, key: &ObjectKey, ingress: &Ingress) -> Route {
+        let (users, mut closed) = self.authentication(key, ingress);
+        let settings = ingress.annotations.effective(self.view.defaults.snippets);
+        let settings = &self.with_headers(key, settings, &mut closed);
+        let backend_tls = self.backend_tls(key, settings, &mut closed);
+        let default_backend = settings.default_backend.as_ref();
+        Route {
+            closed,
+            users,
+            access: self.access(settings),
+            auth_service: self.auth_service(settings),
+            backend_tls,
+            default_backend: default_backend
+                .map(|service| self.backends.first_port(&ObjectKey::new(&key.namespace, service))),
+            mirrors: Vec::from_iter(self.mirror(settings)),
+            ..Route::new(key.clone(), settings.clone(), Backend::none(&key.namespace))
+        }
+    }
+
+    fn add(&mut self, key: &ObjectKey, ingress: &Ingress) {
+        let common = self.common(key, ingress);
+        let defaults = &self.view.defaults;
+        let mut route = |host: &str, path: &str, matcher: PathMatch, backend: &BackendRef| Route {
+            host: host.to_string(),
+            path: path.to_string(),
+            matcher,
+            needs_no_auth: is_below(path, &defaults.no_auth),
+            stays_http: is_below(path, &defaults.no_https_redirect),
+            backend: self.backends.get(&key.namespace, backend),
+            ..common.clone()
+        };
+        let mut problems = Vec::new();
+        let fallback = ingress.default_backend.as_ref();
+        if let Some(backend) = fallback.filter(|_| ingress.rules.is_empty()) {
+            match &self.table.fallback {
+                Some(other) => problems.push(Problem::Taken {
+                    host: String::new(),
+                    path: String::new(),
+                    by: other.ingress.clone(),
+                }),
+                None => self.table.fallback = Some(route("", "", PathMatch::Fallback, backend)),
+            }
+        }
+        for rule in &ingress.rules {
+            let host = self.hosts.entry(rule.host.clone()).or_default();
+            let app_root = ingress.annotations.settings.app_root.as_ref();
+            host.app_root = host.app_root.take().or_else(|| app_root.cloned());
+            for path in &rule.paths {
+                let matcher = match &path.matcher {
+                    Ok(matcher) => matcher.clone(),
+                    Err(reason) => {
+                        problems.push(Problem::Path {
+                            path: path.path.clone(),
+                            reason: reason.clone(),
+                        });
+                        continue;
+                    }
+                };
+                match self
+                    .claims
+                    .entry((rule.host.clone(), path.kind, path.claimed().to_string()))
+                {
+                    Entry::Vacant(free) => {
+                        free.insert(host.routes.len());
+                        host.routes
+                            .push(route(&rule.host, &path.path, matcher, &path.backend));
+                    }
+                    Entry::Occupied(taken) => problems.push(Problem::Taken {
+                        host: rule.host.clone(),
+                        path: path.path.clone(),
+                        by: host.routes[*taken.get()].ingress.clone(),
+                    }),
+                }
+            }
+            if let Some(backend) = fallback {
+                host.routes
+                    .push(route(&rule.host, "", PathMatch::Fallback, backend));
+            }
+        }
+        self.problems.entry(key.clone()).or_default().extend(problems);
+    }
+
+    fn mirror(&mut self, settings: &Settings) -> Option<Arc<Mirror>> {
+        let url = settings.mirror.target.clone()?;
+        Some(Arc::new(Mirror {
+            destination: Destination::Url {
+                backend: self.backends.named_by(url.prefix()),
+                url,
+                host: settings.mirror.host.clone(),
+            },
+            share: 1.0,
+            without_body: settings.mirror.without_body,
+        }))
+    }
+
+    fn add_canary(&mut self, key: &ObjectKey, ingress: &Ingress) {
+        for rule in &ingress.rules {
+            for path in &rule.paths {
+                let claim = (rule.host.clone(), path.kind, path.claimed().to_string());
+                let routes = self.hosts.get_mut(&rule.host).map(|host| &mut host.routes);
+                let main = self.claims.get(&claim).and_then(|at| routes?.get_mut(*at));
+                match main.filter(|route| route.ingress.namespace == key.namespace) {
+                    Some(route) => {
+                        let backend = self.backends.get(&key.namespace, &path.backend);
+                        let settings = ingress.annotations.settings.clone();
+                        route.canaries.push(Canary {
+                            ingress: key.clone(),
+                            settings,
+                            backend,
+                        });
+                    }
+                    None => {
+                        let (host, path) = (rule.host.clone(), path.path.clone());
+                        self.report(key, Problem::NoMainIngress { host, path });
+                    }
+                }
+            }
+        }
+    }
+
+    fn add_default_service(&mut self) {
+        let Some(key) = &self.view.default_service else {
+            return;
+        };
+        let backend = self.backends.first_port(key);
+        self.table.default_backend = Some(backend.clone());
+        let route = || Route::new(ObjectKey::new("", ""), Arc::default(), backend);
+        self.table.fallback.get_or_insert_with(route);
+    }
+
+    /// A TLS connection has no path: the backend of `/` gets all connections to the host.
+    fn add_passthrough(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
+        let is_enabled = self.view.defaults.ssl_passthrough;
+        let passing = ingresses
+            .iter()
+            .filter(|(_, ingress)| is_enabled && ingress.annotations.settings.ssl_passthrough);
+        for (key, ingress) in passing {
+            for rule in ingress.rules.iter().filter(|rule| !rule.host.is_empty()) {
+                match self.passthrough(key, ingress, rule) {
+                    Ok(backend) => {
+                        Arc::make_mut(&mut self.table.passthrough).add_ingress(&rule.host, backend);
+                    }
+                    Err(reason) => self.report(
+                        key,
+                        Problem::NoPassthrough {
+                            host: rule.host.clone(),
+                            reason,
+                        },
+                    ),
+                }
+            }
+        }
+    }
+
+    fn passthrough(
+        &mut self,
+        key: &ObjectKey,
+        ingress: &Ingress,
+        rule: &Rule,
+    ) -> Result<Arc<Backend>, String> {
+        if let Some(finding) = ingress.annotations.closed_by(self.view.defaults.snippets) {
+            return Err(finding.to_string());
+        }
+        let routes = self.hosts.get(&rule.host).map(|host| &host.routes);
+        // The backend would also get requests to the paths of other Ingresses.
+        let mut others = routes.into_iter().flatten().map(|route| &route.ingress);
+        if let Some(other) = others.find(|other| other.namespace != key.namespace) {
+            return Err(format!("Ingress {other} of another namespace has the host too"));
+        }
+        let root = rule.paths.iter().find(|path| path.path == "/");
+        let root = root.ok_or("the Ingress has no rule for the path /")?;
+        Ok(self.backends.get(&key.namespace, &root.backend))
+    }
+
+    /// By the hosts of `tls` entries first, then by the names in the certificates themselves.
+    fn add_certificates(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
+        let mut others = Vec::new();
+        for (key, ingress) in ingresses {
+            for tls in ingress.tls.iter().filter(|tls| !tls.secret.is_empty()) {
+                let secret = self
+                    .view
+                    .secrets
+                    .get(&ObjectKey::new(&key.namespace, &tls.secret));
+                let certificate = match secret.map(|secret| &secret.certificate) {
+                    Some(Ok(certificate)) => Arc::new(certificate.clone()),
+                    Some(Err(error)) => {
+                        self.report(key, tls.unusable(error.to_string()));
+                        continue;
+                    }
+                    None => {
+                        self.report(key, tls.unusable("it does not exist".to_string()));
+                        continue;
+                    }
+                };
+                for host in &tls.hosts {
+                    if certificate.covers(host) {
+                        Arc::make_mut(&mut self.table.certificates)
+                            .entry(host.clone())
+                            .or_insert_with(|| certificate.clone());
+                    } else {
+                        let reason = format!("it is for {}, not for {host}", certificate.names.join(", "));
+                        self.report(key, tls.unusable(reason));
+                    }
+                }
+                others.push(certificate);
+            }
+        }
+        for certificate in others {
+            for name in &certificate.names {
+                Arc::make_mut(&mut self.table.certificates)
+                    .entry(name.clone())
+                    .or_insert_with(|| certificate.clone());
+            }
+        }
+    }
+
+    /// Completes the hosts, then adds their aliases.
+    fn add_names(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
+        for (name, mut host) in std::mem::take(&mut self.hosts) {
+            host.routes.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
+            self.names.insert(name, Name::Serves(host));
+        }
+        for (key, ingress) in ingresses {
+            let settings = &ingress.annotations.settings;
+            for host in ingress.rules.iter().map(|rule| &rule.host) {
+                if let Some(Name::Serves(served)) = self.names.get_mut(host) {
+                    served.tls |= ingress.tls.iter().any(|tls| tls.is_for(host));
+                }
+            }
+            let Some(host) = ingress.rules.first().map(|rule| &rule.host) else {
+                continue;
+            };
+            for alias in &settings.aliases {
+                match self.names.entry(alias.clone()) {
+                    Entry::Vacant(free) => _ = free.insert(Name::AliasOf(host.clone())),
+                    Entry::Occupied(_) => self.report(key, Problem::AliasTaken(alias.clone())),
+                }
+            }
+        }
+        // Last, because a redirect must not take a name that another Ingress serves.
+        let redirecting = ingresses
+            .iter()
+            .filter(|(_, ingress)| ingress.annotations.settings.from_to_www_redirect);
+        for host in redirecting
+            .flat_map(|(_, ingress)| &ingress.rules)
+            .map(|rule| &rule.host)
+        {
+            if !host.is_empty() && !host.starts_with('*') {
+                self.names
+                    .entry(www_counterpart(host))
+                    .or_insert_with(|| Name::RedirectsTo(host.clone()));
+            }
+        }
+    }
+}
+
+/// Whether the path of a rule is one of these, or below it. This depends only on the rule: if it depended on the request, a client
+/// could bypass authentication.
+fn is_below(path: &str, parents: &[String]) -> bool {
+    parents.iter().any(|parent| {
+        let rest = path.strip_prefix(parent.as_str());
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
+/// `a.test` for `www.a.test`, and the other way round.
+fn www_counterpart(host: &str) -> String {
+    let without = host.strip_prefix("www.");
+    without.map_or_else(|| format!("www.{host}"), str::to_string)
+}
+
+impl Tls {
+    fn is_for(&self, host: &str) -> bool {
+        let wildcard = wildcard(host);
+        self.hosts.is_empty()
+            || self
+                .hosts
+                .iter()
+                .any(|name| name == host || Some(name) == wildcard.as_ref())
+    }
+
+    fn unusable(&self, reason: String) -> Problem {
+        Problem::Certificate {
+            secret: self.secret.clone(),
+            reason,
+        }
+    }
+}
+
+impl Route {
+    /// Exact paths first, then the longest, regexes included.
+    fn precedence(&self) -> impl Ord {
+        let kind = match self.matcher {
+            PathMatch::Exact(_) => 0,
+            PathMatch::Prefix(_) | PathMatch::Text(_) | PathMatch::Regex(_) => 1,
+            PathMatch::Fallback => 2,
+        };
+        let length = self.path.trim_end_matches('/').len();
+        (kind, std::cmp::Reverse(length))
+    }
+}

@@ -1,0 +1,284 @@
+//! Determines the ports of the nodes at which each Gateway is reached.
+//!
+//! Behind each Gateway stands a Service of type LoadBalancer. It leads to a port of the nodes that only this Gateway has, so that no
+//! route answers at the address of another one. While the Service gets no address, the nodes' own ports serve the Gateway that
+//! asked for them first. Gateways without a Service share the address and the ports of the ingress: those of earlier releases, and
+//! those that ask for its address.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt;
+use std::ops::Range;
+
+use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::types::{ObjectKey, Protocol as Transport};
+
+use super::attach::{Attachments, GatewayListener};
+use super::forwards::of_config_maps;
+use crate::routing::entry_point::EntryPoint;
+use crate::view::gateway::{Gateway, Listener, Object, Protocol, SERVICE_PREFIX};
+use crate::view::{PortRef, Service, View};
+use crate::{CONTROLLER, NAMESPACE};
+
+/// Ports of the nodes for Gateways.
+pub const PORTS: Range<u16> = 11_000..12_000;
+/// The ports of the ingress.
+pub const SHARED: [i64; 2] = [80, 443];
+/// Those to which the Service of the ingress leads.
+const BEHIND_SHARED: [u16; 2] = [10_080, 10_443];
+/// The default of `--service-node-port-range`.
+const NODE_PORTS: Range<u16> = 30_000..32_768;
+const NAME_MAX: usize = 63;
+
+#[derive(Debug, Default)]
+pub struct GatewayPorts<'v> {
+    /// By Gateway: the ports of its listeners.
+    reached: BTreeMap<&'v ObjectKey, Vec<(i64, Vec<EntryPoint>)>>,
+    /// By Gateway: the first port that it does not get on the nodes.
+    taken: BTreeMap<&'v ObjectKey, (u16, Holder<'v>)>,
+    of_nodes: HashMap<(Transport, u16), Holder<'v>>,
+    /// Ports of the nodes that the kernel is to forward.
+    pub forwarded: Vec<ForwardedPort>,
+}
+
+/// Who has a port of the nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Holder<'v> {
+    Gateway(&'v ObjectKey),
+    Ingress,
+    NodePorts,
+}
+
+/// The name of the Service behind a Gateway.
+pub fn service_name(gateway: &str) -> String {
+    let name = format!("{SERVICE_PREFIX}{gateway}");
+    if name.len() <= NAME_MAX && !name.contains('.') {
+        name
+    } else {
+        shortened(&name, gateway)
+    }
+}
+
+/// The value of the label that names a Gateway, whose name may be too long for that.
+pub fn label_value(gateway: &str) -> String {
+    if gateway.len() <= NAME_MAX {
+        gateway.to_string()
+    } else {
+        shortened(gateway, gateway)
+    }
+}
+
+fn shortened(name: &str, gateway: &str) -> String {
+    // FNV-1a, which distinguishes names that are cut or differ by dots only.
+    let hash = gateway.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    });
+    let start: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
+    format!("{}-{hash:08x}", start.trim_end_matches('-'))
+}
+
+/// The Service behind a Gateway, if it exists.
+pub fn service<'v>(view: &'v View, gateway: &ObjectKey) -> Option<&'v Service> {
+    let name = service_name(&gateway.name);
+    let service = view.services.get(&ObjectKey::new(&gateway.namespace, &name))?;
+    (service.gateway.as_ref() == Some(&label_value(&gateway.name))).then_some(service)
+}
+
+/// Whether a Gateway has the address of the ingress.
+pub fn shares_address(view: &View, key: &ObjectKey, gateway: &Object<Gateway>) -> bool {
+    gateway.spec.has_address && service(view, key).is_none()
+}
+
+/// Whether clients reach the Gateway of a Service at the nodes themselves, because no address is coming.
+pub fn uses_nodes(view: &View, service: &Service) -> bool {
+    let exists_elsewhere = || view.services.iter().any(|(_, other)| !other.external.is_empty());
+    service.external.is_empty() && (service.is_refused || !exists_elsewhere())
+}
+
+/// The first listener at each port of a Gateway.
+pub(super) fn ports<'a, 'v>(
+    attached: &'a Attachments<'v>,
+    gateway: &'a ObjectKey,
+) -> impl Iterator<Item = &'a GatewayListener<'v>> {
+    let mut seen = HashSet::new();
+    let listeners = attached.of(gateway);
+    listeners.filter(move |bound| bound.has_port() && seen.insert(bound.listener.socket()))
+}
+
+pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayPorts<'v> {
+    let mut gateways: Vec<_> = view
+        .gateway
+        .own_gateways()
+        .map(|(key, gateway)| (!shares_address(view, key, gateway), gateway.created, key))
+        .collect();
+    gateways.sort();
+    let (mut found, mut targets) = (GatewayPorts::default(), HashSet::new());
+    found.add_config_maps(view);
+    for (has_own, _, key) in gateways {
+        let service = service(view, key);
+        let at_nodes = service.is_some_and(|service| uses_nodes(view, service));
+        for GatewayListener { listener, .. } in ports(attached, key) {
+            let (protocol, port) = listener.socket();
+            if !listener.is_served_here() {
+                if at_nodes && found.claim(key, listener) {
+                    let service = ObjectKey::new(&key.namespace, service_name(&key.name));
+                    found.forwarded.push(ForwardedPort {
+                        port,
+                        protocol,
+                        service,
+                    });
+                }
+                continue;
+            }
+            let target = service.and_then(|service| service.target(listener.port));
+            let mut reached = Vec::from_iter(
+                target
+                    .filter(|target| targets.insert(*target))
+                    .map(EntryPoint::Gateway),
+            );
+            if !has_own {
+                found
+                    .of_nodes
+                    .entry((protocol, port))
+                    .or_insert(Holder::Gateway(key));
+                reached.push(EntryPoint::Ingress);
+            } else if at_nodes && found.claim(key, listener) {
+                let is_shared = SHARED.contains(&listener.port);
+                reached.push(if is_shared {
+                    EntryPoint::Ingress
+                } else {
+                    EntryPoint::Gateway(port)
+                });
+            }
+            found
+                .reached
+                .entry(key)
+                .or_default()
+                .push((listener.port, reached));
+        }
+    }
+    found
+}
+
+impl<'v> GatewayPorts<'v> {
+    pub fn of(&self, gateway: &ObjectKey, port: i64) -> &[EntryPoint] {
+        let mut ports = self.reached.get(gateway).into_iter().flatten();
+        let found = ports.find(|(of, _)| *of == port);
+        found.map_or(&[], |(_, reached)| reached.as_slice())
+    }
+
+    /// Why a Gateway is not reached at the nodes.
+    pub fn holder(&self, gateway: &ObjectKey) -> Option<(u16, Holder<'v>)> {
+        self.taken.get(gateway).copied()
+    }
+
+    /// Whether the nodes' own port of a listener is its Gateway's.
+    pub(super) fn is_at_nodes(&self, bound: &GatewayListener<'_>) -> bool {
+        self.of_nodes.get(&bound.listener.socket()) == Some(&Holder::Gateway(bound.gateway))
+    }
+
+    /// `tcp-services` and `udp-services`
+    fn add_config_maps(&mut self, view: &View) {
+        let (forwards, key) = (of_config_maps(view).0, ObjectKey::new(NAMESPACE, CONTROLLER));
+        let service = view.services.get(&key).filter(|_| !forwards.is_empty());
+        if !service.is_some_and(|service| uses_nodes(view, service)) {
+            return;
+        }
+        for forward in forwards {
+            let (protocol, port, service) = (forward.protocol, forward.port, key.clone());
+            if reserved(protocol, port).is_none() {
+                self.of_nodes.insert((protocol, port), Holder::Ingress);
+                self.forwarded.push(ForwardedPort {
+                    port,
+                    protocol,
+                    service,
+                });
+            }
+        }
+    }
+
+    /// Gives a Gateway the nodes' port of a listener, unless that is taken.
+    fn claim(&mut self, gateway: &'v ObjectKey, listener: &Listener) -> bool {
+        let (protocol, port) = listener.socket();
+        let holder = reserved(protocol, port).filter(|_| !listener.fits_ingress());
+        let own = Holder::Gateway(gateway);
+        let holder = holder.unwrap_or_else(|| *self.of_nodes.entry((protocol, port)).or_insert(own));
+        if holder != own {
+            self.taken.entry(gateway).or_insert((port, holder));
+        }
+        holder == own
+    }
+}
+
+fn reserved(protocol: Transport, port: u16) -> Option<Holder<'static>> {
+    let is_of_ingress =
+        SHARED.contains(&port.into()) || BEHIND_SHARED.contains(&port) || PORTS.contains(&port);
+    if NODE_PORTS.contains(&port) {
+        Some(Holder::NodePorts)
+    } else {
+        (protocol == Transport::Tcp && is_of_ingress).then_some(Holder::Ingress)
+    }
+}
+
+impl fmt::Display for Holder<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Gateway(gateway) => write!(f, "{gateway} asked for it first"),
+            Self::Ingress => f.write_str("the ingress needs it"),
+            Self::NodePorts => f.write_str("it is reserved for node ports"),
+        }
+    }
+}
+
+impl Listener {
+    pub(super) fn socket(&self) -> (Transport, u16) {
+        let is_udp = self.protocol == Protocol::Udp;
+        let port = u16::try_from(self.port).unwrap_or_default();
+        (if is_udp { Transport::Udp } else { Transport::Tcp }, port)
+    }
+
+    /// Whether the ingress serves its protocol at its port.
+    pub(super) fn fits_ingress(&self) -> bool {
+        matches!(
+            (self.protocol, self.port),
+            (Protocol::Http, 80) | (Protocol::Https | Protocol::Passthrough | Protocol::Tls, 443)
+        )
+    }
+
+    /// Whether svcnet accepts the connections; those of TCP and UDP routes go to the pods directly.
+    pub fn is_served_here(&self) -> bool {
+        matches!(
+            self.protocol,
+            Protocol::Http | Protocol::Https | Protocol::Passthrough | Protocol::Tls
+        )
+    }
+}
+
+impl Service {
+    /// The port of the nodes that a port of a Gateway's Service leads to.
+    pub fn target(&self, port: i64) -> Option<u16> {
+        let mut ports = self.ports.iter().filter(|one| one.protocol == Transport::Tcp);
+        let found = ports.find(|one| i64::from(one.number) == port)?;
+        match found.target {
+            PortRef::Number(target) => u16::try_from(target).ok().filter(|target| PORTS.contains(target)),
+            PortRef::Name(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_services_are_valid_and_distinct() {
+        assert_eq!(service_name("web"), "svcnet-gateway-web");
+        let (dots, long) = (service_name("a.b"), service_name(&"x".repeat(253)));
+        assert!(dots.starts_with("svcnet-gateway-a-b-") && dots != service_name("a-b"));
+        assert_eq!(long.len(), NAME_MAX);
+        assert_eq!(
+            (label_value("a.b").as_str(), label_value(&"x".repeat(253)).len()),
+            ("a.b", NAME_MAX)
+        );
+        assert_ne!(long, service_name(&"x".repeat(252)));
+    }
+}

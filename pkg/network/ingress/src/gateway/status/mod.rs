@@ -1,0 +1,304 @@
+//! Plans the statuses of all kinds of the Gateway API: a write for each that differs.
+
+mod condition;
+mod features;
+mod gateways;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
+
+use serde_json::{Value, json};
+use svcnet_api::Fields;
+use svcnet_api::gateway::GROUP;
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::ResourceName;
+
+use self::condition::{Condition, conditions, set};
+use super::CONTROLLER;
+use super::attach::{Attachments, Attempt, attach};
+use super::claims::Claims;
+use super::desired::check;
+use super::ports::{GatewayPorts, gateway_ports};
+use super::services::ServingNode;
+use super::tls_policies;
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::gateway::backend_ref::BackendRef;
+use crate::view::View;
+use crate::view::gateway::{CLASSES, Object, TLS_POLICIES};
+
+/// Where the ingress and the nodes are reached.
+#[derive(Debug, Clone, Copy)]
+pub struct Addresses<'a> {
+    /// Of the ingress.
+    pub shared: &'a [String],
+    pub nodes: &'a [ServingNode],
+    /// By the Service of a Gateway: why the API does not take it.
+    pub refused: &'a BTreeMap<ObjectKey, String>,
+}
+
+/// A new status for an object.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Write {
+    pub resource: ResourceName,
+    pub key: ObjectKey,
+    /// The object as it was read. Other controllers write to the same list, and must not lose their entries.
+    pub version: Option<String>,
+    pub status: Value,
+}
+
+impl fmt::Display for Write {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}: status", self.resource.kind, self.key)
+    }
+}
+
+/// `now` is the time for conditions that change. Empty if nothing differs.
+pub fn plan(view: &View, addresses: Addresses<'_>, now: &str) -> Vec<Write> {
+    plan_for_api(view, addresses, Some(true), now)
+}
+
+/// Like [`plan`]. `has_retry` is whether the API stores `retry` of HTTPRoutes; `None` if that is unknown.
+pub(crate) fn plan_for_api(
+    view: &View,
+    addresses: Addresses<'_>,
+    has_retry: Option<bool>,
+    now: &str,
+) -> Vec<Write> {
+    let attached = attach(view);
+    let gateway_ports = gateway_ports(view, &attached);
+    let mut writes = Vec::new();
+    let own_classes = view
+        .gateway
+        .classes
+        .iter()
+        .filter(|(_, class)| class.spec == CONTROLLER);
+    for (key, class) in own_classes {
+        let accepted = Condition::new(
+            "Accepted",
+            Ok("Accepted"),
+            "svcnet serves the Gateways of this class",
+        );
+        let features = features::supported(has_retry, class.status.list("supportedFeatures"));
+        let mut status = class.status.clone();
+        set(
+            &mut status,
+            "conditions",
+            conditions(class, &class.status, &[accepted], now),
+        );
+        set(&mut status, "supportedFeatures", features.into());
+        writes.extend(changed(CLASSES, key, class, status));
+    }
+    writes.extend(gateways::plan(view, (&attached, &gateway_ports), addresses, now));
+    writes.extend(of_routes(view, &attached, &gateway_ports, now));
+    writes.extend(of_tls_policies(view, &attached, now));
+    writes
+}
+
+fn changed<T>(resource: ResourceName, key: &ObjectKey, object: &Object<T>, status: Value) -> Option<Write> {
+    (status != object.status).then(|| Write {
+        resource,
+        key: key.clone(),
+        version: object.version.clone(),
+        status,
+    })
+}
+
+fn of_routes(
+    view: &View,
+    attached: &Attachments<'_>,
+    gateway_ports: &GatewayPorts<'_>,
+    now: &str,
+) -> Vec<Write> {
+    let mut writes = Vec::new();
+    let claims = Claims::of(view);
+    let mut attempts: HashMap<_, Vec<_>> = HashMap::new();
+    for attempt in &attached.parents {
+        attempts
+            .entry((attempt.kind, attempt.key))
+            .or_default()
+            .push(attempt);
+    }
+    for (kind, key, route) in view.gateway.routes() {
+        let old = route.status.list("parents");
+        let foreign = old
+            .iter()
+            .filter(|parent| parent["controllerName"] != CONTROLLER)
+            .cloned();
+        let mut parents: Vec<Value> = foreign.collect();
+        let own = attempts.remove(&(kind, key)).unwrap_or_default();
+        for attempt in own {
+            let reference = &attempt.parent.reference;
+            let mut known = old.iter();
+            let known =
+                known.find(|old| old["controllerName"] == CONTROLLER && old["parentRef"] == *reference);
+            // Ingresses have no part in the address of a Gateway.
+            let mut bindings = attempt.outcome.iter().flatten();
+            let shares = bindings.any(|binding| {
+                let bound = &attached.listeners[binding.listener];
+                let reached = gateway_ports.of(bound.gateway, bound.listener.port);
+                reached.contains(&EntryPoint::Ingress)
+            });
+            let own = of_parent(view, shares.then_some(&claims), attempt);
+            parents.push(json!({
+                "parentRef": reference,
+                "controllerName": CONTROLLER,
+                "conditions": conditions(route, known.unwrap_or(&Value::Null), &own, now),
+            }));
+        }
+        if parents != old {
+            let mut status = route.status.clone();
+            set(&mut status, "parents", parents.into());
+            writes.extend(changed(kind.resource(), key, route, status));
+        }
+    }
+    writes
+}
+
+/// `claims` are the hosts of Ingresses at the same address.
+fn of_parent(view: &View, claims: Option<&Claims<'_>>, attempt: &Attempt<'_>) -> Vec<Condition> {
+    let rules = &attempt.route.spec.rules;
+    let mut unsupported = rules
+        .iter()
+        .enumerate()
+        .filter_map(|(at, rule)| Some((at, rule.unsupported.as_ref()?)));
+    let invalid = unsupported
+        .next()
+        .map(|(at, reason)| format!("spec.rules[{at}]: {reason}"));
+    let all_invalid = rules.iter().all(|rule| rule.unsupported.is_some());
+    let hosts = || {
+        attempt
+            .outcome
+            .iter()
+            .flatten()
+            .flat_map(|binding| &binding.hostnames)
+    };
+    let taken = hosts().find_map(|host| {
+        Some(format!(
+            "{host} belongs to the older Ingress {}",
+            claims?.holder(host, attempt)?
+        ))
+    });
+    let is_taken = |host: &String| claims.is_some_and(|claims| claims.holder(host, attempt).is_some());
+    let all_taken = hosts().all(is_taken);
+    let mut found = vec![match (&attempt.outcome, &invalid) {
+        (Err(why), _) => Condition::new("Accepted", Err(why.reason()), why),
+        (Ok(_), Some(reason)) if all_invalid => Condition::new("Accepted", Err("UnsupportedValue"), reason),
+        (Ok(_), _) => match taken {
+            Some(by) if all_taken => Condition::new("Accepted", Err("HostTaken"), by),
+            Some(by) => Condition::new("Accepted", Ok("Accepted"), format!("served without a host: {by}")),
+            None => Condition::new("Accepted", Ok("Accepted"), "the Gateway serves the route"),
+        },
+    }];
+    if let Some(reason) = invalid.filter(|_| !all_invalid) {
+        let text = format!("requests for this rule get an error: {reason}");
+        found.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
+    }
+    let backends = rules.iter().flat_map(|rule| {
+        let of_backends = rule.backends.iter().flat_map(BackendRef::mirrors);
+        let mirrors = rule
+            .mirrors
+            .iter()
+            .chain(of_backends)
+            .map(|mirror| &mirror.backend);
+        rule.backends.iter().chain(mirrors)
+    });
+    let mut checked = backends.map(|backend| check(view, attempt.kind, attempt.key, backend));
+    found.push(match checked.find_map(Result::err) {
+        None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
+        Some(why) => Condition::new("ResolvedRefs", Err(why.reason()), why),
+    });
+    found
+}
+
+/// A policy has a status for each Gateway with a route to its Services.
+fn of_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Write> {
+    let mut writes = Vec::new();
+    for (key, policy) in view.gateway.tls_policies.iter() {
+        let is_target = |backend: &BackendRef| {
+            let mut targets = policy.spec.targets.iter();
+            let service = backend.service.as_ref();
+            service.is_ok_and(|service| {
+                service.namespace == key.namespace && targets.any(|(name, _)| *name == service.name)
+            })
+        };
+        let routes = attached.parents.iter().filter(|attempt| {
+            let mut backends = attempt.route.spec.rules.iter().flat_map(|rule| &rule.backends);
+            attempt.outcome.is_ok() && backends.any(is_target)
+        });
+        let gateways: BTreeSet<&ObjectKey> = routes.map(|attempt| attempt.gateway).collect();
+        let old = policy.status.list("ancestors");
+        let foreign = old
+            .iter()
+            .filter(|ancestor| ancestor["controllerName"] != CONTROLLER);
+        let mut ancestors: Vec<Value> = foreign.cloned().collect();
+        let checked = tls_policies::check(view, key, policy);
+        for gateway in gateways {
+            let reference = json!({
+                "group": GROUP, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name,
+            });
+            let own = match &checked {
+                Ok(()) => [
+                    Condition::new(
+                        "Accepted",
+                        Ok("Accepted"),
+                        "connections to the Services are verified",
+                    ),
+                    Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
+                ],
+                Err(why) => {
+                    let (accepted, resolved) = why.reasons();
+                    [
+                        Condition::new("Accepted", Err(accepted), why),
+                        Condition::new("ResolvedRefs", resolved, why),
+                    ]
+                }
+            };
+            let mut known = old.iter();
+            let known = known
+                .find(|old| old["controllerName"] == CONTROLLER && old["ancestorRef"] == reference)
+                .unwrap_or(&Value::Null);
+            ancestors.push(json!({
+                "ancestorRef": reference,
+                "controllerName": CONTROLLER,
+                "conditions": conditions(policy, known, &own, now),
+            }));
+        }
+        if ancestors != old {
+            let mut status = policy.status.clone();
+            set(&mut status, "ancestors", ancestors.into());
+            writes.extend(changed(TLS_POLICIES, key, policy, status));
+        }
+    }
+    writes
+}
+
+/// The problems of a Gateway's listeners, one sentence each.
+pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
+    let attached = attach(view);
+    let own = attached.of(gateway);
+    own.filter_map(|bound| Some(format!("listener {}: {}", bound.listener.name, bound.problem()?)))
+        .collect()
+}
+
+/// Why a route that names this host is not served.
+pub(crate) fn unattached(view: &View, host: &str) -> Option<String> {
+    let attached = attach(view);
+    let mut named = attached
+        .parents
+        .iter()
+        .filter(|attempt| attempt.route.spec.hostnames.iter().any(|name| name == host));
+    named.find_map(|attempt| {
+        let gateway = attempt.gateway;
+        let reason = match &attempt.outcome {
+            Err(reason) => reason.to_string(),
+            Ok(bindings) => bindings
+                .iter()
+                .find_map(|binding| attached.listeners.get(binding.listener)?.problem())?,
+        };
+        Some(format!(
+            "{} {} has the host, but is not served by the Gateway {gateway}: {reason}",
+            attempt.kind.name(),
+            attempt.key
+        ))
+    })
+}

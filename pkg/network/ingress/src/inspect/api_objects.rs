@@ -1,0 +1,89 @@
+//! Reads the objects for a report or an explanation from the API, once.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kube::Api;
+use kube::api::{DynamicObject, ListParams};
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::lenient::Lenient as _;
+
+use crate::NAMESPACE;
+use crate::inspect::report::Objects;
+use crate::view::{self, gateway};
+
+impl Objects {
+    /// Adds the Ingresses, and the settings that apply to them.
+    pub async fn read_ingresses(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
+        let all = ListParams::default();
+        for class in Api::<IngressClass>::all(client.clone())
+            .list_leniently(&all)
+            .await?
+        {
+            self.add_class(&class);
+        }
+        self.has_all_classes = true;
+        for config in Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE)
+            .list_leniently(&all)
+            .await?
+        {
+            self.add_config(&config);
+        }
+        for ingress in Api::<Ingress>::all(client.clone()).list_leniently(&all).await? {
+            self.add_ingress(&ingress);
+        }
+        Ok(())
+    }
+
+    /// Adds what requests may lead to: Services, routes of the Gateway API, and the Secrets and ConfigMaps that are referred to.
+    pub async fn read_backends(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
+        let all = ListParams::default();
+        for service in Api::<Service>::all(client.clone()).list_leniently(&all).await? {
+            let key = ObjectKey::of(&service.metadata);
+            self.view.services.set(key, Some(view::Service::of(&service)));
+        }
+        for slice in Api::<EndpointSlice>::all(client.clone())
+            .list_leniently(&all)
+            .await?
+        {
+            let key = ObjectKey::of(&slice.metadata);
+            self.view.slices.set(key, view::Slice::of(&slice));
+        }
+        self.read_gateways(client).await?;
+        let needed: BTreeSet<ObjectKey> = self.view.secrets_needed().collect();
+        for key in needed {
+            let secrets = Api::<Secret>::namespaced(client.clone(), &key.namespace);
+            match secrets.get_opt(&key.name).await {
+                Err(kube::Error::Api(status)) if status.code == 403 => self.forbidden_secrets.push(key),
+                secret => _ = self.view.secrets.set(key, secret?.as_ref().map(view::Secret::of)),
+            }
+        }
+        let needed: Vec<ObjectKey> = self.view.config_maps_needed().collect();
+        for key in needed {
+            let maps = Api::<ConfigMap>::namespaced(client.clone(), &key.namespace);
+            let map = maps.get_opt(&key.name).await?;
+            let data = map.map(|map| map.data.unwrap_or_default());
+            self.view.config_maps.set(key, Some(data));
+        }
+        Ok(())
+    }
+
+    /// Reads the kinds of the Gateway API that the API serves.
+    async fn read_gateways(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
+        let (all, view) = (ListParams::default(), &mut self.view.gateway);
+        for namespace in Api::<Namespace>::all(client.clone()).list_leniently(&all).await? {
+            let key = ObjectKey::of(&namespace.metadata);
+            view.namespaces.set(key, Some(gateway::labels(&namespace)));
+        }
+        for resource in gateway::View::resources() {
+            let objects = Api::<DynamicObject>::all_with(client.clone(), &resource.into());
+            match objects.list_leniently(&all).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                objects => objects?.iter().for_each(|object| view.add(resource, object)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,405 @@
+//! Explains how a request to a URL is handled, step by step: `svcnet why outside https://shop.test/api`.
+
+mod resolution;
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use http::{HeaderMap, Method, StatusCode, Uri};
+
+use crate::desired::problem::shown;
+use crate::desired::{Desired, desired};
+use crate::gateway::{self, EntryPoint};
+use crate::inspect::report::{Objects, missing_class};
+use crate::routing::request::{Request, Scheme};
+use crate::routing::table::routes::pick;
+use crate::routing::table::{Backend, Endpoints, Name, Table, Unavailable};
+use crate::routing::{Answer, Reason, RouteMatch};
+use crate::view::assumed_secrets::assume_valid;
+use crate::view::{ClassName, View};
+pub use resolution::Resolution;
+
+#[derive(Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Explanation {
+    pub steps: Vec<String>,
+    /// A backend gets the request.
+    pub arrives: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a URL like https://shop.test/api")]
+pub struct InvalidUrl(String);
+
+impl Objects {
+    /// Like [`explain`], but takes the Secrets that the user may not read to be valid, and says so if the request depends on one.
+    pub fn explain(
+        &self,
+        url: &str,
+        client: Option<IpAddr>,
+        denied: &dyn Fn(SocketAddr) -> Option<String>,
+    ) -> anyhow::Result<Explanation> {
+        Ok(self.resolve(url, client, denied)?.explanation)
+    }
+
+    /// Like [`Self::explain`], with the route and the endpoints as data.
+    pub fn resolve(
+        &self,
+        url: &str,
+        client: Option<IpAddr>,
+        denied: &dyn Fn(SocketAddr) -> Option<String>,
+    ) -> anyhow::Result<Resolution> {
+        let without = resolve(&self.view, url, client, denied)?;
+        if self.forbidden_secrets.is_empty() {
+            return Ok(without);
+        }
+        let view = assume_valid(&self.view, &self.forbidden_secrets)?;
+        let mut resolution = resolve(&view, url, client, denied)?;
+        if resolution.explanation != without.explanation {
+            let unchecked =
+                "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
+            resolution.explanation.steps.push(unchecked.to_string());
+            resolution.assumes_secrets = true;
+        }
+        Ok(resolution)
+    }
+}
+
+/// Without a client, source ranges are shown but not applied. `denied` returns why NetworkPolicies deny connections from
+/// the ingress to an endpoint.
+pub fn explain(
+    view: &View,
+    url: &str,
+    client: Option<IpAddr>,
+    denied: &dyn Fn(SocketAddr) -> Option<String>,
+) -> Result<Explanation, InvalidUrl> {
+    Ok(resolve(view, url, client, denied)?.explanation)
+}
+
+fn resolve(
+    view: &View,
+    url: &str,
+    client: Option<IpAddr>,
+    denied: &dyn Fn(SocketAddr) -> Option<String>,
+) -> Result<Resolution, InvalidUrl> {
+    let invalid = || InvalidUrl(url.to_string());
+    let uri: Uri = url.parse().map_err(|_| invalid())?;
+    let scheme = uri.scheme_str().ok_or_else(invalid)?;
+    let request = Request {
+        scheme: if scheme == "https" {
+            Scheme::Https
+        } else {
+            Scheme::Http
+        },
+        method: &Method::GET,
+        host: uri.authority().ok_or_else(invalid)?.as_str(),
+        uri: uri.path_and_query().map_or("/", |uri| uri.as_str()),
+        headers: &HeaderMap::new(),
+        client: client.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+        trusted: false,
+        handshake: None,
+        id: "",
+        entrance: EntryPoint::Ingress,
+    };
+    let desired = desired(view);
+    let request = Request {
+        entrance: entrance(&desired.table, &request, uri.port_u16()),
+        ..request
+    };
+    let mut steps = Vec::new();
+    let outcome = follow(view, &desired, &request, client.is_some(), &mut steps)
+        .and_then(|backend| admitted(backend, denied, &mut steps).map(|()| backend));
+    if let Err(answer) = &outcome {
+        let location = answer
+            .location
+            .as_ref()
+            .map_or_else(String::new, |location| format!(" to {location}"));
+        steps.push(format!("responds {}{location}: {}", answer.status, answer.reason));
+    }
+    let host = request.host_name();
+    let ends_tls = request.scheme == Scheme::Https && desired.table.pass_through(&host, 1.0).is_none();
+    let certificate = desired.table.certificate(&host).filter(|_| ends_tls);
+    let expired = certificate
+        .and_then(|certificate| crate::routing::expiry::expired(certificate, jiff::Timestamp::now()));
+    let arrives = outcome.is_ok() && expired.is_none();
+    steps.extend(expired);
+    let explanation = Explanation { steps, arrives };
+    Ok(Resolution::new(
+        view,
+        &desired.table,
+        &request,
+        outcome,
+        explanation,
+    ))
+}
+
+/// Several Gateways may have the URL's port: one with a route for the URL, unless the ingress has it too.
+fn entrance(table: &Table, request: &Request<'_>, port: Option<u16>) -> EntryPoint {
+    let number = port.unwrap_or(request.scheme.port());
+    let gateway_ports = table
+        .ports
+        .iter()
+        .filter(|(_, port)| (port.number, port.scheme()) == (number, request.scheme))
+        .map(|(entrance, _)| EntryPoint::Gateway(*entrance));
+    let serves = |entrance: &EntryPoint| {
+        let request = Request {
+            entrance: *entrance,
+            ..*request
+        };
+        let (host, is_tls) = (request.host_name(), request.scheme == Scheme::Https);
+        let is_passed = matches!(entrance, EntryPoint::Gateway(port) if table.ports[port].pass_through(&host, 1.0).is_some());
+        table.find(&request).is_ok() || is_tls && (is_passed || table.terminated(*entrance, &host).is_some())
+    };
+    let shared = (number == request.scheme.port())
+        .then_some(EntryPoint::Ingress)
+        .into_iter();
+    shared.chain(gateway_ports).find(serves).unwrap_or_default()
+}
+
+/// Follows the request to its backend.
+fn follow<'t>(
+    view: &View,
+    desired: &'t Desired,
+    request: &Request<'_>,
+    has_client: bool,
+    steps: &mut Vec<String>,
+) -> Result<&'t Backend, Answer> {
+    let host = request.host_name();
+    // 1 stands for the last of several backends.
+    let (table, is_tls) = (&desired.table, request.scheme == Scheme::Https);
+    let passed = match request.entrance {
+        EntryPoint::Ingress => table.pass_through(&host, 1.0),
+        EntryPoint::Gateway(port) => table
+            .ports
+            .get(&port)
+            .and_then(|port| port.pass_through(&host, 1.0)),
+    };
+    let terminated =
+        || Some(pick(table.terminated(request.entrance, &host)?, 1.0).map(|(backend, _)| backend));
+    let relayed = passed.map(|backend| (backend, "passed through"));
+    let relayed = relayed.or_else(|| Some((terminated()?, "terminated, and its contents go")));
+    if let Some((backend, how)) = relayed.filter(|_| is_tls) {
+        let closed =
+            |why: &str| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Closed(why.to_string()));
+        let backend = backend.map_err(closed)?;
+        steps.push(format!("TLS is {how} to Service {backend}"));
+        return match &backend.endpoints {
+            Ok(_) => Ok(backend),
+            Err(why) => Err(Answer::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                Reason::Unavailable(why.clone()),
+            )),
+        };
+    }
+    if is_tls {
+        steps.push(
+            match table
+                .tls(request.entrance, Some(&host))
+                .map(|choice| choice.certificate)
+            {
+                Some(Some(certificate)) => format!("certificate for {}", certificate.names.join(", ")),
+                Some(None) => {
+                    "the default certificate: no Secret of a tls entry has one for this host".to_string()
+                }
+                None => "the TLS handshake is refused: nothing serves this name".to_string(),
+            },
+        );
+    }
+    match desired.table.find(request) {
+        Ok(found) => {
+            let gateway = found.route.gateway.as_ref().map(|entry| &entry.gateway);
+            let problems = gateway.map(|gateway| gateway::status::problems(view, gateway));
+            let problems = problems
+                .into_iter()
+                .flatten()
+                .map(|problem| format!("  {problem}"));
+            route(desired, &found, problems, request, has_client, steps)
+        }
+        Err(answer) => {
+            steps.push(missing(view, &desired.table, request, &answer));
+            Err(answer)
+        }
+    }
+}
+
+fn route<'t>(
+    desired: &Desired,
+    found: &RouteMatch<'t>,
+    gateway_problems: impl Iterator<Item = String>,
+    request: &Request<'_>,
+    has_client: bool,
+    steps: &mut Vec<String>,
+) -> Result<&'t Backend, Answer> {
+    let (route, settings) = (found.route, &found.route.settings);
+    let path = if route.path.is_empty() {
+        " (default backend)"
+    } else {
+        &route.path
+    };
+    let kind = match &route.gateway {
+        Some(entry) => format!("Gateway {}, {}", entry.gateway, entry.kind.name()),
+        None => "Ingress".to_string(),
+    };
+    steps.push(format!("{kind} {}: {}", route.ingress, shown(&route.host, path)));
+    let problems = desired.problems.get(&route.ingress).into_iter().flatten();
+    steps.extend(problems.map(|problem| format!("  {problem}")));
+    steps.extend(gateway_problems);
+    // The URL does not show whether the client has a certificate.
+    let needs_certificate = |answer: &Answer| matches!(answer.reason, Reason::ClientCertificate(_));
+    match found.answer(&desired.table, request) {
+        Some(answer) if request.scheme == Scheme::Https && needs_certificate(&answer) => {
+            let place = match route.gateway {
+                Some(_) => "spec.tls.frontend of the Gateway".to_string(),
+                None => format!("Secret {}", settings.client_auth.secret),
+            };
+            steps.push(format!(
+                "requests a client certificate signed by the CA in {place}"
+            ));
+        }
+        Some(answer) => return Err(answer),
+        None => {}
+    }
+    checks(found, request, has_client, steps)?;
+    let shares = route.gateway.as_ref().map_or(&[][..], |entry| entry.backends());
+    for share in shares.iter().filter(|_| shares.len() > 1) {
+        steps.push(match &share.backend {
+            Ok(backend) => format!("weight {}: {backend}", share.weight),
+            Err(reason) => format!("weight {}: responds 500: {reason}", share.weight),
+        });
+    }
+    for canary in &route.canaries {
+        steps.push(format!("canary {}: {}", canary.ingress, canary.backend));
+    }
+    for mirror in &route.mirrors {
+        steps.push(format!("mirrored to {}", mirror.destination));
+    }
+    // 1 is above every weight: the main backend.
+    let chosen = found.backend(request, 1.0)?;
+    for mirror in chosen.share.iter().flat_map(|share| &share.mirrors) {
+        steps.push(format!("mirrored to {}", mirror.destination));
+    }
+    let endpoints = match &chosen.backend.endpoints {
+        Ok(Endpoints::Addresses(addresses)) => addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(", "),
+        Ok(Endpoints::Name { host, port }) => format!("{host}:{port}"),
+        Err(why) => why.to_string(),
+    };
+    steps.push(format!("Service {}: {endpoints}", chosen.backend));
+    let forwarded = found.uri(request);
+    if forwarded != request.uri {
+        steps.push(format!("forwarded as {forwarded}"));
+    }
+    Ok(chosen.backend)
+}
+
+/// Shows the access checks, or rejects a client that does not pass them.
+fn checks(
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    has_client: bool,
+    steps: &mut Vec<String>,
+) -> Result<(), Answer> {
+    let (route, settings) = (found.route, &found.route.settings);
+    let mut checks = usize::from(!route.access.is_empty());
+    if has_client && !settings.satisfy_any {
+        found.refuse_source(request.client).map_or(Ok(()), Err)?;
+    } else if !route.access.is_empty() {
+        steps.push(route.access.to_string());
+    }
+    if route.users.is_some() {
+        checks += 1;
+        steps.push(format!(
+            "requires a user and password from Secret {}",
+            settings.basic_auth.secret
+        ));
+    }
+    if let Some(service) = &route.auth_service {
+        checks += 1;
+        steps.push(format!("authorizes the client with {}", service.url));
+    }
+    if settings.satisfy_any && checks > 1 {
+        steps.push("one of these checks is enough".to_string());
+    }
+    Ok(())
+}
+
+/// Shows the endpoints that NetworkPolicies deny.
+fn admitted(
+    backend: &Backend,
+    denied: &dyn Fn(SocketAddr) -> Option<String>,
+    steps: &mut Vec<String>,
+) -> Result<(), Answer> {
+    let Ok(Endpoints::Addresses(addresses)) = &backend.endpoints else {
+        return Ok(());
+    };
+    let reasons: Vec<String> = addresses
+        .iter()
+        .filter_map(|address| Some(format!("{address}: {}", denied(*address)?)))
+        .collect();
+    let all = reasons.len() == addresses.len();
+    steps.extend(reasons);
+    if all {
+        let reason = Reason::Unavailable(Unavailable::Denied);
+        return Err(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
+    }
+    Ok(())
+}
+
+/// Why svcnet does not serve the Ingresses of a class.
+fn unserved_class(view: &View, class: &ClassName) -> String {
+    if let Some(why) = missing_class(view, class) {
+        return why;
+    }
+    match class {
+        ClassName::Spec(name) | ClassName::Annotation(name) => {
+            format!("its class {name} belongs to another controller")
+        }
+        ClassName::Default => "the default class belongs to another controller".to_string(),
+    }
+}
+
+/// Why no route matches, with similar hosts and paths.
+fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -> String {
+    let host = request.host_name();
+    match &answer.reason {
+        Reason::UnknownHost => {
+            let other = view
+                .ingresses
+                .iter()
+                .find(|(_, ingress)| ingress.rules.iter().any(|rule| rule.host == host));
+            if let Some((key, ingress)) = other {
+                return format!(
+                    "Ingress {key} has the host, but {}",
+                    unserved_class(view, &ingress.class)
+                );
+            }
+            if let Some(reason) = gateway::status::unattached(view, &host) {
+                return reason;
+            }
+            let names = table.names.iter().map(|(name, _)| name);
+            let names = names.chain(table.gateway.hostnames().map(String::as_str));
+            let names = names.filter(|name| !name.is_empty());
+            let nearest = names.map(|name| (strsim::levenshtein(name, &host), name)).min();
+            match nearest.filter(|(distance, _)| *distance <= 1 + host.len() / 4) {
+                Some((_, name)) => format!("no Ingress has the host {host}; similar: {name}"),
+                None => format!("no Ingress has the host {host}"),
+            }
+        }
+        Reason::UnknownPath => {
+            let paths = match table.name(&host) {
+                Some(Name::Serves(host)) => host.routes.iter().map(|route| route.path.as_str()).collect(),
+                Some(Name::AliasOf(_) | Name::RedirectsTo(_)) | None => Vec::new(),
+            };
+            format!("the host has only the paths {}", paths.join(", "))
+        }
+        reason => reason.to_string(),
+    }
+}
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.steps.iter().try_for_each(|step| writeln!(f, "{step}"))
+    }
+}

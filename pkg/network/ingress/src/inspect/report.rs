@@ -1,0 +1,522 @@
+//! Reports how svcnet handles the Ingresses of a cluster or of manifests, before or after a migration from ingress-nginx.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::networking::v1 as networking;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use svcnet_api::manifest::{self, ManifestError};
+use svcnet_api::registry;
+use svcnet_api::types::ObjectKey;
+
+use crate::desired::desired;
+use crate::desired::problem::{Problem, shown};
+use crate::nginx::annotations::{Effect, Finding};
+use crate::routing::defaults::Defaults;
+use crate::routing::path::PathMatch;
+use crate::status::built_in::INGRESS_CLASS;
+use crate::view::{Class, ClassName, Ingress, PathType, SECOND_CONTROLLER, View};
+use crate::{CONTROLLER, NAMESPACE};
+
+/// The kinds that a report reads.
+const KINDS: [&str; 3] = ["Ingress", "IngressClass", "ConfigMap"];
+/// Starts the problem of an Ingress that no controller serves.
+const NOT_SERVED: &str = "not served: ";
+
+#[derive(Debug, Default)]
+pub struct Report {
+    pub ingresses: BTreeMap<ObjectKey, Item>,
+    /// Ingresses of other controllers.
+    pub others: usize,
+    /// Options of the ConfigMap that are not served.
+    pub config: Vec<Finding>,
+    /// Those of them that restrict access.
+    pub refused: Vec<Finding>,
+    /// Objects that could not be read.
+    pub unread: Vec<String>,
+}
+
+/// An Ingress.
+#[derive(Debug, Default)]
+pub struct Item {
+    pub findings: Vec<Finding>,
+    pub problems: Vec<String>,
+    /// Requests that ingress-nginx answers differently.
+    pub differences: Vec<String>,
+}
+
+/// The input of a report or an explanation.
+#[derive(Debug, Default)]
+pub struct Objects {
+    pub view: View,
+    unread: Vec<String>,
+    /// Those that the user may not read.
+    pub(crate) forbidden_secrets: Vec<ObjectKey>,
+    /// Whether the IngressClasses are those of a cluster. Manifests usually rely on classes that they do not contain.
+    pub(crate) has_all_classes: bool,
+}
+
+impl Objects {
+    pub fn add_ingress(&mut self, object: &networking::Ingress) {
+        let key = ObjectKey::of(&object.metadata);
+        self.view.ingresses.set(key, Some(Ingress::of(object)));
+    }
+
+    pub fn add_class(&mut self, object: &networking::IngressClass) {
+        self.view
+            .classes
+            .set(ObjectKey::of(&object.metadata), Some(Class::of(object)));
+    }
+
+    /// Reads the ConfigMap of ingress-nginx and ignores others.
+    pub fn add_config(&mut self, object: &ConfigMap) {
+        if ObjectKey::of(&object.metadata) == ObjectKey::new(NAMESPACE, CONTROLLER) {
+            self.view.defaults = Defaults::parse(&object.data.clone().unwrap_or_default());
+        }
+    }
+
+    /// Adds the relevant objects of a manifest.
+    pub fn add_manifest(&mut self, text: &str) -> Result<(), ManifestError> {
+        for object in manifest::objects(text)? {
+            let kind = object.kind().to_string();
+            if !KINDS.contains(&kind.as_str()) {
+                let version = object.api_version();
+                self.unread.extend(intended_kind(version, &kind).map(|intended| {
+                    format!("no matches for kind {kind:?} in version {version:?}: did you mean {intended}?")
+                }));
+                continue;
+            }
+            let Some(known) = registry::by_kind(object.api_version(), &kind) else {
+                self.unread.push(format!(
+                    "{kind} of version {}: only networking.k8s.io/v1 is served",
+                    object.api_version()
+                ));
+                continue;
+            };
+            match object.check(known, "default") {
+                Err(error) => self.unread.push(error.to_string()),
+                Ok(value) => self.add(&kind, value),
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes a file that could not be read, which makes the report incomplete.
+    pub fn add_unread(&mut self, error: String) {
+        self.unread.push(error);
+    }
+
+    fn add(&mut self, kind: &str, value: Value) {
+        fn typed<K: DeserializeOwned>(value: Value) -> Result<K, String> {
+            serde_json::from_value(value).map_err(|error| error.to_string())
+        }
+        let added = match kind {
+            "Ingress" => typed(value).map(|object| self.add_ingress(&object)),
+            "IngressClass" => typed(value).map(|object| self.add_class(&object)),
+            _ => typed(value).map(|object| self.add_config(&object)),
+        };
+        self.unread.extend(added.err());
+    }
+
+    /// Adds the class that svcnet's server creates, unless the manifests define it.
+    fn assume_own_class(&mut self) {
+        let (key, classes) = (ObjectKey::new("", INGRESS_CLASS), &mut self.view.classes);
+        if classes.get(&key).is_none() {
+            let class = Class {
+                controller: "k8s.io/ingress-nginx".to_string(),
+                is_default: !classes.iter().any(|(_, class)| class.is_default),
+            };
+            classes.set(key, Some(class));
+        }
+    }
+
+    fn without_class(&self) -> BTreeMap<ObjectKey, String> {
+        let all = self.view.ingresses.iter().filter(|_| self.has_all_classes);
+        all.filter_map(|(key, ingress)| Some((key.clone(), missing_class(&self.view, &ingress.class)?)))
+            .collect()
+    }
+
+    pub fn report(mut self) -> Report {
+        if !self.has_all_classes {
+            self.assume_own_class();
+        }
+        let without_class = self.without_class();
+        let view = &self.view;
+        let mut ingresses = BTreeMap::new();
+        for (key, problems) in desired(view).problems {
+            let Some(ingress) = view.ingresses.get(&key) else {
+                continue;
+            };
+            let mut findings = ingress.annotations.findings.clone();
+            if !view.defaults.ssl_passthrough && ingress.annotations.settings.ssl_passthrough {
+                let reason = "enable-ssl-passthrough is not set in the controller's ConfigMap";
+                let own = findings
+                    .iter_mut()
+                    .filter(|finding| finding.name == "ssl-passthrough");
+                own.for_each(|finding| finding.effect = Effect::WithoutEffect(reason.to_string()));
+            }
+            // The ConfigMap may forbid more than the annotations themselves.
+            for problem in &problems {
+                if let Problem::Annotation(refused) = problem
+                    && let Some(finding) = findings.iter_mut().find(|finding| finding.name == refused.name)
+                {
+                    *finding = refused.clone();
+                }
+            }
+            let item = Item {
+                findings,
+                problems: problems
+                    .iter()
+                    .filter(|problem| concerns_manifest(problem))
+                    .map(ToString::to_string)
+                    .collect(),
+                differences: Vec::new(),
+            };
+            ingresses.insert(key, item);
+        }
+        for (key, difference) in differences(view, &ingresses) {
+            ingresses.entry(key).or_default().differences.push(difference);
+        }
+        for (key, why) in without_class {
+            ingresses
+                .entry(key)
+                .or_default()
+                .problems
+                .push(format!("{NOT_SERVED}{why}"));
+        }
+        Report {
+            others: view.ingresses.len() - ingresses.len(),
+            ingresses,
+            config: self.view.defaults.findings,
+            refused: self.view.defaults.restrictions.refused,
+            unread: self.unread,
+        }
+    }
+}
+
+/// Why an Ingress has no IngressClass, with the remedy. The annotation needs none.
+pub(crate) fn missing_class(view: &View, class: &ClassName) -> Option<String> {
+    match class {
+        ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
+            let remedy = if name == INGRESS_CLASS {
+                "svcnet's server creates it, and elsewhere `svcnet manifest` has it"
+            } else {
+                "set spec.ingressClassName to one that `kubectl get ingressclass` lists"
+            };
+            Some(format!("its class {name} does not exist: {remedy}"))
+        }
+        ClassName::Default if !view.classes.iter().any(|(_, class)| class.is_default) => {
+            Some("no IngressClass is the default: set spec.ingressClassName".to_string())
+        }
+        ClassName::Spec(_) | ClassName::Annotation(_) | ClassName::Default => None,
+    }
+}
+
+/// The kind that a misspelt one resembles. Other API groups may have kinds with any name.
+fn intended_kind(api_version: &str, kind: &str) -> Option<&'static str> {
+    let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
+    if !["", "networking.k8s.io", "extensions"].contains(&group) {
+        return None;
+    }
+    // Input methods for East Asian languages produce full-width letters.
+    let narrow = |letter: char| match letter {
+        'Ａ'..='ｚ' => char::from_u32(u32::from(letter) - 0xFEE0).unwrap_or(letter),
+        _ => letter,
+    };
+    let kind: String = kind.chars().map(narrow).collect();
+    let distance = |known: &str| strsim::damerau_levenshtein(&known.to_lowercase(), &kind.to_lowercase());
+    KINDS.into_iter().find(|known| distance(known) <= 2)
+}
+
+/// A report reads no Secrets and ConfigMaps, and annotations have findings.
+fn concerns_manifest(problem: &Problem) -> bool {
+    match problem {
+        Problem::Annotation(_)
+        | Problem::Certificate { .. }
+        | Problem::Passwords { .. }
+        | Problem::ClosingSecret { .. }
+        | Problem::ConfigMap { .. } => false,
+        Problem::Taken { .. }
+        | Problem::Path { .. }
+        | Problem::AliasTaken(_)
+        | Problem::NoMainIngress { .. }
+        | Problem::NoPassthrough { .. } => true,
+    }
+}
+
+fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKey, String)> {
+    let ingresses = || {
+        served
+            .keys()
+            .filter_map(|key| Some((key, view.ingresses.get(key)?)))
+    };
+    let uses_regexes = |ingress: &Ingress| {
+        let settings = &ingress.annotations.settings;
+        settings.use_regex || settings.rewrite_target.is_some()
+    };
+    let mut regex_hosts: BTreeMap<&str, &ObjectKey> = BTreeMap::new();
+    for (key, ingress) in ingresses().filter(|(_, ingress)| uses_regexes(ingress)) {
+        for rule in &ingress.rules {
+            regex_hosts.entry(&rule.host).or_insert(key);
+        }
+    }
+    let mut found = Vec::new();
+    for (key, ingress) in ingresses() {
+        let mut without_slash = Vec::new();
+        for rule in &ingress.rules {
+            let regex = regex_hosts.get(rule.host.as_str());
+            for path in &rule.paths {
+                let is_literal = !matches!(path.matcher, Ok(PathMatch::Regex(_)) | Err(_));
+                let place = shown(&rule.host, &path.path);
+                if let Some(by) = regex.filter(|_| is_literal && path.path != "/") {
+                    let text = format!(
+                        "{place} is matched by its pathType; in ingress-nginx, it is a regular expression \
+                            because of {by}"
+                    );
+                    found.push((key.clone(), text));
+                } else if path.kind == PathType::Prefix && path.path.len() > 1 && path.path.ends_with('/') {
+                    without_slash.push(place.trim_end_matches('/').to_string());
+                }
+            }
+        }
+        let redirected = match without_slash.as_slice() {
+            [] => None,
+            [one] => Some(format!("{one} is served; ingress-nginx redirects it to {one}/")),
+            all => Some(format!(
+                "{} are served; ingress-nginx redirects them to the same paths with a trailing slash",
+                all.join(", ")
+            )),
+        };
+        found.extend(redirected.map(|text| (key.clone(), text)));
+        let class = match &ingress.class {
+            ClassName::Spec(name) => view.classes.get(&ObjectKey::new("", name)),
+            ClassName::Annotation(_) | ClassName::Default => None,
+        };
+        if class.is_some_and(|class| class.controller == SECOND_CONTROLLER) {
+            let text = "is reached at the addresses of all Ingresses; in ingress-nginx, at those of a second controller";
+            found.push((key.clone(), text.to_string()));
+        }
+        let canary = &ingress.annotations.settings.canary;
+        if let Some(total) = canary.weight_total.filter(|total| canary.enabled && *total < 100) {
+            let text = format!("canary-weight counts out of {total}; in ingress-nginx, out of 100");
+            found.push((key.clone(), text));
+        }
+    }
+    found
+}
+
+impl Report {
+    /// Whether everything that the manifests request is served.
+    pub fn is_complete(&self) -> bool {
+        self.unread.is_empty() && self.refused.is_empty() && self.ingresses.values().all(Item::is_complete)
+    }
+}
+
+impl Item {
+    fn is_complete(&self) -> bool {
+        let refused = self
+            .findings
+            .iter()
+            .any(|finding| matches!(finding.effect, Effect::Refused { .. }));
+        !refused && self.problems.is_empty()
+    }
+
+    fn lacks_class(&self) -> bool {
+        self.problems
+            .iter()
+            .any(|problem| problem.starts_with(NOT_SERVED))
+    }
+
+    fn is_closed(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| matches!(finding.effect, Effect::Refused { closes: true, .. }))
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (key, item) in &self.ingresses {
+            writeln!(f, "{key}")?;
+            let served = item
+                .findings
+                .iter()
+                .filter(|finding| finding.effect == Effect::Served);
+            let served: Vec<&str> = served.map(|finding| finding.name.as_str()).collect();
+            if !served.is_empty() {
+                writeln!(f, "  served: {}", served.join(", "))?;
+            }
+            let others = item
+                .findings
+                .iter()
+                .filter(|finding| finding.effect != Effect::Served);
+            others
+                .into_iter()
+                .try_for_each(|finding| writeln!(f, "  {finding}"))?;
+            item.problems
+                .iter()
+                .try_for_each(|problem| writeln!(f, "  {problem}"))?;
+            item.differences
+                .iter()
+                .try_for_each(|difference| writeln!(f, "  differs: {difference}"))?;
+        }
+        if !self.config.is_empty() {
+            writeln!(f, "ConfigMap {NAMESPACE}/{CONTROLLER}")?;
+            self.config
+                .iter()
+                .try_for_each(|finding| writeln!(f, "  {finding}"))?;
+        }
+        self.unread
+            .iter()
+            .try_for_each(|error| writeln!(f, "not read: {error}"))?;
+        let count = |is: fn(&Item) -> bool| self.ingresses.values().filter(|item| is(item)).count();
+        let (complete, closed) = (count(Item::is_complete), count(Item::is_closed));
+        let without_class = count(Item::lacks_class);
+        let partly = self.ingresses.len() - complete - closed - without_class;
+        write!(
+            f,
+            "{complete} of {} Ingresses are served in full",
+            self.ingresses.len()
+        )?;
+        for (count, text) in [
+            (partly, "in part"),
+            (closed, "closed"),
+            (without_class, "not served"),
+            (self.others, "left to other controllers"),
+        ] {
+            if count > 0 {
+                write!(f, ", {count} {text}")?;
+            }
+        }
+        writeln!(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MANIFEST: &str = "
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: shop
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-body-size: 8m
+    nginx.ingress.kubernetes.io/proxy-buffering: 'off'
+    nginx.ingress.kubernetes.io/auth-type: digest
+spec:
+  rules:
+  - host: shop.test
+    http: {paths: [{path: /api/, pathType: Prefix, backend: {service: {name: a, port: {number: 80}}}}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: old
+  annotations: {nginx.ingress.kubernetes.io/rewrite-target: /$1}
+spec:
+  rules:
+  - host: shop.test
+    http: {paths: [{path: /old/(.*), pathType: ImplementationSpecific, backend: {service: {name: a, port: {number: 80}}}}]}
+---
+apiVersion: extensions/v1beta1
+kind: Ingress
+metadata: {name: ancient}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: ingress-nginx-controller, namespace: ingress-nginx}
+data: {worker-processes: '4', proxy-body-size: 1m}
+";
+
+    #[test]
+    fn a_report_says_what_becomes_of_each_ingress() {
+        let mut objects = Objects::default();
+        objects.add_manifest(MANIFEST).unwrap();
+        let report = objects.report();
+        assert!(!report.is_complete());
+        assert_eq!(
+            report.to_string(),
+            "\
+default/old
+  served: rewrite-target
+default/shop
+  served: proxy-body-size
+  auth-type: refused, and the paths are closed: digest authentication is not supported
+  proxy-buffering: without effect: bodies are streamed and never stored
+  differs: shop.test/api/ is matched by its pathType; in ingress-nginx, it is a regular expression because of default/old
+ConfigMap ingress-nginx/ingress-nginx-controller
+  worker-processes: without effect: --ingress-threads sets the number of threads
+not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is served
+1 of 2 Ingresses are served in full, 1 closed
+"
+        );
+    }
+
+    fn ingress(name: &str, class: &str) -> String {
+        format!(
+            "---\napiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{name: {name}}}\n\
+             spec: {{{class}defaultBackend: {{service: {{name: a, port: {{number: 80}}}}}}}}\n"
+        )
+    }
+
+    #[test]
+    fn only_manifests_may_lack_their_class() {
+        let manifest = [
+            ingress("a", "ingressClassName: nginx, "),
+            ingress("b", "ingressClassName: traefik, "),
+            ingress("c", "ingressClassName: ngnix, "),
+            "---\napiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: traefik}\n\
+             spec: {controller: traefik.io/ingress-controller}\n"
+                .to_string(),
+        ];
+        let report = |has_all_classes| {
+            let mut objects = Objects {
+                has_all_classes,
+                ..Objects::default()
+            };
+            objects.add_manifest(&manifest.concat()).unwrap();
+            objects.report()
+        };
+        assert_eq!(
+            report(false).to_string(),
+            "default/a\n1 of 1 Ingresses are served in full, 2 left to other controllers\n"
+        );
+        assert!(!report(true).is_complete());
+        assert_eq!(
+            report(true).to_string(),
+            "\
+default/a
+  not served: its class nginx does not exist: svcnet's server creates it, and elsewhere `svcnet manifest` has it
+default/c
+  not served: its class ngnix does not exist: set spec.ingressClassName to one that `kubectl get ingressclass` lists
+0 of 2 Ingresses are served in full, 2 not served, 1 left to other controllers
+"
+        );
+    }
+
+    #[test]
+    fn misspelt_kinds_are_not_skipped() {
+        for (version, kind, intended) in [
+            ("networking.k8s.io/v1", "ingress", Some("Ingress")),
+            ("networking.k8s.io/v1", "Ingres", Some("Ingress")),
+            ("networking.k8s.io/v1", "Ingressclass", Some("IngressClass")),
+            ("networking.k8s.io/v1", "Ｉｎｇｒｅｓｓ", Some("Ingress")),
+            ("v1", "Configmap", Some("ConfigMap")),
+            ("networking.k8s.io/v1", "NetworkPolicy", None),
+            ("example.test/v1", "Egress", None),
+        ] {
+            let mut objects = Objects::default();
+            objects
+                .add_manifest(&format!("apiVersion: {version}\nkind: {kind}\n"))
+                .unwrap();
+            let expected = intended.map(|intended| {
+                format!("no matches for kind \"{kind}\" in version \"{version}\": did you mean {intended}?")
+            });
+            assert_eq!(objects.report().unread, Vec::from_iter(expected));
+        }
+    }
+}

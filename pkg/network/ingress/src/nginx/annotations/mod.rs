@@ -1,0 +1,306 @@
+//! Parses the annotations of an Ingress into settings, and reports those that svcnet does not serve.
+
+mod directives;
+pub(crate) mod keys;
+pub(crate) mod snippet;
+pub(crate) mod values;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::routing::blocked_addresses::blocked_literal;
+use crate::routing::settings::Settings;
+use crate::routing::template::Template;
+use keys::{KEYS, Key, Support};
+use snippet::Snippet;
+
+pub use crate::routing::finding::{Effect, Finding};
+
+pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+
+/// The settings of an Ingress, and a finding for each of its annotations.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Annotations {
+    pub settings: Arc<Settings>,
+    /// The settings where `allow-snippet-annotations` is off. `None` if no annotation has a snippet.
+    pub without_snippets: Option<Arc<Settings>>,
+    pub findings: Vec<Finding>,
+    /// By name, without its prefix.
+    pub texts: BTreeMap<String, String>,
+}
+
+impl Annotations {
+    pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
+        let mut settings = Settings::default();
+        let ours = annotations
+            .iter()
+            .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())));
+        let ours: BTreeMap<&str, &str> = ours.collect();
+        let mut findings: Vec<Finding> = ours
+            .iter()
+            .map(|(name, value)| Finding {
+                name: (*name).to_string(),
+                effect: match KEYS.iter().find(|key| key.name == *name) {
+                    Some(key) => key.apply(&mut settings, value),
+                    None => Effect::refused(unknown(name), false),
+                },
+            })
+            .collect();
+        for (name, effect) in settings.conflicts(namespace) {
+            match findings.iter_mut().find(|finding| finding.name == name) {
+                Some(finding) => finding.effect = effect,
+                None => findings.push(Finding {
+                    name: name.to_string(),
+                    effect,
+                }),
+            }
+        }
+        let has_snippets = ours.keys().any(|name| is_snippet(name));
+        let without_snippets = has_snippets.then(|| {
+            let others = annotations.iter().filter(|(name, _)| !is_snippet(name));
+            let others = others.map(|(name, value)| (name.clone(), value.clone()));
+            Self::parse(&others.collect(), namespace).settings
+        });
+        Self {
+            settings: Arc::new(settings),
+            without_snippets,
+            findings,
+            texts: ours
+                .into_iter()
+                .map(|(name, text)| (name.to_string(), text.to_string()))
+                .collect(),
+        }
+    }
+
+    /// The settings that apply, with or without snippets.
+    pub fn effective(&self, snippets: bool) -> &Arc<Settings> {
+        let without = self.without_snippets.as_ref().filter(|_| !snippets);
+        without.unwrap_or(&self.settings)
+    }
+
+    /// The refused annotation that closes the paths of the Ingress. As in ingress-nginx, snippets have no effect where they are
+    /// not allowed.
+    pub fn closed_by(&self, snippets: bool) -> Option<&Finding> {
+        let closes = |finding: &&Finding| matches!(finding.effect, Effect::Refused { closes: true, .. });
+        let mut applying = self
+            .findings
+            .iter()
+            .filter(|finding| snippets || !is_snippet(&finding.name));
+        applying.find(closes)
+    }
+}
+
+/// Whether an annotation has nginx's configuration as its value.
+pub(crate) fn is_snippet(name: &str) -> bool {
+    name.ends_with("-snippet")
+}
+
+impl Key {
+    fn apply(&self, settings: &mut Settings, value: &str) -> Effect {
+        // Charts write empty annotations for disabled options. Only an empty source range restricts access.
+        if value.is_empty() && !self.name.ends_with("-source-range") {
+            return Effect::WithoutEffect("it is empty".to_string());
+        }
+        match self.support {
+            Support::Served(parse) => match parse(settings, value) {
+                Ok(()) => Effect::Served,
+                Err(reason) => Effect::refused(reason, self.protects),
+            },
+            Support::Judged(read) => read(settings, value),
+            Support::WithoutEffect(reason) => Effect::WithoutEffect(reason.to_string()),
+            Support::Refused(reason) => Effect::refused(reason, self.protects),
+        }
+    }
+}
+
+pub(crate) fn snippet_effect(snippet: &Snippet) -> Effect {
+    match (&snippet.rules.closed, &snippet.refused) {
+        (Some(reason), _) => Effect::refused(reason, true),
+        (None, Some(reason)) => Effect::refused(reason, false),
+        (None, None) => Effect::Served,
+    }
+}
+
+impl Settings {
+    /// Corrects annotations that depend on each other, so that no setting relies on a missing one.
+    fn conflicts(&mut self, namespace: &str) -> Vec<(&'static str, Effect)> {
+        let mut found = Vec::new();
+        let auth = &mut self.basic_auth;
+        if auth.enabled {
+            // `NAMESPACE/NAME` is allowed for the Ingress's own namespace.
+            if let Some((other, name)) = auth.secret.split_once('/') {
+                if other == namespace {
+                    auth.secret = name.to_string();
+                } else {
+                    let reason = format!("the Secret must be in the namespace {namespace}");
+                    found.push(("auth-secret", Effect::refused(reason, true)));
+                }
+            }
+            if auth.secret.is_empty() {
+                found.push((
+                    "auth-secret",
+                    Effect::refused("it names the Secret with the passwords", true),
+                ));
+            }
+        } else if !auth.secret.is_empty() {
+            let reason = "auth-type is not set".to_string();
+            found.push(("auth-secret", Effect::WithoutEffect(reason)));
+        }
+        // Without a CA certificate, the backend cannot be verified.
+        if self.verify_backend && self.backend_secret.is_empty() {
+            let reason = "proxy-ssl-secret must name a Secret with a CA certificate, ca.crt";
+            found.push(("proxy-ssl-verify", Effect::refused(reason, true)));
+        }
+        if self.verify_backend && self.backend_tls_name.is_none() {
+            let reason = "proxy-ssl-name must be the host name in the certificate";
+            found.push(("proxy-ssl-verify", Effect::refused(reason, true)));
+        }
+        for (annotation, secret) in [
+            ("proxy-ssl-secret", &mut self.backend_secret),
+            ("auth-tls-secret", &mut self.client_auth.secret),
+        ] {
+            if let Some((other, name)) = secret.split_once('/') {
+                if other == namespace {
+                    *secret = name.to_string();
+                } else {
+                    let reason = format!("the Secret must be in the namespace {namespace}");
+                    found.push((annotation, Effect::refused(reason, true)));
+                }
+            }
+        }
+        let headers = [
+            &mut self.response_headers_from,
+            &mut self.external_auth.request_headers_from,
+        ];
+        for key in headers.into_iter().flatten() {
+            if key.namespace.is_empty() {
+                key.namespace = namespace.to_string();
+            }
+        }
+        if let Some(key) = self
+            .external_auth
+            .request_headers_from
+            .take_if(|key| key.namespace != namespace)
+        {
+            let reason = format!("the ConfigMap {} must be in the namespace {namespace}", key.name);
+            found.push(("auth-proxy-set-headers", Effect::refused(reason, true)));
+        }
+        let auth_url = self.external_auth.url.as_ref().map(service_url);
+        if let Some(Err(reason)) = auth_url {
+            found.push(("auth-url", Effect::refused(reason, true)));
+        }
+        let mirror = self.mirror.target.as_ref().map(service_url);
+        if let Some(Err(reason)) = mirror {
+            self.mirror.target = None;
+            found.push(("mirror-target", Effect::refused(reason, false)));
+        }
+        found
+    }
+}
+
+/// Whether svcnet may send its own requests to a URL.
+pub(crate) fn service_url(url: &Template) -> Result<(), String> {
+    let url = url.prefix();
+    if !url.starts_with("http://") && !url.starts_with("https://") {
+        return Err("it must start with http:// or https://".to_string());
+    }
+    blocked_literal(url).map_or(Ok(()), |address| {
+        Err(format!(
+            "{address} belongs to the node or its network, not to the cluster"
+        ))
+    })
+}
+
+/// Suggests the nearest known annotation, because a typo may have removed a restriction.
+fn unknown(name: &str) -> String {
+    let near = KEYS
+        .iter()
+        .map(|key| (strsim::levenshtein(name, key.name), key.name))
+        .min();
+    match near.filter(|(distance, _)| *distance <= 1 + name.len() / 8) {
+        Some((_, near)) => format!("unknown annotation: did you mean {near}?"),
+        None => "unknown annotation".to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(annotations: &[(&str, &str)]) -> Annotations {
+        let annotations = annotations
+            .iter()
+            .map(|(name, value)| (format!("{PREFIX}{name}"), value.to_string()));
+        Annotations::parse(&annotations.collect(), "default")
+    }
+
+    #[test]
+    fn each_annotation_gets_one_finding() {
+        let parsed = parse(&[
+            ("proxy-read-timeout", "3600"),
+            ("proxy-buffering", "off"),
+            ("server-snippet", "gzip on;"),
+            ("whitelist-source-range", "10.0.0.0/33"),
+            ("whitelist-source-rnge", "10.0.0.0/8"),
+            ("made-up", "x"),
+        ]);
+        let shown: Vec<String> = parsed.findings.iter().map(ToString::to_string).collect();
+        assert_eq!(
+            shown,
+            [
+                "made-up: refused: unknown annotation",
+                "proxy-buffering: without effect: bodies are streamed and never stored",
+                "proxy-read-timeout: served",
+                "server-snippet: refused: `gzip` is not supported here",
+                "whitelist-source-range: refused, and the paths are closed: \"10.0.0.0/33\" is not a network like 10.0.0.0/8",
+                "whitelist-source-rnge: refused: unknown annotation: did you mean whitelist-source-range?",
+            ]
+        );
+        assert_eq!(parsed.closed_by(true).unwrap().name, "whitelist-source-range");
+    }
+
+    #[test]
+    fn authentication_that_cannot_work_closes_the_paths() {
+        let closed = |annotations| {
+            parse(annotations)
+                .closed_by(true)
+                .map(|finding| finding.name.clone())
+        };
+        assert_eq!(closed(&[("auth-type", "basic"), ("auth-secret", "s")]), None);
+        assert_eq!(
+            closed(&[("auth-type", "basic"), ("auth-secret", "default/s")]),
+            None
+        );
+        assert_eq!(
+            closed(&[("auth-type", "basic"), ("auth-secret", "other/s")]).unwrap(),
+            "auth-secret"
+        );
+        assert_eq!(closed(&[("auth-type", "basic")]).unwrap(), "auth-secret");
+        assert_eq!(closed(&[("auth-type", "digest")]).unwrap(), "auth-type");
+        assert_eq!(closed(&[("auth-url", "$http_x")]).unwrap(), "auth-url");
+        assert_eq!(
+            closed(&[("auth-url", "http://127.0.0.1:10250/")]).unwrap(),
+            "auth-url"
+        );
+        assert_eq!(closed(&[("auth-tls-secret", "s")]), None);
+        assert_eq!(closed(&[("auth-tls-secret", "o/s")]).unwrap(), "auth-tls-secret");
+        assert_eq!(closed(&[("auth-secret", "s")]), None);
+    }
+
+    #[test]
+    fn mirrors_are_not_on_the_node() {
+        let parsed = parse(&[("mirror-target", "http://127.0.0.1:10250$request_uri")]);
+        assert_eq!(
+            parsed.findings[0].to_string(),
+            "mirror-target: refused: 127.0.0.1 belongs to the node or its network, not to the cluster"
+        );
+        assert!(parsed.settings.mirror.target.is_none() && parsed.closed_by(true).is_none());
+    }
+
+    #[test]
+    fn names_are_unique() {
+        let mut names: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
+        names.sort_unstable();
+        assert!(names.windows(2).all(|pair| pair[0] != pair[1]));
+    }
+}

@@ -1,0 +1,434 @@
+//! Parses snippets of nginx configuration, as far as nearly all of them go: changes to headers, and access restrictions.
+//! They are never run or inserted as text.
+
+pub(crate) mod restriction;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::HeaderName;
+
+use super::directives::{self, Directive};
+use super::values::{size, time};
+use crate::routing::rules::{AccessRule, Location, Rules};
+use crate::routing::settings::{HeaderAction, HeaderChange, Timeouts};
+use crate::routing::template::Template;
+use restriction::{location, reply_if, restricts, rule};
+
+/// The effect of a snippet: changes to requests and responses, and the requests that it stops.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Snippet {
+    pub request: Vec<HeaderChange>,
+    pub response: Vec<HeaderChange>,
+    pub rules: Rules,
+    pub satisfy_any: Option<bool>,
+    pub timeouts: Timeouts,
+    pub body_max: Option<u64>,
+    /// See [`ExternalAuth::copied_headers`](crate::routing::settings::ExternalAuth::copied_headers).
+    pub copied_headers: Vec<(HeaderName, HeaderName)>,
+    /// The variables of `auth_request_set`, with the header of the authentication service that has their value.
+    auth_variables: BTreeMap<String, HeaderName>,
+    /// Why a part without restrictions is not served. Then none of the header changes apply, because half of them
+    /// could do the opposite of the intention.
+    pub refused: Option<String>,
+}
+
+/// The context in which nginx reads a snippet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SnippetContext {
+    Http,
+    Server,
+    Path,
+}
+
+/// Directives about connections that change no response, and about logs.
+const NEEDLESS: [&str; 29] = [
+    "chunked_transfer_encoding",
+    "client_body_buffer_size",
+    "client_header_buffer_size",
+    "gzip_vary",
+    "http2_push_preload",
+    "keepalive_requests",
+    "keepalive_timeout",
+    "large_client_header_buffers",
+    "proxy_ignore_client_abort",
+    "proxy_pass_request_headers",
+    "proxy_socket_keepalive",
+    "proxy_ssl_server_name",
+    "proxy_ssl_session_reuse",
+    "send_timeout",
+    "server_tokens",
+    "tcp_nodelay",
+    "proxy_http_version",
+    "proxy_cache_bypass",
+    "proxy_no_cache",
+    "proxy_buffering",
+    "proxy_request_buffering",
+    "proxy_buffer_size",
+    "proxy_buffers",
+    "proxy_busy_buffers_size",
+    "proxy_max_temp_file_size",
+    "access_log",
+    "error_log",
+    "log_not_found",
+    "rewrite_log",
+];
+
+/// Parses changes to headers. Rejects the whole snippet if it contains anything else.
+pub(super) fn headers(text: &str) -> Result<Snippet, String> {
+    let snippet = read(text, SnippetContext::Path);
+    let is_more = !snippet.rules.is_empty()
+        || snippet.satisfy_any.is_some()
+        || snippet.timeouts != Timeouts::default()
+        || snippet.body_max.is_some()
+        || !snippet.auth_variables.is_empty();
+    match snippet.rules.closed.clone().or(snippet.refused.clone()) {
+        Some(reason) => Err(reason),
+        None if is_more => Err("only changes to headers are supported".to_string()),
+        None => Ok(snippet),
+    }
+}
+
+/// Parses a snippet. Its access restrictions are served, or else close the paths that they protect.
+pub(crate) fn read(text: &str, place: SnippetContext) -> Snippet {
+    let mut snippet = Snippet::default();
+    match directives::parse(text) {
+        Ok(directives) => directives.iter().for_each(|one| snippet.add(one, place)),
+        Err(reason) if restriction::is_suspected(text) => snippet.rules.closed = Some(reason),
+        Err(reason) => snippet.refused = Some(reason),
+    }
+    if snippet.refused.is_some() {
+        snippet.request.clear();
+        snippet.response.clear();
+        snippet.copied_headers.clear();
+    }
+    snippet
+}
+
+impl Snippet {
+    fn add(&mut self, directive: &Directive, place: SnippetContext) {
+        if let Err(reason) = self.try_add(directive, place) {
+            // Servers and maps of the http block do not apply to Ingresses.
+            let is_apart = place == SnippetContext::Http && !directive.inner().is_empty();
+            let place = if restricts(directive) && !is_apart {
+                &mut self.rules.closed
+            } else {
+                &mut self.refused
+            };
+            place.get_or_insert(reason);
+        }
+    }
+
+    fn try_add(&mut self, directive: &Directive, place: SnippetContext) -> Result<(), String> {
+        let words: Vec<&str> = directive.words.iter().map(String::as_str).collect();
+        match words.as_slice() {
+            [name, ..] if NEEDLESS.contains(name) => {}
+            ["allow" | "deny", who] => self.rules.access.extend(rule(words[0] == "allow", who)?),
+            ["return" | "if", ..] if place != SnippetContext::Http => {
+                self.rules.replies.push(reply_if(directive)?)
+            }
+            ["satisfy", checks @ ("any" | "all")] if place == SnippetContext::Path => {
+                self.satisfy_any = Some(*checks == "any");
+            }
+            ["location", matcher @ ..] if place == SnippetContext::Server => {
+                let inner = read_location(directive)?;
+                let matcher = location(matcher)?;
+                // The rest of the host is unaffected.
+                let closed = inner.rules.closed.as_ref();
+                let closed = closed.map(|reason| format!("requests to {matcher} get 503: {reason}"));
+                self.refused = self.refused.take().or(closed).or(inner.refused);
+                self.rules.locations.push(Location {
+                    matcher,
+                    rules: inner.rules,
+                });
+            }
+            ["proxy_connect_timeout", timeout] if place == SnippetContext::Path => {
+                self.timeouts.connect = Some(duration(timeout)?);
+            }
+            ["proxy_send_timeout", timeout] if place == SnippetContext::Path => {
+                self.timeouts.send = Some(duration(timeout)?);
+            }
+            ["proxy_read_timeout", timeout] if place == SnippetContext::Path => {
+                self.timeouts.read = Some(duration(timeout)?);
+            }
+            ["client_max_body_size", max] if place == SnippetContext::Path => {
+                self.body_max = Some(size(max)?);
+            }
+            ["auth_request_set", variable, value] if place == SnippetContext::Path => {
+                let name = variable.strip_prefix('$');
+                let header = value.strip_prefix("$upstream_http_");
+                let header = header.and_then(|header| header.replace('_', "-").parse().ok());
+                let (name, header) = name
+                    .zip(header)
+                    .ok_or_else(|| format!("`auth_request_set` only reads headers, not {value}"))?;
+                self.auth_variables.insert(name.to_string(), header);
+            }
+            words if place == SnippetContext::Path => self.change_headers(words)?,
+            // Paths inherit these. They have their own `proxy_set_header`, which hides that of the server.
+            [
+                "more_set_headers" | "more_clear_headers" | "add_header" | "proxy_hide_header",
+                ..,
+            ] if place == SnippetContext::Server => {
+                self.change_headers(&words)?;
+            }
+            _ => return Err(unsupported(directive)),
+        }
+        Ok(())
+    }
+
+    fn change_headers(&mut self, words: &[&str]) -> Result<(), String> {
+        match words {
+            ["more_set_headers", headers @ ..] if plain(headers) => {
+                for header in headers {
+                    self.response.push(set_or_remove(header)?);
+                }
+            }
+            ["more_set_input_headers", headers @ ..] if plain(headers) => {
+                for header in headers {
+                    self.request.push(set_or_remove(header)?);
+                }
+            }
+            ["more_clear_headers", names @ ..] if plain(names) => {
+                for name in names {
+                    self.response.push(change(name, HeaderAction::Remove)?);
+                }
+            }
+            ["add_header", name, value] => {
+                self.response
+                    .push(change(name, HeaderAction::AddOnSuccess(template(value)?))?);
+            }
+            ["add_header", name, value, "always"] => {
+                self.response
+                    .push(change(name, HeaderAction::Add(template(value)?))?);
+            }
+            // svcnet negotiates the connection to the backend itself.
+            ["proxy_set_header", name, _]
+                if name.eq_ignore_ascii_case("connection") || name.eq_ignore_ascii_case("upgrade") => {}
+            ["proxy_set_header" | "grpc_set_header", name, ""] => {
+                self.request.push(change(name, HeaderAction::Remove)?);
+            }
+            ["proxy_set_header" | "grpc_set_header", name, value] => {
+                let variable = value
+                    .strip_prefix('$')
+                    .and_then(|name| self.auth_variables.get(name));
+                match variable {
+                    Some(header) => {
+                        let HeaderChange { name, .. } = change(name, HeaderAction::Remove)?;
+                        self.copied_headers.push((name, header.clone()));
+                    }
+                    None => self
+                        .request
+                        .push(change(name, HeaderAction::Set(template(value)?))?),
+                }
+            }
+            ["proxy_hide_header", name] => self.response.push(change(name, HeaderAction::Remove)?),
+            words => {
+                let directive = words.first().unwrap_or(&"");
+                return Err(format!(
+                    "only changes to headers and restrictions of access are supported, not `{directive}`"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rules of a location that restricts access or sends a response itself. Others are rejected: their paths keep the
+/// Ingress's backend.
+fn read_location(directive: &Directive) -> Result<Snippet, String> {
+    let mut inner = Snippet::default();
+    for one in directive.inner() {
+        match one.name() {
+            "internal" => inner.rules.replies.push(restriction::not_found()),
+            // Only sets the type of a body that is text anyway.
+            "default_type" => {}
+            // After these rules, only the backend of the location could respond.
+            "location" => {
+                inner.rules.closed = Some("a location within a location is not supported".to_string())
+            }
+            _ => inner.add(one, SnippetContext::Server),
+        }
+    }
+    if !inner.response.is_empty() {
+        let reason = "changes to headers are not supported in a location";
+        inner.refused.get_or_insert(reason.to_string());
+    }
+    if inner.rules.is_empty() {
+        return Err(unsupported(directive));
+    }
+    let always_replies = inner.rules.replies.iter().any(|reply| reply.condition.is_none());
+    let denies_all = inner.rules.access.first() == Some(&AccessRule::DENY_ALL);
+    if !always_replies && !denies_all {
+        // Other clients would get another backend, or a file.
+        inner.rules.closed = inner.rules.closed.or(inner.refused.take());
+    }
+    Ok(inner)
+}
+
+fn unsupported(directive: &Directive) -> String {
+    let name = directive.name();
+    format!("`{name}` is not supported here")
+}
+
+/// Whether the arguments are only headers, without options such as `-s 404`.
+fn plain(arguments: &[&str]) -> bool {
+    !arguments.is_empty() && arguments.iter().all(|argument| !argument.starts_with('-'))
+}
+
+/// `Name: value`; without a value, the header is removed.
+fn set_or_remove(header: &str) -> Result<HeaderChange, String> {
+    let (name, value) = header.split_once(':').unwrap_or((header, ""));
+    match value.trim() {
+        "" => change(name, HeaderAction::Remove),
+        value => change(name, HeaderAction::Set(template(value)?)),
+    }
+}
+
+fn change(name: &str, action: HeaderAction) -> Result<HeaderChange, String> {
+    let name: HeaderName = name
+        .trim()
+        .parse()
+        .map_err(|_| format!("{name:?} is not a header name"))?;
+    Ok(HeaderChange { name, action })
+}
+
+/// A time with nginx's units, by default seconds.
+fn duration(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    seconds
+        .or_else(|| time(text))
+        .ok_or_else(|| format!("{text:?} is not a time"))
+}
+
+fn template(value: &str) -> Result<Template, String> {
+    Template::parse(value).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(text: &str) -> Result<String, String> {
+        let snippet = headers(text)?;
+        let action = |change: &HeaderChange| match &change.action {
+            HeaderAction::Set(value) => format!("{}={value}", change.name),
+            HeaderAction::Add(value) => format!("{}+={value}", change.name),
+            HeaderAction::AddOnSuccess(value) => format!("{}+?={value}", change.name),
+            HeaderAction::Remove => format!("-{}", change.name),
+        };
+        let side = |changes: &[HeaderChange]| changes.iter().map(action).collect::<Vec<_>>().join(" ");
+        Ok(format!(
+            "{} | {}",
+            side(&snippet.request),
+            side(&snippet.response)
+        ))
+    }
+
+    #[test]
+    fn header_lines_become_typed_changes() {
+        for (text, wanted) in [
+            ("more_set_headers \"X-A: b\";", " | x-a=b"),
+            ("more_set_headers 'A: 1' \"B: \\\"q\\\"\";", " | a=1 b=\"q\""),
+            (
+                "# why\n  proxy_set_header X-Scheme https; # again\n",
+                "x-scheme=https | ",
+            ),
+            ("proxy_set_header Accept-Encoding \"\";", "-accept-encoding | "),
+            (
+                "add_header A ${host}x always; add_header B $uri;",
+                " | a+=$hostx b+?=$uri",
+            ),
+            (
+                "proxy_hide_header Server;more_clear_headers X-B;",
+                " | -server -x-b",
+            ),
+            (
+                "proxy_http_version 1.1; proxy_set_header Connection 'upgrade'; grpc_set_header A b;",
+                "a=b | ",
+            ),
+            (
+                "proxy_ssl_server_name on; more_set_headers \"Request-Id: $req_id\";",
+                " | request-id=$req_id",
+            ),
+            ("", " | "),
+        ] {
+            assert_eq!(shown(text).as_deref(), Ok(wanted), "{text}");
+        }
+    }
+
+    #[test]
+    fn one_other_line_refuses_all_changes_to_headers() {
+        for (text, why) in [
+            (
+                "more_set_headers \"A: b\";\nproxy_pass http://x;",
+                "not `proxy_pass`",
+            ),
+            (
+                "content_by_lua_block { ngx.say(1) }",
+                "not `content_by_lua_block`",
+            ),
+            ("more_set_headers -s 404 \"A: b\";", "not `more_set_headers`"),
+            ("add_header A $document_root;", "$document_root"),
+            ("add_header A \"b;", "quote"),
+            ("add_header A b", "semicolon"),
+        ] {
+            let error = shown(text).unwrap_err();
+            assert!(error.contains(why), "{text}: {error}");
+            let snippet = read(text, SnippetContext::Path);
+            assert!(snippet.response.is_empty() && snippet.rules.is_empty(), "{text}");
+        }
+    }
+
+    /// Whether a snippet for the server closes the host.
+    fn closes(text: &str) -> bool {
+        read(text, SnippetContext::Server).rules.closed.is_some()
+    }
+
+    #[test]
+    fn only_what_restricts_access_closes_paths() {
+        for text in [
+            "auth_basic on; auth_basic_user_file /x;",
+            "auth_request /auth;",
+            "limit_req zone=a burst=5;",
+            "limit_except GET { deny all; }",
+            "satisfy any;",
+            "if ($unknown) { return 403; }",
+            "if ($host = a) { deny all; }",
+            "if (-f $request_filename) { return 403; }",
+            "return 301 https://$unknown;",
+            "deny nobody;",
+            "access_by_lua_block { if x then ngx.exit(403) end }",
+            r#"access_by_lua_block { if ngx.var.x ~= "y" then require("gate").check() end }"#,
+            r#"access_by_lua_block { ngx.header["A"] = '"' ngx.redirect(ngx.var.x) '"' }"#,
+            "if ($request_method = OPTIONS) { add_header A b; return 403; }",
+            "if ($http_x = OPTIONS) { add_header A b; return 204; }",
+            "ssl_verify_client on;",
+            "modsecurity_rules 'SecRuleEngine On';",
+            "deny all",
+            "location /x { deny all; ",
+        ] {
+            assert!(closes(text), "{text}");
+        }
+        for text in [
+            "auth_basic off;",
+            "limit_rate 100k;",
+            "limit_req_status 429;",
+            "if ($host = a) { set $x 1; }",
+            "rewrite ^/a$ /b last;",
+            "location /x { proxy_pass http://y; }",
+            "location /x { auth_basic on; }",
+            "client_max_body_size 1m;",
+            "log_by_lua_block { x() }",
+            r#"access_by_lua_block { if ngx.var.x ~= "" then ngx.header["A"] = "b=" .. ngx.var.x end }"#,
+            "if ($request_method = 'OPTIONS') { add_header A b; return 204; }",
+            "add_header A b",
+        ] {
+            assert!(!closes(text), "{text}");
+        }
+        let http = read(
+            "limit_req_zone $a zone=b:1m rate=1r/s; server { deny all; } deny 10.0.0.1;",
+            SnippetContext::Http,
+        );
+        assert!(http.rules.closed.is_none() && http.rules.access.len() == 1);
+    }
+}

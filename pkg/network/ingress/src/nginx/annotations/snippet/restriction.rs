@@ -1,0 +1,185 @@
+//! Directives that keep requests from the backend.
+
+use http::StatusCode;
+
+use super::super::directives::{Block, Directive};
+use super::super::values::networks;
+use super::template;
+use crate::routing::regex::Regex;
+use crate::routing::rules::{AccessRule, Condition, Conditional, LocationMatch, Reply, Test};
+use crate::routing::template::Template;
+
+/// Whether ignoring the directive would let requests reach the backend that nginx would stop.
+pub(super) fn restricts(directive: &Directive) -> bool {
+    let name = directive.name();
+    let is_off = directive.words.get(1).is_some_and(|word| word == "off");
+    match &directive.block {
+        // Other code does not restrict access, unless it ends the request.
+        Some(Block::Code(code)) => {
+            name.starts_with("access_by_lua") && !only_sets_headers(code) || code.contains("ngx.exit")
+        }
+        Some(Block::Directives(_)) if answers_preflights(directive) => false,
+        Some(Block::Directives(inner)) => name == "limit_except" || inner.iter().any(restricts),
+        None => match name {
+            "deny" | "return" | "satisfy" | "internal" | "limit_req" | "limit_conn"
+            | "access_by_lua_file" => true,
+            "auth_request_set" => false,
+            "ssl_verify_client" => !is_off,
+            "modsecurity_rules" => blocks_attacks(&directive.words.join(" ")),
+            _ => name.starts_with("auth_") && !is_off,
+        },
+    }
+}
+
+/// Whether Lua code only copies variables into headers of the response, like that in the manual of oauth2-proxy.
+fn only_sets_headers(code: &str) -> bool {
+    let outside_strings = code.split('"').step_by(2);
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.');
+    let is_harmless = |word: &str| {
+        matches!(word, "" | ".." | "if" | "then" | "end" | "match" | "ngx.header")
+            || word.starts_with("ngx.var.")
+    };
+    // With other quotes, escapes or comments, the strings could be elsewhere.
+    !["'", "\\", "--", "[["].iter().any(|mark| code.contains(mark))
+        && outside_strings
+            .flat_map(|part| part.split(is_separator))
+            .all(is_harmless)
+}
+
+/// CORS by hand: `if ($request_method = OPTIONS) { add_header …; return 204; }`
+fn answers_preflights(directive: &Directive) -> bool {
+    let succeeds = |one: &Directive| one.words == ["return", "204"] || one.words == ["return", "200"];
+    directive.words == ["if", "$request_method", "=", "OPTIONS"]
+        && directive
+            .inner()
+            .iter()
+            .all(|one| succeeds(one) || !restricts(one))
+}
+
+/// Whether a text that nginx could not parse either may contain a restriction.
+pub(super) fn is_suspected(text: &str) -> bool {
+    let starts = [
+        "deny",
+        "return",
+        "satisfy",
+        "internal",
+        "limit_",
+        "auth_",
+        "access_by_lua",
+    ];
+    let mut words = text.split(|c: char| c.is_whitespace() || matches!(c, ';' | '{' | '}'));
+    words.any(|word| starts.iter().any(|start| word.starts_with(start)))
+}
+
+/// Whether ModSecurity rules do more than log.
+pub(crate) fn blocks_attacks(rules: &str) -> bool {
+    let mut words = rules
+        .split_whitespace()
+        .map(|word| word.trim_matches(['\'', '"', ';']));
+    words.any(|word| word.eq_ignore_ascii_case("SecRuleEngine"))
+        && words.next().is_some_and(|mode| mode.eq_ignore_ascii_case("On"))
+}
+
+/// `allow` or `deny`. `None` for clients that cannot exist here.
+pub(super) fn rule(allows: bool, who: &str) -> Result<Option<AccessRule>, String> {
+    let network = match who {
+        "all" => None,
+        "unix:" => return Ok(None),
+        who => Some(networks(who)?.pop().ok_or("it names no network")?),
+    };
+    Ok(Some(AccessRule { allows, network }))
+}
+
+/// `return`, or an `if` with nothing else inside.
+pub(super) fn reply_if(directive: &Directive) -> Result<Conditional, String> {
+    if directive.name() == "return" {
+        let reply = reply(&directive.words[1..])?;
+        return Ok(Conditional {
+            condition: None,
+            reply,
+        });
+    }
+    match directive.inner() {
+        [inner] if inner.name() == "return" => Ok(Conditional {
+            condition: Some(condition(&directive.words[1..])?),
+            reply: reply(&inner.words[1..])?,
+        }),
+        _ => Err("an `if` may only contain a `return`".to_string()),
+    }
+}
+
+/// The response for a location that nginx itself would serve.
+pub(super) fn not_found() -> Conditional {
+    Conditional {
+        condition: None,
+        reply: Reply {
+            status: StatusCode::NOT_FOUND,
+            text: None,
+        },
+    }
+}
+
+fn reply(words: &[String]) -> Result<Reply, String> {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let invalid = || format!("`return {}` is not a reply", words.join(" "));
+    let (status, text) = match words.as_slice() {
+        [url] if url.parse::<u16>().is_err() => ("302", Some(*url)),
+        [status] => (*status, None),
+        [status, text] => (*status, Some(*text)),
+        _ => return Err(invalid()),
+    };
+    let status: StatusCode = status.parse().map_err(|_| invalid())?;
+    let text = match text.map(|text| Template::body(&text.replace("\\n", "\n"))) {
+        Some(Ok(text)) => Some(text),
+        // Only the status matters.
+        Some(Err(_)) if !status.is_redirection() && !status.is_success() => None,
+        Some(Err(error)) => return Err(error.to_string()),
+        None => None,
+    };
+    Ok(Reply { status, text })
+}
+
+fn condition(words: &[String]) -> Result<Condition, String> {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let (value, operator, wanted) = match words.as_slice() {
+        [value] => (*value, "", ""),
+        [value, operator, wanted] => (*value, *operator, *wanted),
+        _ => ("", "", ""),
+    };
+    if !value.starts_with('$') {
+        return Err(format!("the condition `{}` is not supported", words.join(" ")));
+    }
+    let (negated, operator) = match operator.strip_prefix('!') {
+        Some(operator) => (true, operator),
+        None => (false, operator),
+    };
+    let test = match operator {
+        "" => Test::IsSet,
+        "=" => Test::Equals(template(wanted)?),
+        "~" | "~*" => Test::Matches(Regex::new(wanted, operator == "~*")?),
+        _ => return Err(format!("the condition `{}` is not supported", words.join(" "))),
+    };
+    Ok(Condition {
+        value: template(value)?,
+        test,
+        negated,
+    })
+}
+
+pub(super) fn location(words: &[&str]) -> Result<LocationMatch, String> {
+    let prefix = |text: &str, is_final| LocationMatch::Prefix {
+        text: text.to_string(),
+        is_final,
+    };
+    Ok(match words {
+        ["=", path] => LocationMatch::Exact((*path).to_string()),
+        ["^~", path] => prefix(path, true),
+        [operator @ ("~" | "~*"), pattern] => LocationMatch::Regex(Regex::new(pattern, *operator == "~*")?),
+        [path] if path.starts_with('/') => prefix(path, false),
+        // nginx accepts the operator without a space after it.
+        [word] if word.starts_with("~*") => LocationMatch::Regex(Regex::new(&word[2..], true)?),
+        [word] if word.starts_with('~') => LocationMatch::Regex(Regex::new(&word[1..], false)?),
+        [word] if word.starts_with('=') => LocationMatch::Exact(word[1..].to_string()),
+        _ => return Err(format!("`location {}` is not supported", words.join(" "))),
+    })
+}

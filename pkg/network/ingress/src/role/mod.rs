@@ -1,0 +1,356 @@
+//! The ingress of a node: follows the cluster, serves requests, and maintains the Pod that represents it.
+
+mod forwarded_ports;
+mod ports;
+pub(crate) mod restart;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use svcnet_api::connection_policy::{ConnectionPolicy, HostNetworkPod};
+use svcnet_api::types::ObjectKey;
+use svcnet_handover::Inherited;
+use svcnet_runtime::{Component, Context, if_any};
+use svcnet_runtime::{Reconciler, SyncError, Trigger, reconcile};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::dataplane::access_log;
+use crate::dataplane::{self, Names, Server, self_signed};
+use crate::desired::Desired;
+use crate::gateway::attach::attach;
+use crate::gateway::ports::gateway_ports;
+use crate::role::forwarded_ports::ForwardedPorts;
+use crate::role::ports::Ports;
+use crate::role::restart::{LEAVE_AFTER, LEAVE_WITHIN, Restart};
+use crate::routing::certificate::Certificate;
+use crate::routing::table::Table;
+use crate::status::built_in::lacks_namespace;
+use crate::status::certificate_status::{certificate_problems, unavailable_hosts};
+use crate::status::node_condition::NodeCondition;
+use crate::status::pod::{LABELS, name};
+use crate::status::registration::Registration;
+use crate::status::source_addresses::SourceAddresses;
+use crate::watch::feed::Feed;
+use crate::watch::referenced_objects::Name;
+use crate::{FILE_PREFIX, NAMESPACE};
+
+pub struct Config {
+    pub threads: usize,
+    /// The cluster's DNS servers; if empty, names are resolved as on the host.
+    pub dns: Vec<IpAddr>,
+    pub domain: String,
+    /// Listen on ports 80 and 443 of the node too, while an Ingress is served and no other program uses them.
+    pub host_ports: bool,
+    /// The addresses of the node, if its Pod should be maintained.
+    pub node_ips: Vec<IpAddr>,
+    /// Evaluates NetworkPolicies for connections from the ingress to endpoints.
+    pub policy: Option<Arc<dyn ConnectionPolicy>>,
+    /// A Secret; by default, a certificate that svcnet signs.
+    pub default_certificate: Option<ObjectKey>,
+    /// The Service for requests that no Ingress matches, and for error pages.
+    pub default_service: Option<ObjectKey>,
+    /// Whether a Service of another Kubernetes leads to the first ports of the ingress.
+    pub has_service: bool,
+    /// A file for the access log.
+    pub access_log: Option<PathBuf>,
+    /// Starts draining, during which the API client and the cluster's DNS should still work.
+    pub shutdown: CancellationToken,
+}
+
+const START: &str = "cannot start the ingress";
+
+pub struct IngressRole {
+    feed: Feed,
+    desired: Desired,
+    server: Server,
+    /// For hosts without a certificate, unless a Secret is configured and valid.
+    self_signed: Certificate,
+    /// Why that Secret is not used, as last reported.
+    certificate_fault: Option<String>,
+    ports: Ports,
+    forwarded: ForwardedPorts,
+    has_service: bool,
+    host_ports: bool,
+    /// An Ingress is served.
+    is_used: bool,
+    has_published: bool,
+    registration: Option<Registration>,
+    /// Only where NetworkPolicies are enforced.
+    sources: Option<(Arc<SourceAddresses>, NodeCondition)>,
+    component: Component,
+    shutdown: CancellationToken,
+    log_socket: PathBuf,
+    restart: Restart,
+    /// Changes when NetworkPolicies have been listed. `None` from then on.
+    policies_listed: Option<watch::Receiver<u64>>,
+}
+
+impl IngressRole {
+    /// Subscribes to Ingresses and to everything that they refer to.
+    pub fn new(config: Config, context: &Context) -> anyhow::Result<Self> {
+        Self::restartable(config, context, Restart::none())
+    }
+
+    /// Like [`new`](Self::new), but takes over from the previous process and hands over to the next one.
+    pub fn restartable(config: Config, context: &Context, restart: Restart) -> anyhow::Result<Self> {
+        let names = Names::new(&config.dns, &config.domain).context(START)?;
+        let policies_listed = config.policy.as_ref().map(|policy| policy.changes());
+        let sources = config.policy.map(SourceAddresses::new).transpose()?.map(Arc::new);
+        let self_signed = self_signed().context("cannot create the default certificate")?;
+        let wire_config = wire::Config {
+            threads: config.threads,
+            names,
+            default_certificate: self_signed.clone(),
+            pod: HostNetworkPod {
+                key: ObjectKey::new(NAMESPACE, name(&context.node_name)),
+                labels: LABELS.map(|(label, value)| (label.into(), value.into())).into(),
+                addresses: config.node_ips.clone(),
+            },
+            policy: sources
+                .clone()
+                .map(|sources| sources as Arc<dyn ConnectionPolicy>),
+        };
+        let server = Server::start_with(wire_config, restart.handover.clone()).context(START)?;
+        if let Some(path) = config.access_log {
+            let file = std::fs::File::options().create(true).append(true).open(&path);
+            let file = file.with_context(|| format!("cannot write the access log {}", path.display()))?;
+            let writing = access_log::write(server.access_log().subscribe(), file, server.when_drained());
+            restart.handover.spawn("access-log", writing).context(START)?;
+        }
+        let mut feed = Feed::subscribe(context, true);
+        feed.view.domain = config.domain;
+        feed.view.default_certificate = config.default_certificate;
+        feed.view.default_service = config.default_service;
+        let registration = (!config.node_ips.is_empty()).then(|| Registration::new(context, config.node_ips));
+        Ok(Self {
+            feed,
+            desired: Desired::default(),
+            server,
+            self_signed,
+            certificate_fault: None,
+            ports: Ports::default(),
+            forwarded: ForwardedPorts::default(),
+            has_service: config.has_service,
+            host_ports: config.host_ports,
+            is_used: false,
+            has_published: false,
+            registration,
+            sources: sources.map(|sources| (sources, NodeCondition::new(context))),
+            component: context.health.component("ingress"),
+            shutdown: config.shutdown,
+            log_socket: context.run_dir.join(format!("{FILE_PREFIX}log.sock")),
+            restart,
+            policies_listed,
+        })
+    }
+
+    /// For the agent's handler [`RESPONSES`](crate::dataplane::responses::RESPONSES).
+    pub fn responses(&self) -> wire::ResponseReader {
+        self.server.responses()
+    }
+
+    /// The log of the Pod that represents this ingress.
+    pub fn recent_lines(&self) -> wire::RecentLines {
+        self.server.access_log().recent().clone()
+    }
+
+    /// Serves until shutdown. Then the keeper continues, or the role completes the requests in flight.
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
+        let serving_log = access_log::serve(self.server.access_log().clone(), self.log_socket.clone());
+        tokio::select! {
+            () = reconcile(&mut self, &component, &shutdown) => {}
+            () = serving_log => {}
+        }
+        _ = std::fs::remove_file(&self.log_socket);
+        if !self.has_published {
+            self.server.shutdown();
+        } else if self.restart.handover.has_grace_period() {
+            let registration = self.registration.as_ref().filter(|_| self.is_used);
+            let withdrawal = registration.map(Registration::withdrawal);
+            self.restart.hand_over(self.server, self.ports, withdrawal)?;
+        } else {
+            self.leave().await;
+        }
+        Ok(())
+    }
+
+    /// Takes the listeners of the previous process, if there is one. The routes must have been published.
+    async fn take_over(&mut self) {
+        let handover = self.restart.handover.clone();
+        let inherited = tokio::task::spawn_blocking(move || handover.take()).await;
+        let inherited = inherited.ok().flatten();
+        match &self.sources {
+            Some((sources, _)) if inherited.is_some() => sources.adopt(),
+            // The previous process may have been killed.
+            Some((sources, _)) => sources.release(),
+            None => {}
+        }
+        self.server.inherit(inherited.unwrap_or_default());
+    }
+
+    /// Whether the previous process should continue, because this one would deny all connections.
+    fn awaits_policies(&mut self) -> bool {
+        self.policies_listed.take_if(|version| *version.borrow() != 0);
+        self.policies_listed.is_some() && self.restart.handover.has_predecessor()
+    }
+
+    /// Directs new clients to other nodes, if there is anything to serve, and completes open requests.
+    async fn leave(&mut self) {
+        if let Some(registration) = self.registration.as_mut().filter(|_| self.is_used) {
+            // The server may stop at the same time.
+            match timeout(LEAVE_WITHIN, registration.leave()).await {
+                Ok(Ok(())) => tokio::time::sleep(LEAVE_AFTER).await,
+                failed => tracing::debug!(?failed, "cannot report that the ingress stops"),
+            }
+        }
+        self.server.shutdown();
+        self.ports = Ports::default();
+        self.server.drained().await;
+        if let Some((sources, _)) = &self.sources {
+            sources.release();
+        }
+    }
+
+    fn use_default_certificate(&mut self) {
+        let view = &self.feed.view;
+        let Some(key) = &view.default_certificate else {
+            return;
+        };
+        let found = match view.secrets.get(key).map(|secret| &secret.certificate) {
+            Some(Ok(certificate)) => Ok(certificate),
+            Some(Err(error)) => Err(error.to_string()),
+            None => Err("it does not exist, or this node cannot read it".to_string()),
+        };
+        self.server
+            .set_default_certificate(found.as_ref().map_or(&self.self_signed, |found| found));
+        let fault = found.err();
+        if let Some(reason) = fault.as_ref().filter(|_| fault != self.certificate_fault) {
+            tracing::warn!(%key, reason, "cannot use the Secret of --default-ssl-certificate");
+        }
+        self.certificate_fault = fault;
+    }
+}
+
+impl Reconciler for IngressRole {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+    async fn next(&mut self) -> Option<Trigger> {
+        let changed = tokio::select! {
+            changed = self.feed.next() => changed?,
+            Ok(()) = if_any(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
+            changed = if_any(self.registration.as_mut().map(Registration::next)) => changed,
+            changed = if_any(self.sources.as_mut().map(|(_, condition)| condition.next())) => changed,
+        };
+        Some(if changed { Trigger::Sync } else { Trigger::Nothing })
+    }
+
+    fn is_listed(&self) -> bool {
+        self.feed.is_listed()
+    }
+
+    async fn sync(&mut self) -> Result<(), SyncError> {
+        self.feed.watch_named();
+        // Only at startup: later, a missing object must not delay the routes of others.
+        if let Some(name) = self.feed.named.awaited().filter(|_| !self.has_published) {
+            return Err(SyncError::Waiting(format!("waiting for {name}")));
+        }
+        if self.awaits_policies() && !self.has_published {
+            return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
+        }
+        self.use_default_certificate();
+        self.server
+            .set_unavailable_certificates(unavailable_hosts(&self.feed));
+        let certificates = self.desired.table.certificates.clone();
+        self.desired
+            .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
+        let (table, served) = (self.desired.table.clone(), self.desired.problems.len());
+        let uses_shared_ports = served > 0 || table.has_gateways;
+        self.is_used = uses_shared_ports || !table.ports.is_empty();
+        if let Some((_, condition)) = &mut self.sources {
+            // Must be true before the first request, which other nodes would drop otherwise.
+            condition.keep(self.is_used).await;
+        }
+        self.server.publish(table.clone());
+        if !self.has_published {
+            self.take_over().await;
+            self.has_published = true;
+        }
+        if !Arc::ptr_eq(&table.certificates, &certificates) {
+            record_expiry(&table);
+        }
+        self.server.measure();
+        let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
+        let opened = self.ports.open(&self.server, self.has_service && is_foreign);
+        self.ports
+            .use_host_ports(&self.server, self.host_ports && uses_shared_ports);
+        self.ports.use_gateway_ports(&self.server, &table.ports);
+        self.server.inherit(Inherited::default());
+        if self.host_ports {
+            let view = &self.feed.view;
+            self.forwarded
+                .update(gateway_ports(view, &attach(view)).forwarded);
+        }
+        let ports = self.ports.named();
+        self.component.tell(serde_json::json!({
+            "ingresses": served,
+            "certificateProblems": certificate_problems(&self.desired, &self.feed),
+            "log": self.log_socket,
+            "ports": ports.iter().map(|(_, port)| port).collect::<Vec<_>>(),
+        }));
+        let unknown = self.feed.named.unknown_since_start();
+        let opened = opened.and(unknown.map_or(Ok(()), |name| Err(waiting_for(name))));
+        let Some(registration) = &mut self.registration else {
+            return opened;
+        };
+        let ports = ports.into_iter().map(|(name, port)| (name.to_string(), port));
+        // A node that lacks certificates which others have leaves clients to them. Under another API server, all
+        // agents have the same permissions.
+        let ready = unknown.is_none() && (is_foreign || !self.feed.named.is_node_excluded());
+        let of_gateways = self.ports.of_gateways().into_iter().map(|port| port.to_string());
+        let of_gateways = of_gateways.chain(self.forwarded.open().map(ToString::to_string));
+        match registration
+            .keep(ports.collect(), of_gateways.collect(), ready)
+            .await
+        {
+            // The server creates it shortly.
+            Err(kube::Error::Api(status)) if lacks_namespace(&status) => Err(SyncError::NotYet(format!(
+                "waiting for the namespace {NAMESPACE}"
+            ))),
+            Err(error @ kube::Error::Api(_)) => Err(error.into()),
+            // The server is down. Routes do not depend on it, and the next check retries.
+            Err(error) => {
+                tracing::debug!(%error, "cannot write the Pod of the ingress");
+                opened
+            }
+            Ok(()) => opened,
+        }
+    }
+
+    /// Ports 80 and 443 may have become free, and the server may be up again.
+    fn check(&mut self) -> Trigger {
+        if let Some((sources, _)) = &self.sources {
+            sources.restore();
+        }
+        Trigger::Sync
+    }
+}
+
+fn record_expiry(table: &Table) {
+    for (host, certificate) in &*table.certificates {
+        let expiry =
+            metrics::gauge!("nginx_ingress_controller_ssl_expire_time_seconds", "host" => host.clone());
+        expiry.set(certificate.expires as f64);
+    }
+}
+
+fn waiting_for(name: &Name) -> SyncError {
+    SyncError::Waiting(format!(
+        "waiting for {name}: this node has no copy, and the API server is not available"
+    ))
+}

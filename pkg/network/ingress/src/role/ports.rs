@@ -1,0 +1,199 @@
+//! The ports that the ingress listens on.
+
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use socket2::Socket;
+use svcnet_netlink::listening_process::listening_processes;
+use svcnet_runtime::SyncError;
+
+use crate::dataplane::{ListenError, Listener, Server};
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::request::Scheme;
+use crate::routing::table::gateway_port::GatewayPort;
+
+/// Ports of the Pod, to which the Service is translated; the next ones if another program uses them.
+const HTTP: u16 = 10080;
+const HTTPS: u16 = 10443;
+const CHOICES: u16 = 100;
+/// A port of another program must be free for this long before the ingress uses it.
+pub(crate) const LEFT_FREE: Duration = Duration::from_secs(60);
+
+/// Open listeners.
+#[derive(Default)]
+pub(crate) struct Ports {
+    http: Option<Listener>,
+    https: Option<Listener>,
+    /// Ports 80 and 443 of the node.
+    host: Vec<Listener>,
+    /// Of Gateways with an address of their own.
+    gateways: HashMap<u16, Listener>,
+    /// Ports that other programs have used, and since when they are free.
+    others: HashMap<u16, Option<Instant>>,
+}
+
+impl Ports {
+    /// Opens the ports of the Pod. With `fixed`, a Service leads clients to the first ones, whatever other ports are open.
+    pub(crate) fn open(&mut self, server: &Server, fixed: bool) -> Result<(), SyncError> {
+        for (listener, first, scheme) in [
+            (&mut self.http, HTTP, Scheme::Http),
+            (&mut self.https, HTTPS, Scheme::Https),
+        ] {
+            if listener
+                .as_ref()
+                .is_some_and(|open| !fixed || open.address.port() == first)
+            {
+                continue;
+            }
+            let choices = if fixed { 1 } else { CHOICES };
+            let mut tried =
+                (first..first + choices).map(|port| listen(server, port, scheme, EntryPoint::Ingress));
+            let found = tried.find(|result| !matches!(result, Err(error) if error.is_taken()));
+            *listener = found.transpose()?;
+            if fixed && listener.is_none() {
+                let others = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, first)));
+                let others: Vec<String> = others.iter().map(ToString::to_string).collect();
+                return Err(SyncError::NotYet(format!(
+                    "port {first}, to which the Service of the ingress leads, is in use by {}: stop that program",
+                    others.join(", ")
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens ports 80 and 443 of the node unless another program uses them, or closes them. A program that restarts gets
+    /// its port back.
+    pub(crate) fn use_host_ports(&mut self, server: &Server, wanted: bool) {
+        if !wanted {
+            self.host.clear();
+            self.others.clear();
+            return;
+        }
+        for (port, scheme) in [(80, Scheme::Http), (443, Scheme::Https)] {
+            if self.host.iter().all(|listener| listener.address.port() != port) {
+                if let Some(free_since) = self.others.get_mut(&port) {
+                    let listening_processes =
+                        listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
+                    if listening_processes.iter().any(|holder| holder.protocol == "tcp") {
+                        *free_since = None;
+                        continue;
+                    }
+                    if free_since.get_or_insert_with(Instant::now).elapsed() < LEFT_FREE {
+                        continue;
+                    }
+                }
+                match listen(server, port, scheme, EntryPoint::Ingress) {
+                    Ok(listener) => {
+                        tracing::info!(port, "listening on a port of the node");
+                        self.others.remove(&port);
+                        self.host.push(listener);
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "a port of the node is not available");
+                        self.others.insert(port, None);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Opens the ports of Gateways, and closes others. A port that another program uses is tried again at the next change.
+    pub(crate) fn use_gateway_ports(&mut self, server: &Server, wanted: &HashMap<u16, GatewayPort>) {
+        self.gateways.retain(|port, listener| {
+            wanted
+                .get(port)
+                .is_some_and(|wanted| wanted.scheme() == listener.scheme)
+        });
+        for (number, port) in wanted {
+            if !self.gateways.contains_key(number) {
+                match listen(server, *number, port.scheme(), EntryPoint::Gateway(*number)) {
+                    Ok(listener) => _ = self.gateways.insert(*number, listener),
+                    Err(error) => tracing::debug!(%error, "a port for a Gateway is not available"),
+                }
+            }
+        }
+    }
+
+    pub(crate) fn sockets(&self) -> Vec<Arc<Socket>> {
+        let all = [&self.http, &self.https].into_iter().flatten();
+        let all = all.chain(&self.host).chain(self.gateways.values());
+        all.flat_map(Listener::sockets).collect()
+    }
+
+    /// The open ports of Gateways.
+    pub(crate) fn of_gateways(&self) -> Vec<u16> {
+        let mut ports: Vec<u16> = self.gateways.keys().copied().collect();
+        ports.sort_unstable();
+        ports
+    }
+
+    /// Name and number of each port, for the Pod.
+    pub(crate) fn named(&self) -> Vec<(&'static str, u16)> {
+        let pod = [("http", &self.http), ("https", &self.https)];
+        let pod = pod
+            .into_iter()
+            .filter_map(|(name, listener)| Some((name, listener.as_ref()?.address.port())));
+        let host = self.host.iter().map(|listener| match listener.address.port() {
+            80 => ("http-host", 80),
+            port => ("https-host", port),
+        });
+        pod.chain(host).collect()
+    }
+}
+
+/// On all addresses of the node, of both families if it has IPv6.
+fn listen(server: &Server, port: u16, scheme: Scheme, entrance: EntryPoint) -> Result<Listener, ListenError> {
+    match server.listen_for(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), scheme, entrance) {
+        Err(error) if !error.is_taken() => {
+            server.listen_for(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)), scheme, entrance)
+        }
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use svcnet_api::connection_policy::HostNetworkPod;
+    use svcnet_api::types::ObjectKey;
+    use svcnet_netlink::netns::OwnedNetNs;
+
+    use super::*;
+    use crate::dataplane::{Config, Names, self_signed};
+
+    #[test]
+    fn ports_that_a_service_leads_to_have_no_replacement() {
+        let open = || {
+            let server = Server::start(Config {
+                threads: 1,
+                names: Names::new(&[], "cluster.local").unwrap(),
+                default_certificate: self_signed().unwrap(),
+                pod: HostNetworkPod {
+                    key: ObjectKey::new("a", "b"),
+                    labels: Default::default(),
+                    addresses: Vec::new(),
+                },
+                policy: None,
+            });
+            let (server, mut ports) = (server.unwrap(), Ports::default());
+            let other = TcpListener::bind((Ipv4Addr::UNSPECIFIED, HTTP)).unwrap();
+            ports.open(&server, false).unwrap();
+            assert_eq!(ports.named(), [("http", HTTP + 1), ("https", HTTPS)]);
+            let Err(SyncError::NotYet(why)) = ports.open(&server, true) else {
+                panic!("the port is in use");
+            };
+            assert!(
+                why.contains("10080") && why.ends_with("stop that program"),
+                "{why}"
+            );
+            drop(other);
+            ports.open(&server, true).unwrap();
+            assert_eq!(ports.named(), [("http", HTTP), ("https", HTTPS)]);
+        };
+        OwnedNetNs::unique("svcnet-ports").unwrap().run(open).unwrap();
+    }
+}

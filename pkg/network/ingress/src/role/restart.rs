@@ -1,0 +1,72 @@
+//! The ingress between two processes: it serves its last routes until the next process takes the listeners, and then drains.
+
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use svcnet_handover::{Handover, Part, Release};
+use svcnet_runtime::{connect, reason};
+use tokio::time::{sleep, timeout};
+
+use crate::dataplane::Server;
+use crate::role::ports::Ports;
+use crate::status::registration::Withdrawal;
+
+/// The time that load balancers and other nodes need to notice that the Pod is not ready.
+pub(crate) const LEAVE_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const LEAVE_WITHIN: Duration = Duration::from_secs(1);
+
+/// How the ingress survives a restart of its process.
+pub struct Restart {
+    pub(crate) handover: Handover,
+    kubeconfig: PathBuf,
+}
+
+impl Restart {
+    /// The keeper needs the kubeconfig for an API client of its own.
+    pub fn new(handover: Handover, kubeconfig: PathBuf) -> Self {
+        Self { handover, kubeconfig }
+    }
+
+    pub(crate) fn none() -> Self {
+        Self::new(Handover::none(Part::Ingress), PathBuf::new())
+    }
+
+    /// Offers the listeners, and serves on them until they are released.
+    pub(crate) fn hand_over(
+        self,
+        server: Server,
+        ports: Ports,
+        withdrawal: Option<Withdrawal>,
+    ) -> std::io::Result<()> {
+        let sockets = ports.sockets();
+        let descriptors: Vec<_> = sockets.iter().map(AsFd::as_fd).collect();
+        self.handover.offer(&descriptors);
+
+        let handover = self.handover.clone();
+        let serving = async move {
+            if self.handover.released().await == Release::Taken {
+                server.hand_over();
+            } else {
+                if let Some(withdrawal) = withdrawal {
+                    self.withdraw(&withdrawal).await;
+                }
+                server.shutdown();
+            }
+            drop(ports);
+        };
+        handover.spawn("ingress", serving).map(drop)
+    }
+
+    async fn withdraw(&self, withdrawal: &Withdrawal) {
+        let written = async {
+            let client = connect::client(&self.kubeconfig).await;
+            let written = withdrawal.write(client.map_err(|error| reason(&error))?).await;
+            written.map_err(|error| reason(&error))
+        };
+        match timeout(LEAVE_WITHIN, written).await {
+            Ok(Ok(())) => sleep(LEAVE_AFTER).await,
+            failed => tracing::debug!(?failed, "cannot report that the ingress stops"),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Verifies the certificate of a backend as its BackendTLSPolicy asks.
+
+use std::hash::{Hash, Hasher};
+use std::sync::LazyLock;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+
+use crate::routing::certificate::wildcard;
+use crate::routing::gateway::AltName;
+
+/// The authorities of this host, read at the first connection that needs them.
+static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        tracing::warn!(
+            "a BackendTLSPolicy trusts the system's authorities, and this host has none: install ca-certificates"
+        );
+    }
+    roots
+});
+
+#[derive(Debug)]
+pub(crate) struct PolicyVerifier {
+    /// `None` for those of the system.
+    roots: Option<RootCertStore>,
+    /// The certificate must have one of them. If there are none, it must have the server name.
+    names: Vec<AltName>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl PolicyVerifier {
+    /// Without authorities, those of the system count. `None` if all given ones are invalid.
+    pub(crate) fn new(authorities: Option<Vec<CertificateDer<'static>>>, names: &[AltName]) -> Option<Self> {
+        let roots = authorities.map(|authorities| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(authorities);
+            roots
+        });
+        roots
+            .as_ref()
+            .is_none_or(|roots| !roots.is_empty())
+            .then(|| Self {
+                roots,
+                names: names.to_vec(),
+                algorithms: default_provider().signature_verification_algorithms,
+            })
+    }
+
+    fn has_name(&self, certificate: &CertificateDer<'_>) -> Option<bool> {
+        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+        let given = &certificate.subject_alternative_name().ok()??.value.general_names;
+        let matches = |given: &GeneralName<'_>, wanted: &AltName| match (given, wanted) {
+            (GeneralName::URI(given), AltName::Uri(wanted)) => given == wanted,
+            (GeneralName::DNSName(given), AltName::Hostname(wanted)) => {
+                let given = given.to_ascii_lowercase();
+                given == *wanted
+                    || wildcard(wanted).as_ref() == Some(&given)
+                    || wildcard(&given).as_ref() == Some(wanted)
+            }
+            _ => false,
+        };
+        Some(
+            given
+                .iter()
+                .any(|given| self.names.iter().any(|wanted| matches(given, wanted))),
+        )
+    }
+}
+
+impl Hash for PolicyVerifier {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.names, self.roots.as_ref().map(|roots| &roots.roots)).hash(state);
+    }
+}
+
+impl ServerCertVerifier for PolicyVerifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let roots = self.roots.as_ref().unwrap_or_else(|| &SYSTEM);
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
+        if self.names.is_empty() {
+            verify_server_name(&parsed, server_name)?;
+        } else if self.has_name(certificate) != Some(true) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

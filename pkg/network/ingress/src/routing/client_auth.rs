@@ -1,0 +1,235 @@
+//! Client certificates (`auth-tls-secret`, and `spec.tls.frontend` of Gateways). At the ports of the ingress, the TLS handshake
+//! accepts every certificate for which the client has the key. If the route does not trust it, the request is rejected with a
+//! readable response.
+
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, PoisonError};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use http::StatusCode;
+use rustls::RootCertStore;
+use rustls::crypto::ring::default_provider;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls_pki_types::{CertificateDer, UnixTime};
+use x509_parser::objects::{oid_registry, oid2abbrev};
+use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
+
+use crate::routing::handshake::Handshake;
+use crate::routing::request::{Request, Scheme, escape};
+use crate::routing::secret::Secret;
+use crate::routing::settings::{ClientAuthSettings, ClientCertificates};
+
+/// Length of a line in PEM.
+const PEM_LINE: usize = 64;
+
+/// The response to a rejected client.
+pub(crate) struct AuthRejection {
+    pub(crate) status: StatusCode,
+    pub(crate) location: Option<String>,
+    pub(crate) reason: &'static str,
+}
+
+/// Which clients an Ingress or a listener accepts.
+pub struct ClientAuth {
+    id: u64,
+    verifier: Arc<dyn ClientCertVerifier>,
+    settings: ClientAuthSettings,
+}
+
+impl ClientAuth {
+    /// Fails with the reason why the Secret cannot be used.
+    pub(crate) fn new(name: &str, secret: &Secret, settings: &ClientAuthSettings) -> Result<Self, String> {
+        let auth = Self::trusting(&secret.authorities, (name, &secret.version), settings.clone());
+        auth.ok_or_else(|| "ca.crt contains no CA certificate".to_string())
+    }
+
+    /// For `spec.tls.frontend`. `None` without a valid authority.
+    pub(crate) fn of_gateway(authorities: &[CertificateDer<'static>], is_optional: bool) -> Option<Self> {
+        let settings = ClientAuthSettings {
+            mode: if is_optional {
+                ClientCertificates::Unverified
+            } else {
+                ClientCertificates::Required
+            },
+            ..ClientAuthSettings::default()
+        };
+        Self::trusting(authorities, authorities, settings)
+    }
+
+    /// `identity` changes whenever the authorities do.
+    fn trusting(
+        authorities: &[CertificateDer<'static>],
+        identity: impl Hash,
+        settings: ClientAuthSettings,
+    ) -> Option<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.iter().cloned());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::new(default_provider()));
+        let mut hasher = DefaultHasher::new();
+        identity.hash(&mut hasher);
+        Some(Self {
+            id: hasher.finish(),
+            verifier: verifier.build().ok()?,
+            settings,
+        })
+    }
+
+    pub(crate) fn is_required(&self) -> bool {
+        self.settings.mode == ClientCertificates::Required
+    }
+
+    /// For a handshake that rejects other clients itself.
+    pub(crate) fn verifier(&self) -> Arc<dyn ClientCertVerifier> {
+        self.verifier.clone()
+    }
+
+    /// Why a client is rejected, if it is.
+    pub(crate) fn refuse(&self, request: &Request<'_>) -> Option<AuthRejection> {
+        let handshake = request.handshake;
+        let chain = handshake.map_or(&[][..], |handshake| &handshake.chain);
+        let mode = self.settings.mode;
+        let refused = |reason| {
+            let page = &self.settings.error_page;
+            Some(AuthRejection {
+                status: page
+                    .as_ref()
+                    .map_or(StatusCode::BAD_REQUEST, |_| StatusCode::FOUND),
+                location: page.clone(),
+                reason,
+            })
+        };
+        if chain.is_empty() {
+            let name = handshake.and_then(|handshake| handshake.server_name.as_deref());
+            // The connection was opened for another host that requires no certificate: the client must open
+            // one for this host.
+            if request.scheme == Scheme::Https && name.is_some_and(|name| name != request.host_name()) {
+                return Some(AuthRejection {
+                    status: StatusCode::MISDIRECTED_REQUEST,
+                    location: None,
+                    reason: "the connection is for another host",
+                });
+            }
+            if mode == ClientCertificates::Required {
+                return refused("the client sent no certificate");
+            }
+        } else if mode != ClientCertificates::Unverified && !self.trusts(handshake) {
+            return refused("no trusted CA signed the certificate");
+        }
+        let unexpected = self
+            .settings
+            .match_subject
+            .as_ref()
+            .is_some_and(|wanted| !wanted.is_match(&self.subject(chain)));
+        unexpected.then_some(AuthRejection {
+            status: StatusCode::FORBIDDEN,
+            location: None,
+            reason: "the certificate is for another client",
+        })
+    }
+
+    fn trusts(&self, handshake: Option<&Handshake>) -> bool {
+        let Some((handshake, (first, others))) =
+            handshake.and_then(|handshake| Some((handshake, handshake.chain.split_first()?)))
+        else {
+            return false;
+        };
+        let mut verdict = handshake.verdict.lock().unwrap_or_else(PoisonError::into_inner);
+        match *verdict {
+            Some((id, trusted)) if id == self.id => trusted,
+            _ => {
+                let verified = self.verifier.verify_client_cert(first, others, UnixTime::now());
+                *verdict = Some((self.id, verified.is_ok()));
+                verified.is_ok()
+            }
+        }
+    }
+
+    fn subject(&self, chain: &[CertificateDer<'_>]) -> String {
+        names(chain).map_or_else(String::new, |(subject, _)| subject)
+    }
+
+    /// Headers that describe the certificate to the backend. An empty value removes the client's own header.
+    pub(crate) fn headers(&self, request: &Request<'_>) -> [(&'static str, String); 4] {
+        let chain = request.handshake.map_or(&[][..], |handshake| &handshake.chain);
+        let verified = match chain.first() {
+            None => "NONE",
+            Some(_) if self.trusts(request.handshake) => "SUCCESS",
+            Some(_) => "FAILED:unable to verify the certificate",
+        };
+        let (subject, issuer) = names(chain).unwrap_or_default();
+        let passed = if self.settings.pass_certificate {
+            certificate(request)
+        } else {
+            String::new()
+        };
+        [
+            ("ssl-client-verify", verified.to_string()),
+            ("ssl-client-subject-dn", subject),
+            ("ssl-client-issuer-dn", issuer),
+            ("ssl-client-cert", passed),
+        ]
+    }
+}
+
+impl fmt::Debug for ClientAuth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientAuth")
+            .field("settings", &self.settings)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The PEM text of the client's certificate, escaped for a URL; empty without one.
+pub(crate) fn certificate(request: &Request<'_>) -> String {
+    let first = request.handshake.and_then(|handshake| handshake.chain.first());
+    first.map_or_else(String::new, |certificate| escape(&pem(certificate)))
+}
+
+/// Subject and issuer of the client's certificate; empty without one.
+pub(crate) fn names_of(request: &Request<'_>) -> (String, String) {
+    let chain = request.handshake.map(|handshake| &handshake.chain);
+    chain.and_then(|chain| names(chain)).unwrap_or_default()
+}
+
+fn pem(certificate: &CertificateDer<'_>) -> String {
+    let text = BASE64_STANDARD.encode(certificate);
+    let lines = text.as_bytes().chunks(PEM_LINE);
+    let lines: String = lines
+        .map(|line| format!("{}\n", String::from_utf8_lossy(line)))
+        .collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
+/// Subject and issuer of the first certificate.
+fn names(chain: &[CertificateDer<'_>]) -> Option<(String, String)> {
+    let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
+    Some((
+        distinguished(certificate.subject()),
+        distinguished(certificate.issuer()),
+    ))
+}
+
+/// In the format of RFC 2253, with the last part first: `CN=ann,O=shop`.
+fn distinguished(name: &X509Name<'_>) -> String {
+    let mut parts: Vec<String> = name
+        .iter_attributes()
+        .map(|attribute| {
+            let kind = attribute.attr_type();
+            let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_string);
+            let mut value = String::new();
+            for character in attribute.as_str().unwrap_or_default().chars() {
+                if ",+\"\\<>;".contains(character) {
+                    value.push('\\');
+                }
+                value.push(character);
+            }
+            format!("{kind}={value}")
+        })
+        .collect();
+    parts.reverse();
+    parts.join(",")
+}

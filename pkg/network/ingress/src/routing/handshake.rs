@@ -1,0 +1,26 @@
+//! The parts of a TLS handshake that requests need later.
+
+use std::sync::Mutex;
+
+use rustls_pki_types::CertificateDer;
+
+/// What a client sent when it opened a TLS connection.
+#[derive(Debug)]
+pub struct Handshake {
+    pub(crate) server_name: Option<String>,
+    /// Its certificate first; empty without one.
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    /// The cached result of verifying the certificate, with the id of the [`ClientAuth`](crate::routing::client_auth::ClientAuth)
+    /// that it applies to. Verification is slow.
+    pub(crate) verdict: Mutex<Option<(u64, bool)>>,
+}
+
+impl Handshake {
+    pub(crate) fn new(server_name: Option<String>, chain: &[CertificateDer<'_>]) -> Self {
+        Self {
+            server_name,
+            chain: chain.iter().map(|part| part.clone().into_owned()).collect(),
+            verdict: Mutex::default(),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Headers that svcnet sets and removes in requests and responses.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+
+use crate::routing::RouteMatch;
+use crate::routing::defaults::Defaults;
+use crate::routing::request::{Request, Scheme, append_forwarded_for, forwarded_chain};
+use crate::routing::settings::{Cors, HeaderAction, HeaderChange};
+use crate::routing::table::Table;
+
+/// Headers of one connection only, apart from those that `Connection` names.
+static HOP_BY_HOP: [HeaderName; 6] = [
+    header::CONNECTION,
+    header::PROXY_AUTHENTICATE,
+    header::PROXY_AUTHORIZATION,
+    header::TRANSFER_ENCODING,
+    header::UPGRADE,
+    HeaderName::from_static("keep-alive"),
+];
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
+const ORIGINAL_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+const ORIGINAL_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-original-forwarded-host");
+const ORIGINAL_URI: HeaderName = HeaderName::from_static("x-original-uri");
+const PROXY: HeaderName = HeaderName::from_static("proxy");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
+/// The number of headers that svcnet adds to a request.
+const ADDED: usize = 10;
+
+/// The headers of a request to forward, with capacity for those that svcnet adds.
+pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
+    let listed = listed_by_connection(received);
+    let goes_on = |name: &HeaderName, value: &HeaderValue| {
+        !HOP_BY_HOP.contains(name)
+            // CGI programs and some libraries would use it as the proxy for their own requests ("httpoxy").
+            && *name != PROXY
+            && !listed.contains(name)
+            // Of all its values, only this one may be forwarded.
+            && (*name != header::TE || value == "trailers")
+            // Backends may treat `Remote_User` as `Remote-User`.
+            && (defaults.underscores || !name.as_str().contains('_'))
+    };
+    let mut headers = HeaderMap::with_capacity(received.len() + ADDED);
+    for (name, value) in received {
+        if goes_on(name, value) {
+            headers.append(name, value.clone());
+        }
+    }
+    headers
+}
+
+/// Removes hop-by-hop headers. Must run before svcnet adds its own, which `Connection` could name.
+pub fn strip_connection(headers: &mut HeaderMap) {
+    for name in listed_by_connection(headers) {
+        headers.remove(name);
+    }
+    // Comparing the few names is faster than a lookup for each.
+    while let Some(name) = headers.keys().find(|name| HOP_BY_HOP.contains(name)).cloned() {
+        headers.remove(name);
+    }
+}
+
+/// Without `Keep-Alive`, which is the usual one, and hop-by-hop anyway.
+fn listed_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
+    let values = headers.get_all(header::CONNECTION).iter();
+    let names = values
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    let names = names
+        .map(str::trim)
+        .filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    names.filter_map(|name| name.parse().ok()).collect()
+}
+
+/// For a request that is forwarded without its body.
+pub fn strip_body(headers: &mut HeaderMap) {
+    for name in [header::CONTENT_LENGTH, header::EXPECT, header::TE] {
+        headers.remove(name);
+    }
+}
+
+/// Renames the forwarding headers that the client sent.
+fn keep_originals(headers: &mut HeaderMap) {
+    // Most requests have none, which saves four lookups.
+    if !headers.keys().any(|name| name.as_str().starts_with("x-")) {
+        return;
+    }
+
+    // Always replaced, so that clients cannot forge them.
+    headers.remove(&ORIGINAL_FORWARDED_FOR);
+    headers.remove(&ORIGINAL_FORWARDED_HOST);
+    if let Some(original) = headers.remove(&FORWARDED_HOST) {
+        headers.insert(ORIGINAL_FORWARDED_HOST, original);
+    }
+    let original = HeaderValue::try_from(forwarded_chain(headers)).ok();
+    insert(headers, ORIGINAL_FORWARDED_FOR, original);
+}
+
+/// `X-Forwarded-For` under `compute-full-forwarded-for`, which in ingress-nginx has an effect only with `use-forwarded-headers`.
+/// `peer` is the other end of the connection, or the client that the PROXY protocol reports.
+pub(crate) fn full_forwarded_for(request: &Request<'_>, peer: IpAddr, defaults: &Defaults) -> Option<String> {
+    (defaults.headers.appends_forwarded_for && defaults.use_forwarded_headers)
+        .then(|| append_forwarded_for(request.headers, peer))
+}
+
+/// The headers for the backend, for a request that its client sent directly.
+pub fn to_backend(found: &RouteMatch<'_>, request: &Request<'_>, defaults: &Defaults) -> HeaderMap {
+    to_backend_via(found, request, request.client, defaults)
+}
+
+/// The headers for the backend, for a request that arrived from `peer`.
+pub(crate) fn to_backend_via(
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    peer: IpAddr,
+    defaults: &Defaults,
+) -> HeaderMap {
+    let mut headers = end_to_end(request.headers, defaults);
+    keep_originals(&mut headers);
+    let forwarded_for = full_forwarded_for(request, peer, defaults).and_then(|chain| chain.try_into().ok());
+
+    // Most values are constant or already in the request: sharing them is faster than creating text.
+    let (scheme, port) = match request.scheme {
+        Scheme::Http => ("http", "80"),
+        Scheme::Https => ("https", "443"),
+    };
+    let [scheme, port] = [scheme, port].map(HeaderValue::from_static);
+    let forwarded_port = request
+        .trusted
+        .then(|| request.headers.get(&FORWARDED_PORT))
+        .flatten();
+    let of_listener = found.route.gateway.as_ref().map(|entry| entry.port);
+    let port = of_listener
+        .filter(|port| ![80, 443].contains(port))
+        .map_or(port, HeaderValue::from);
+    let given = request.headers.get(header::HOST);
+    let shared = |text: &str| match given {
+        Some(given) if given.as_bytes() == text.as_bytes() => Some(given.clone()),
+        _ => HeaderValue::from_str(text).ok(),
+    };
+    let host = match &found.route.settings.host_header {
+        Some(host) => shared(&found.render(host, request)),
+        None => shared(request.public_host()),
+    };
+    let address = HeaderValue::try_from(request.client.to_string()).ok();
+    for (name, value) in [
+        (header::HOST, host),
+        (REAL_IP, address.clone()),
+        (FORWARDED_FOR, forwarded_for.or(address)),
+        (FORWARDED_HOST, shared(request.public_host())),
+        (FORWARDED_PORT, Some(forwarded_port.cloned().unwrap_or(port))),
+        (FORWARDED_PROTO, Some(scheme.clone())),
+        (FORWARDED_SCHEME, Some(scheme.clone())),
+        (SCHEME, Some(scheme)),
+    ] {
+        insert(&mut headers, name, value);
+    }
+    if let Some(auth) = &found.route.client_auth {
+        for (name, value) in auth.headers(request) {
+            set(&mut headers, HeaderName::from_static(name), &value);
+        }
+    }
+    if !headers.contains_key(&REQUEST_ID) {
+        set(&mut headers, REQUEST_ID, request.id);
+    }
+    if found.route.users.is_some() {
+        headers.remove(header::AUTHORIZATION);
+    }
+    if found.route.gateway.is_none() {
+        if defaults.headers.original_uri {
+            set(&mut headers, ORIGINAL_URI, request.uri);
+        }
+        let common = &defaults.headers.request;
+        change(&mut headers, common, found, request, StatusCode::OK);
+    }
+    change(
+        &mut headers,
+        &found.route.settings.request_headers,
+        found,
+        request,
+        StatusCode::OK,
+    );
+    headers
+}
+
+/// Completes the headers of a response, including svcnet's own responses.
+pub fn to_client(
+    headers: &mut HeaderMap,
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    table: &Table,
+    status: StatusCode,
+) {
+    let settings = &found.route.settings;
+    if let Some(origin) = settings.cors.allowed_origin(request) {
+        settings.cors.add(headers, origin);
+    }
+    let entry = found.route.gateway.as_ref();
+    if let Some(cors) = entry.and_then(|entry| entry.cors.as_ref()) {
+        cors.add(headers, request);
+    }
+    let tls = request.scheme == Scheme::Https && found.has_tls(table, request);
+    if let Some(hsts) = table.defaults.hsts.header().filter(|_| tls) {
+        headers.insert(header::STRICT_TRANSPORT_SECURITY, hsts);
+    }
+    if entry.is_none() {
+        change(headers, &table.defaults.headers.response, found, request, status);
+    }
+    change(headers, &settings.response_headers, found, request, status);
+}
+
+/// Applies changes, whose values may refer to the request.
+pub fn change(
+    headers: &mut HeaderMap,
+    changes: &[HeaderChange],
+    found: &RouteMatch<'_>,
+    request: &Request<'_>,
+    status: StatusCode,
+) {
+    for HeaderChange { name, action } in changes {
+        match action {
+            HeaderAction::Set(value) => set(headers, name.clone(), &found.render(value, request)),
+            HeaderAction::AddOnSuccess(_) if !is_success(status) => {}
+            HeaderAction::Add(value) | HeaderAction::AddOnSuccess(value) => {
+                if let Ok(value) = found.render(value, request).parse() {
+                    headers.append(name.clone(), value);
+                }
+            }
+            HeaderAction::Remove => _ = headers.remove(name),
+        }
+    }
+}
+
+/// The statuses for which nginx adds headers without `always`.
+pub(crate) fn is_success(status: StatusCode) -> bool {
+    matches!(
+        status.as_u16(),
+        200 | 201 | 204 | 206 | 301 | 302 | 303 | 304 | 307 | 308
+    )
+}
+
+/// A value that is not allowed in headers, such as one with a line break, removes the header: the client's value must
+/// not replace it.
+fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    insert(headers, name, HeaderValue::from_str(value).ok());
+}
+
+fn insert(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>) {
+    match value {
+        Some(value) if !value.is_empty() => _ = headers.insert(name, value),
+        _ => _ = headers.remove(name),
+    }
+}
+
+impl Cors {
+    /// The value of `Access-Control-Allow-Origin`, if the origin may read responses.
+    pub fn allowed_origin(&self, request: &Request<'_>) -> Option<HeaderValue> {
+        if !self.enabled {
+            return None;
+        }
+        let Some(origins) = &self.origins else {
+            return Some(HeaderValue::from_static("*"));
+        };
+        let given = request.headers.get(header::ORIGIN)?;
+        let origin = given.to_str().ok()?.to_ascii_lowercase();
+        let matches = |allowed: &String| match allowed.split_once("://*.") {
+            Some((scheme, parent)) => {
+                let host = origin
+                    .strip_prefix(scheme)
+                    .and_then(|rest| rest.strip_prefix("://"));
+                let labels = host.and_then(|host| host.strip_suffix(parent)?.strip_suffix('.'));
+                labels.is_some_and(|label| !label.is_empty() && !label.contains(['.', '/']))
+            }
+            None => *allowed == origin,
+        };
+        origins.iter().any(matches).then(|| given.clone())
+    }
+
+    fn add(&self, headers: &mut HeaderMap, origin: HeaderValue) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        if self.credentials {
+            headers.insert(
+                header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+                HeaderValue::from_static("true"),
+            );
+        }
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, self.methods.clone());
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, self.headers.clone());
+        if let Some(exposed) = &self.exposed {
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
+        }
+        headers.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.into());
+    }
+}

@@ -1,0 +1,85 @@
+//! Decides how a route of the Gateway API handles a request.
+
+use http::{HeaderMap, StatusCode};
+
+use super::{Answer, Reason, SelectedBackend};
+use crate::routing::gateway::backend_ref::HeaderChanges;
+use crate::routing::gateway::cors::is_preflight;
+use crate::routing::request::Request;
+use crate::routing::table::routes::{Action, Entry, pick};
+
+impl Entry {
+    /// The response that needs no backend, if there is one.
+    pub fn answer(&self, request: &Request<'_>, path: &str) -> Option<Answer> {
+        match &self.action {
+            // Browsers do not follow redirects of preflight requests.
+            Action::Redirect(_) | Action::Forward(_) if self.cors.is_some() && is_preflight(request) => {
+                Some(Answer::new(StatusCode::OK, Reason::Preflight))
+            }
+            Action::Redirect(redirect) => {
+                let location = redirect.location(request, path, self.port);
+                Some(Answer::redirect(redirect.status, location, Reason::Redirect))
+            }
+            Action::Fail(reason) => Some(failed(reason)),
+            Action::Forward(_) => None,
+        }
+    }
+
+    /// See [`pick`] for `dice`.
+    pub fn backend(
+        &self,
+        request: &Request<'_>,
+        path: &str,
+        dice: f64,
+    ) -> Result<SelectedBackend<'_>, Answer> {
+        let (backend, share) = pick(self.backends(), dice).map_err(failed)?;
+        if let Some(answer) = share
+            .changes
+            .as_ref()
+            .and_then(|filters| self.answer_of(filters, request, path))
+        {
+            return Err(answer);
+        }
+        match &backend.endpoints {
+            Ok(_) => Ok(SelectedBackend {
+                changes: share.changes.as_deref(),
+                share: Some(share),
+                ..backend.into()
+            }),
+            Err(why) => {
+                let reason = Reason::Unavailable(why.clone());
+                Err(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason))
+            }
+        }
+    }
+
+    /// The response that the filters of a single backend give in its place.
+    fn answer_of(&self, filters: &HeaderChanges, request: &Request<'_>, path: &str) -> Option<Answer> {
+        let mut answer = if filters.cors.is_some() && is_preflight(request) {
+            Answer::new(StatusCode::OK, Reason::Preflight)
+        } else {
+            let redirect = filters.redirect.as_ref()?;
+            Answer::redirect(
+                redirect.status,
+                redirect.location(request, path, self.port),
+                Reason::Redirect,
+            )
+        };
+        if let Some(cors) = &filters.cors {
+            let mut headers = HeaderMap::new();
+            cors.add(&mut headers, request);
+            answer.headers = headers
+                .iter()
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect();
+        }
+        Some(answer)
+    }
+}
+
+fn failed(reason: &str) -> Answer {
+    Answer::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        Reason::Closed(reason.to_string()),
+    )
+}

@@ -1,0 +1,108 @@
+//! Requests that the ConfigMap or a snippet stops before they reach the backend.
+
+use std::fmt::Display;
+
+use http::StatusCode;
+
+use super::{Answer, Reason, RouteMatch};
+use crate::routing::path::PathMatch;
+use crate::routing::request::Request;
+use crate::routing::rules::{Access, Condition, Location, LocationMatch, Reply, Rules, Test, locate};
+use crate::routing::template::Variable;
+
+impl RouteMatch<'_> {
+    /// The response of a snippet, if there is one. As in nginx, it comes before redirects and authentication.
+    pub(super) fn guard(&self, request: &Request<'_>) -> Option<Answer> {
+        let guards = self.route.guards.as_ref()?;
+        let server = || guards.server.iter();
+        let found = server().find_map(|rules| self.reply_of(rules, request, &"server-snippet"));
+        if found.is_some() {
+            return found;
+        }
+        match locate(server(), &self.path).filter(|location| self.is_closer(&location.matcher)) {
+            Some(location) => Some(self.at_location(location, request)),
+            None => {
+                let mut path = guards.path.iter();
+                path.find_map(|rules| self.reply_of(rules, request, &"configuration-snippet"))
+            }
+        }
+    }
+
+    /// Whether nginx would choose a snippet's location over that of the Ingress. Regular expressions have lower precedence
+    /// here, even where nginx tries them first: the snippet's author wanted its restriction.
+    fn is_closer(&self, location: &LocationMatch) -> bool {
+        match (location, &self.route.matcher) {
+            (LocationMatch::Exact(_), _) => true,
+            (_, PathMatch::Exact(_)) => false,
+            (LocationMatch::Regex(_), _) | (_, PathMatch::Regex(_) | PathMatch::Fallback) => true,
+            (LocationMatch::Prefix { text, .. }, PathMatch::Prefix(_) | PathMatch::Text(_)) => {
+                text.len() >= self.route.path.trim_end_matches('/').len()
+            }
+        }
+    }
+
+    fn at_location(&self, location: &Location, request: &Request<'_>) -> Answer {
+        let place = format!("location {} of a server-snippet", location.matcher);
+        if let Some(answer) = self.reply_of(&location.rules, request, &place) {
+            return answer;
+        }
+        let access: Access = location.rules.access.iter().cloned().collect();
+        // The location has no other content.
+        let status = if access.admits(request.client) {
+            StatusCode::NOT_FOUND
+        } else {
+            StatusCode::FORBIDDEN
+        };
+        Answer::new(status, Reason::Snippet(place))
+    }
+
+    fn reply_of(&self, rules: &Rules, request: &Request<'_>, place: &dyn Display) -> Option<Answer> {
+        if let Some(reason) = &rules.closed {
+            let reason = Reason::Closed(format!("{place}: {reason}"));
+            return Some(Answer::new(StatusCode::SERVICE_UNAVAILABLE, reason));
+        }
+        let holds = |condition: &Condition| self.holds(condition, request);
+        let mut replies = rules.replies.iter();
+        let found = replies.find(|reply| reply.condition.as_ref().is_none_or(holds))?;
+        Some(self.answer_of(&found.reply, request, place))
+    }
+
+    fn holds(&self, condition: &Condition, request: &Request<'_>) -> bool {
+        // Rendering escapes a path and drops values that are not ASCII, and a client could exploit both to
+        // bypass the rule.
+        let value = match condition.value.variable() {
+            Some(Variable::Uri) => self.path.clone(),
+            Some(Variable::Header(name)) => {
+                let values = request.headers.get_all(name).into_iter();
+                let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
+                values.collect::<Vec<_>>().join(", ")
+            }
+            _ => self.render(&condition.value, request),
+        };
+        let holds = match &condition.test {
+            Test::IsSet => !matches!(value.as_str(), "" | "0"),
+            Test::Equals(wanted) => value == self.render(wanted, request),
+            Test::Matches(regex) => regex.is_match(&value),
+        };
+        holds != condition.negated
+    }
+
+    fn answer_of(&self, reply: &Reply, request: &Request<'_>, place: &dyn Display) -> Answer {
+        let text = reply.text.as_ref().map(|text| self.render(text, request));
+        let reason = Reason::Snippet(place.to_string());
+        match text {
+            Some(url) if reply.status.is_redirection() => {
+                let origin = if url.starts_with('/') {
+                    request.origin()
+                } else {
+                    String::new()
+                };
+                Answer::redirect(reply.status, origin + &url, reason)
+            }
+            text => Answer {
+                text,
+                ..Answer::new(reply.status, reason)
+            },
+        }
+    }
+}

@@ -1,0 +1,559 @@
+//! Decides how to handle a request: with a response of svcnet's own, or a backend. Limits and authentication, which
+//! need more than the table, run between [`RouteMatch::answer`] and [`RouteMatch::backend`].
+
+mod entry;
+mod guard;
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue, Method, StatusCode};
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::client_auth::AuthRejection;
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::gateway::backend_ref::HeaderChanges;
+use crate::routing::path::{BadPath, PathMatch, normalise};
+use crate::routing::regex::Captures;
+use crate::routing::request::{Request, Scheme, without_port};
+use crate::routing::settings::{Canary, Redirect};
+use crate::routing::table::routes::Weighted;
+use crate::routing::table::{self, Backend, Host, Name, Route, Table, Unavailable};
+use crate::routing::template::Template;
+use crate::routing::variables::Matched;
+
+/// Cloud load balancers send these requests to the address of a node.
+const HEALTH: &str = "/healthz";
+
+/// A response of svcnet's own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answer {
+    pub status: StatusCode,
+    pub location: Option<String>,
+    pub headers: Vec<(HeaderName, HeaderValue)>,
+    /// The body, by default the status.
+    pub text: Option<String>,
+    pub reason: Reason,
+}
+
+/// Why a request does not reach a backend.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reason {
+    BadPath(BadPath),
+    UnknownHost,
+    UnknownPath,
+    /// The connection was opened for another listener.
+    Misdirected,
+    Closed(String),
+    /// An option of the ConfigMap blocks the client or its program.
+    Blocked(&'static str),
+    /// A snippet responds itself, or denies access.
+    Snippet(String),
+    AppRoot,
+    /// The health check of a load balancer.
+    Health,
+    Preflight,
+    Redirect,
+    WwwRedirect,
+    HttpsRedirect,
+    /// `limit-rps`, `limit-rpm` or `limit-connections`
+    Limit,
+    SourceRange(IpAddr),
+    Password,
+    /// Why the client certificate is not accepted.
+    ClientCertificate(&'static str),
+    /// The response of the `auth-url` service, or why there was none.
+    ExternalAuth(String),
+    Unavailable(Unavailable),
+    BodyTooLarge,
+    /// All attempts failed; the last error.
+    Backend(String),
+}
+
+/// The route of a request.
+#[derive(Debug)]
+pub struct RouteMatch<'t> {
+    pub host: Option<&'t Host>,
+    pub route: &'t Route,
+    pub captures: Captures,
+    /// The normalised path.
+    path: String,
+}
+
+/// The backend for a request.
+#[derive(Debug, Clone)]
+pub struct SelectedBackend<'t> {
+    pub backend: &'t Arc<Backend>,
+    /// The Ingress of the canary that was chosen.
+    pub canary: Option<&'t ObjectKey>,
+    /// Only for this backend.
+    pub changes: Option<&'t HeaderChanges>,
+    /// Its entry in the rule of a route.
+    pub share: Option<&'t Weighted>,
+    /// It is the default backend, and responds because the actual one has no endpoint.
+    pub stands_in: bool,
+}
+
+impl<'t> From<&'t Arc<Backend>> for SelectedBackend<'t> {
+    fn from(backend: &'t Arc<Backend>) -> Self {
+        Self {
+            backend,
+            canary: None,
+            changes: None,
+            share: None,
+            stands_in: false,
+        }
+    }
+}
+
+impl<'t> From<&'t table::Canary> for SelectedBackend<'t> {
+    fn from(canary: &'t table::Canary) -> Self {
+        Self {
+            canary: Some(&canary.ingress),
+            ..Self::from(&canary.backend)
+        }
+    }
+}
+
+impl Table {
+    pub fn find(&self, request: &Request<'_>) -> Result<RouteMatch<'_>, Answer> {
+        let path = normalise(request.path())
+            .map_err(|bad| Answer::new(StatusCode::BAD_REQUEST, Reason::BadPath(bad)))?;
+        let host_name = request.host_name();
+        if let EntryPoint::Gateway(port) = request.entrance {
+            return self.find_gateway_route(port, request, &host_name, path);
+        }
+        if !self.gateway.is_empty()
+            && let Some((hostname, route, captures)) = self.gateway.find(request, &host_name, &path)
+            && !self.is_closer(&host_name, hostname)
+        {
+            let name = request
+                .handshake
+                .and_then(|handshake| handshake.server_name.as_deref());
+            if name.is_some_and(|name| {
+                self.shared.listener(name).is_some() && self.shared.is_misdirected(name, &host_name)
+            }) {
+                return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
+            }
+            return Ok(RouteMatch {
+                host: None,
+                route,
+                captures,
+                path,
+            });
+        }
+        let host = match self.name(&host_name) {
+            Some(Name::Serves(host)) => Some(host),
+            Some(Name::RedirectsTo(other)) => {
+                let port = request
+                    .origin()
+                    .rsplit_once(':')
+                    .map_or(String::new(), |(_, port)| match port.parse::<u16>() {
+                        Ok(port) => format!(":{port}"),
+                        Err(_) => String::new(),
+                    });
+                let location = format!("{}://{other}{port}{}", request.scheme, request.uri);
+                return Err(Answer::redirect(
+                    self.defaults.redirect_status,
+                    location,
+                    Reason::WwwRedirect,
+                ));
+            }
+            // An alias of an alias does not exist.
+            Some(Name::AliasOf(_)) | None => None,
+        };
+        let routes = host
+            .into_iter()
+            .flat_map(|host| &host.routes)
+            .chain(&self.fallback);
+        let mut matching = routes.filter_map(|route| Some((route, route.matcher.matches(&path)?)));
+        let found = matching.next();
+        if path == HEALTH
+            && self.is_unnamed(&host_name)
+            && found.as_ref().is_none_or(|found| found.0.is_root())
+        {
+            return Err(Answer {
+                text: Some(String::new()),
+                ..Answer::new(StatusCode::OK, Reason::Health)
+            });
+        }
+        match found {
+            Some((route, captures)) => Ok(RouteMatch {
+                host,
+                route,
+                captures,
+                path,
+            }),
+            None => Err(unserved(host, &path, request)),
+        }
+    }
+
+    /// The route of a Gateway with an address of its own.
+    fn find_gateway_route(
+        &self,
+        port: u16,
+        request: &Request<'_>,
+        host: &str,
+        path: String,
+    ) -> Result<RouteMatch<'_>, Answer> {
+        let unknown = || Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost);
+        let port = self.ports.get(&port).ok_or_else(unknown)?;
+        let server_name = request
+            .handshake
+            .map(|handshake| handshake.server_name.as_deref());
+        if server_name.is_some_and(|name| port.is_misdirected(name.unwrap_or_default(), host)) {
+            return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
+        }
+        match port.routes.find(request, host, &path) {
+            Some((_, route, captures)) => Ok(RouteMatch {
+                host: None,
+                route,
+                captures,
+                path,
+            }),
+            None => Err(unknown()),
+        }
+    }
+}
+
+/// The response to a request that no rule matches.
+fn unserved(host: Option<&Host>, path: &str, request: &Request<'_>) -> Answer {
+    let app_root = host.and_then(|host| host.app_root.as_ref());
+    if let Some(root) = app_root.filter(|_| path == "/") {
+        let root = root.render(&Matched {
+            request,
+            captures: &Captures::new(),
+            route: None,
+        });
+        return Answer::redirect(StatusCode::FOUND, request.origin() + &root, Reason::AppRoot);
+    }
+    let reason = if host.is_some() {
+        Reason::UnknownPath
+    } else {
+        Reason::UnknownHost
+    };
+    Answer::new(StatusCode::NOT_FOUND, reason)
+}
+
+impl<'t> RouteMatch<'t> {
+    /// The response that needs no backend, if there is one.
+    pub fn answer(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
+        if let Some(entry) = &self.route.gateway {
+            // Also after a handshake that verified the client: a session may be resumed from another port.
+            let auth = self.route.client_auth.as_ref().filter(|auth| auth.is_required());
+            let refusal = auth.and_then(|auth| auth.refuse(request));
+            return refusal
+                .map(Answer::from)
+                .or_else(|| entry.answer(request, &self.path));
+        }
+        let settings = &self.route.settings;
+        if let Some(option) = table.defaults.restrictions.blocks(request) {
+            return Some(Answer::new(StatusCode::FORBIDDEN, Reason::Blocked(option)));
+        }
+        if let Some(reason) = &self.route.closed {
+            return Some(Answer::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                Reason::Closed(reason.clone()),
+            ));
+        }
+        if let Some(answer) = self.guard(request) {
+            return Some(answer);
+        }
+        let refuse = |scheme| {
+            let auth = self
+                .route
+                .client_auth
+                .as_ref()
+                .filter(|_| request.scheme == scheme);
+            auth?.refuse(request).map(Answer::from)
+        };
+        if let Some(answer) = refuse(Scheme::Https) {
+            return Some(answer);
+        }
+        if let Some(root) = settings.app_root.as_ref().filter(|_| self.path == "/") {
+            let location = format!("{}{}", request.origin(), self.render(root, request));
+            return Some(Answer::redirect(StatusCode::FOUND, location, Reason::AppRoot));
+        }
+        if request.method == Method::OPTIONS && settings.cors.allowed_origin(request).is_some() {
+            return Some(Answer::new(StatusCode::NO_CONTENT, Reason::Preflight));
+        }
+        let redirect = |redirect: &Redirect, default| {
+            let mut location = self.render(redirect.target.as_ref()?, request);
+            if location.starts_with('/') && !settings.relative_redirects {
+                location.insert_str(0, &request.origin());
+            }
+            Some(Answer::redirect(
+                redirect.code.unwrap_or(default),
+                location,
+                Reason::Redirect,
+            ))
+        };
+        redirect(&settings.temporal_redirect, StatusCode::FOUND)
+            .or_else(|| redirect(&settings.permanent_redirect, StatusCode::MOVED_PERMANENTLY))
+            .or_else(|| {
+                let rewrites = settings.rewrite_target.as_ref().is_some_and(Template::is_url);
+                rewrites.then(|| Answer::redirect(StatusCode::FOUND, self.uri(request), Reason::Redirect))
+            })
+            .or_else(|| self.https_redirect(table, request))
+            // Without TLS, there is no certificate. Authorities fetch their challenges in this way.
+            .or_else(|| refuse(Scheme::Http).filter(|_| !self.route.stays_http))
+    }
+
+    /// Whether an Ingress configures TLS for the host: its own, or one for the wildcard above it.
+    pub(crate) fn has_tls(&self, table: &Table, request: &Request<'_>) -> bool {
+        self.host
+            .is_some_and(|host| host.tls || table.has_wildcard_tls(request))
+    }
+
+    fn https_redirect(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
+        let (settings, defaults) = (&self.route.settings, &table.defaults);
+        if request.scheme != Scheme::Http || self.route.stays_http {
+            return None;
+        }
+
+        let wanted = settings.force_ssl_redirect.unwrap_or(defaults.force_ssl_redirect)
+            || settings.ssl_redirect.unwrap_or(defaults.ssl_redirect) && self.has_tls(table, request);
+        wanted.then(|| {
+            let location = format!("https://{}{}", without_port(request.public_host()), request.uri);
+            Answer::redirect(defaults.redirect_status, location, Reason::HttpsRedirect)
+        })
+    }
+
+    /// 403 for clients outside the source ranges.
+    pub fn refuse_source(&self, client: IpAddr) -> Option<Answer> {
+        let refused = !self.route.access.admits(client);
+        refused.then(|| Answer::new(StatusCode::FORBIDDEN, Reason::SourceRange(client)))
+    }
+
+    /// The backend, or that of a canary. `dice` is a random number from 0 to 1, without 1.
+    pub fn backend(&self, request: &Request<'_>, dice: f64) -> Result<SelectedBackend<'t>, Answer> {
+        if let Some(entry) = &self.route.gateway {
+            return entry.backend(request, &self.path, dice);
+        }
+        let canary = choose_canary(
+            &self.route.canaries,
+            |canary| &canary.settings.canary,
+            request,
+            dice,
+        );
+        let canary = canary.filter(|canary| canary.backend.endpoints.is_ok());
+        let chosen: SelectedBackend<'t> = match canary {
+            Some(canary) => canary.into(),
+            None => (&self.route.backend).into(),
+        };
+        let default = self.route.default_backend.as_ref();
+        let default = default.filter(|backend| backend.endpoints.is_ok());
+        match (&chosen.backend.endpoints, default) {
+            (Ok(_), _) => Ok(chosen),
+            (Err(_), Some(backend)) => Ok(SelectedBackend {
+                stands_in: true,
+                ..backend.into()
+            }),
+            (Err(why), None) => Err(Answer::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                Reason::Unavailable(why.clone()),
+            )),
+        }
+    }
+
+    /// The backend whose response replaces an error. `own` is one of svcnet's.
+    pub fn error_backend(&self, table: &'t Table, status: StatusCode, own: bool) -> Option<&'t Arc<Backend>> {
+        let settings = &self.route.settings;
+        let replaced = if settings.custom_errors.is_empty() {
+            &table.defaults.custom_errors
+        } else {
+            &settings.custom_errors
+        };
+        let applies = replaced.contains(&status) && (own || !settings.keeps_errors);
+        let backend = self
+            .route
+            .default_backend
+            .as_ref()
+            .or(table.default_backend.as_ref());
+        backend.filter(|backend| applies && backend.endpoints.is_ok())
+    }
+
+    /// Path and query for a backend that may have a filter of its own.
+    pub fn uri_for(&self, chosen: &SelectedBackend<'_>, request: &Request<'_>) -> String {
+        let own = chosen.changes.and_then(|changes| changes.rewrite.as_ref());
+        own.map_or_else(
+            || self.uri(request),
+            |change| change.apply(&self.path, request.query()),
+        )
+    }
+
+    /// Path and query for the backend, or the URL that `rewrite-target` redirects to.
+    pub fn uri(&self, request: &Request<'_>) -> String {
+        if let Some(change) = self
+            .route
+            .gateway
+            .as_ref()
+            .and_then(|entry| entry.rewrite.as_ref())
+        {
+            return change.apply(&self.path, request.query());
+        }
+        let rewrite = self.route.settings.rewrite_target.as_ref();
+        let Some(target) = rewrite.filter(|_| self.route.matcher != PathMatch::Fallback) else {
+            return request.uri.to_string();
+        };
+        let is_url = target.is_url();
+        let mut target = self.render(target, request);
+        if !is_url && !target.starts_with('/') {
+            target.insert(0, '/');
+        }
+        // As in nginx, a question mark at the end drops the query.
+        match (
+            target.strip_suffix('?'),
+            request.query().filter(|query| !query.is_empty()),
+        ) {
+            (Some(target), _) => target.to_string(),
+            (None, None) => target,
+            (None, Some(query)) => {
+                let separator = if target.contains('?') { '&' } else { '?' };
+                format!("{target}{separator}{query}")
+            }
+        }
+    }
+
+    pub fn render(&self, template: &Template, request: &Request<'_>) -> String {
+        template.render(&self.variables(request))
+    }
+
+    /// See [`Template::identify`].
+    pub fn identify(&self, template: &Template, request: &Request<'_>) -> String {
+        template.identify(&self.variables(request))
+    }
+
+    fn variables<'r>(&'r self, request: &'r Request<'r>) -> Matched<'r> {
+        Matched {
+            request,
+            captures: &self.captures,
+            route: Some(self.route),
+        }
+    }
+}
+
+impl Route {
+    /// Whether any client may use it.
+    pub fn is_open(&self) -> bool {
+        self.access.is_empty() && self.users.is_none() && self.auth_service.is_none()
+    }
+
+    /// Whether a longer path takes precedence over it.
+    fn is_root(&self) -> bool {
+        self.path.len() <= 1
+    }
+}
+
+/// All headers are evaluated before all cookies, and cookies before weights, which add up.
+fn choose_canary<'c, T>(
+    canaries: &'c [T],
+    rules: impl Fn(&T) -> &Canary,
+    request: &Request<'_>,
+    dice: f64,
+) -> Option<&'c T> {
+    let mut undecided = Vec::new();
+    for canary in canaries {
+        match rules(canary).by_header(request) {
+            Some(true) => return Some(canary),
+            Some(false) => {}
+            None => undecided.push(canary),
+        }
+    }
+    let mut weighted = Vec::new();
+    for canary in undecided {
+        match rules(canary)
+            .cookie
+            .as_ref()
+            .and_then(|cookie| request.cookie(cookie))
+        {
+            Some("always") => return Some(canary),
+            Some("never") => {}
+            _ => weighted.push(canary),
+        }
+    }
+    let mut share = 0.0;
+    weighted.into_iter().find(|canary| {
+        let rules = rules(canary);
+        share += f64::from(rules.weight) / f64::from(rules.weight_total.unwrap_or(100));
+        dice < share
+    })
+}
+
+impl Canary {
+    fn by_header(&self, request: &Request<'_>) -> Option<bool> {
+        let given = request.header(self.header.as_ref()?.as_str())?;
+        if self.pattern_is_invalid && self.value.is_none() {
+            return Some(false);
+        }
+        match (&self.value, &self.pattern) {
+            (Some(value), _) => (given == value).then_some(true),
+            (None, Some(pattern)) => pattern.is_match(given).then_some(true),
+            (None, None) => match given {
+                "always" => Some(true),
+                "never" => Some(false),
+                _ => None,
+            },
+        }
+    }
+}
+
+impl Answer {
+    pub fn new(status: StatusCode, reason: Reason) -> Self {
+        Self {
+            status,
+            location: None,
+            headers: Vec::new(),
+            text: None,
+            reason,
+        }
+    }
+
+    pub fn redirect(status: StatusCode, location: String, reason: Reason) -> Self {
+        Self {
+            status,
+            location: Some(location),
+            headers: Vec::new(),
+            text: None,
+            reason,
+        }
+    }
+}
+
+impl From<AuthRejection> for Answer {
+    fn from(rejection: AuthRejection) -> Self {
+        Self {
+            location: rejection.location,
+            ..Self::new(rejection.status, Reason::ClientCertificate(rejection.reason))
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BadPath(why) => why.fmt(f),
+            Self::UnknownHost => f.write_str("no Ingress has the host"),
+            Self::UnknownPath => f.write_str("no Ingress of the host has the path"),
+            Self::Misdirected => f.write_str("the connection was opened for another listener of the Gateway"),
+            Self::Closed(why) => f.write_str(why),
+            Self::Blocked(option) => write!(f, "{option} of the controller's ConfigMap"),
+            Self::Snippet(place) => f.write_str(place),
+            Self::Health => f.write_str("health check of the ingress"),
+            Self::AppRoot => f.write_str("app-root"),
+            Self::Preflight => f.write_str("CORS preflight"),
+            Self::Redirect => f.write_str("redirect of the Ingress"),
+            Self::WwwRedirect => f.write_str("from-to-www-redirect"),
+            Self::HttpsRedirect => f.write_str("redirect to HTTPS"),
+            Self::Limit => f.write_str("over the limits of the Ingress"),
+            Self::ClientCertificate(why) => f.write_str(why),
+            Self::Password => f.write_str("no valid user name and password"),
+            Self::ExternalAuth(why) => write!(f, "auth-url: {why}"),
+            Self::BodyTooLarge => f.write_str("the body is larger than proxy-body-size"),
+            Self::Backend(why) => f.write_str(why),
+            Self::SourceRange(client) => write!(f, "{client} is outside the source ranges"),
+            Self::Unavailable(why) => why.fmt(f),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Path normalisation and matching.
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
+use crate::routing::regex::{Captures, Regex};
+
+/// The characters that nginx escapes in a path that it has changed.
+const ESCAPED: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'#')
+    .add(b'%')
+    .add(b'?')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
+
+/// How a rule matches the normalised path of a request.
+#[derive(Debug, Clone, PartialEq)]
+pub enum PathMatch {
+    Exact(String),
+    /// Whole path elements; without the trailing slash, so that it is empty for `/`.
+    Prefix(String),
+    /// Any text with this prefix.
+    Text(String),
+    Regex(Regex),
+    /// A default backend, for requests that no other rule matches.
+    Fallback,
+}
+
+/// Why the path of a request is invalid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BadPath {
+    #[error("the path does not start with a slash")]
+    Relative,
+    #[error("the path leaves the root directory")]
+    OutsideRoot,
+    #[error("the path contains a NUL byte")]
+    Nul,
+}
+
+impl PathMatch {
+    /// The groups of the match; only a regex has any.
+    pub fn matches(&self, path: &str) -> Option<Captures> {
+        let matched = match self {
+            Self::Exact(exact) => path == exact,
+            Self::Prefix(prefix) => {
+                let rest = path.strip_prefix(prefix.as_str());
+                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            }
+            Self::Text(text) => path.starts_with(text.as_str()),
+            Self::Regex(regex) => return regex.captures(path),
+            Self::Fallback => true,
+        };
+        matched.then(Captures::new)
+    }
+}
+
+/// Decodes the path, merges slashes and resolves dot segments, as nginx does before it looks for a location.
+pub fn normalise(raw: &str) -> Result<String, BadPath> {
+    if !raw.starts_with('/') {
+        return Err(BadPath::Relative);
+    }
+    let decoded = percent_decode_str(raw).decode_utf8_lossy();
+    if decoded.contains('\0') {
+        return Err(BadPath::Nul);
+    }
+    let mut segments: Vec<&str> = Vec::new();
+    let mut directory = false;
+    for segment in decoded.split('/') {
+        directory = matches!(segment, "" | "." | "..");
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop().ok_or(BadPath::OutsideRoot)?,
+            name => segments.push(name),
+        }
+    }
+    let mut path = String::with_capacity(decoded.len());
+    for segment in segments {
+        path.push('/');
+        path.push_str(segment);
+    }
+    if directory {
+        path.push('/');
+    }
+    Ok(path)
+}
+
+/// Escapes a normalised path for a request line.
+pub(crate) fn escape(path: &str) -> String {
+    utf8_percent_encode(path, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_normalised_as_by_nginx() {
+        for (raw, wanted) in [
+            ("/", "/"),
+            ("/a/b", "/a/b"),
+            ("/a//b/", "/a/b/"),
+            ("/a/./b/../c", "/a/c"),
+            ("/a/..", "/"),
+            ("/a/.", "/a/"),
+            ("/%61%2Fb", "/a/b"),
+            ("/public/..%2fadmin", "/admin"),
+            ("/a%20b", "/a b"),
+        ] {
+            assert_eq!(normalise(raw).as_deref(), Ok(wanted), "{raw}");
+        }
+        assert_eq!(normalise("/a/../../b"), Err(BadPath::OutsideRoot));
+        assert_eq!(normalise("/a/%2e%2e/%2E./b"), Err(BadPath::OutsideRoot));
+        assert_eq!(normalise("/a%00"), Err(BadPath::Nul));
+        assert_eq!(normalise("a"), Err(BadPath::Relative));
+    }
+}

@@ -1,0 +1,320 @@
+//! Patterns with look-ahead and look-behind, matched in linear time.
+//!
+//! Libraries that support them backtrack, and give up at a limit. A client could then choose a path that evades a rule, so this
+//! module runs the automata of `regex-automata` itself:
+//!
+//! 1. Each look-around is cut out of the pattern, and an empty group marks its place.
+//! 2. One pass over the text finds all positions at which it holds: forwards for a look-behind, backwards for a look-ahead.
+//! 3. A depth-first search, which visits each state at each position once, passes a mark only at these positions.
+
+use std::ops::Range;
+
+use regex_automata::PatternID;
+use regex_automata::nfa::thompson::{Config, NFA, State, WhichCaptures};
+use regex_automata::util::primitives::StateID;
+
+use super::compile;
+
+/// Of all automata of a pattern. A search needs one bit for each state and byte.
+const STATES_MAX: usize = 1000;
+const OPENINGS: [&str; 4] = ["(?=", "(?!", "(?<=", "(?<!"];
+
+#[derive(Debug)]
+pub(super) struct LookAround {
+    nfa: NFA,
+    /// Each with the group that marks it.
+    assertions: Vec<(usize, Assertion)>,
+}
+
+#[derive(Debug)]
+struct Assertion {
+    /// Reversed for a look-ahead.
+    nfa: NFA,
+    is_negated: bool,
+}
+
+/// What the search does when it returns to a choice.
+enum BacktrackFrame {
+    Visit(StateID, usize),
+    Restore(usize, Option<usize>),
+}
+
+impl LookAround {
+    /// `None` for a pattern without look-around.
+    pub(super) fn new(pattern: &str, case_insensitive: bool) -> Result<Option<Self>, String> {
+        let places = places(pattern)?;
+        if places.is_empty() {
+            return Ok(None);
+        }
+        let case_insensitive = case_insensitive || pattern.starts_with("(?i)");
+        let (mut marked, mut end, mut assertions) = (String::new(), 0, Vec::new());
+        for (number, (opening, place)) in places.into_iter().enumerate() {
+            let inner = &pattern[place.start + opening.len()..place.end - 1];
+            let (is_ahead, is_negated) = (!opening.contains('<'), opening.ends_with('!'));
+            let groups = compile(inner, false, Config::new())?.group_info().all_group_len() - 1;
+            if groups > 0 && !is_negated {
+                return Err("a group within (?=…) or (?<=…) must start with (?:".to_string());
+            }
+            // The groups of a negation match nothing, but have numbers.
+            marked += &format!(
+                "{}(?:(?P<__{number}>){})",
+                &pattern[end..place.start],
+                "()".repeat(groups)
+            );
+            end = place.end;
+            let config = Config::new()
+                .reverse(is_ahead)
+                .which_captures(WhichCaptures::None);
+            let nfa = compile(inner, case_insensitive, config)?;
+            assertions.push(Assertion { nfa, is_negated });
+        }
+        let nfa = compile(&(marked + &pattern[end..]), case_insensitive, Config::new())?;
+        let states: usize = assertions
+            .iter()
+            .map(|assertion| assertion.nfa.states().len())
+            .sum();
+        if states + nfa.states().len() > STATES_MAX {
+            return Err("it is too long for a pattern with look-around".to_string());
+        }
+        // A mark that is repeated zero times may have no group.
+        let mark = |(number, assertion)| {
+            Some((
+                nfa.group_info()
+                    .to_index(PatternID::ZERO, &format!("__{number}"))?,
+                assertion,
+            ))
+        };
+        let assertions = assertions.into_iter().enumerate().filter_map(mark).collect();
+        Ok(Some(Self { nfa, assertions }))
+    }
+
+    /// The ranges of the groups of the first match; an unused group is empty.
+    pub(super) fn search(&self, text: &[u8], is_anchored: bool) -> Option<Vec<Range<usize>>> {
+        let nfa = &self.nfa;
+        // Computed when the search arrives: most paths differ before that.
+        let mut positions = vec![None; self.assertions.len()];
+        let mut visited = Vec::<u64>::new();
+        let mut slots = vec![None; nfa.group_info().slot_len()];
+        let start = if is_anchored {
+            nfa.start_anchored()
+        } else {
+            nfa.start_unanchored()
+        };
+        let mut steps = vec![BacktrackFrame::Visit(start, 0)];
+        while let Some(step) = steps.pop() {
+            let (id, at) = match step {
+                BacktrackFrame::Visit(id, at) => (id, at),
+                BacktrackFrame::Restore(slot, old) => {
+                    slots[slot] = old;
+                    continue;
+                }
+            };
+            if !insert(&mut visited, at * nfa.states().len() + id.as_usize()) {
+                continue;
+            }
+            match nfa.state(id) {
+                State::Match { .. } => return Some(self.groups(&slots)),
+                State::Capture {
+                    next,
+                    group_index,
+                    slot,
+                    ..
+                } => {
+                    let marked = self
+                        .assertions
+                        .iter()
+                        .position(|(group, _)| *group == group_index.as_usize());
+                    let holds = |index: usize| {
+                        positions[index].get_or_insert_with(|| self.assertions[index].1.positions(text))[at]
+                    };
+                    if marked.is_none_or(holds) {
+                        let old = slots[slot.as_usize()].replace(at);
+                        steps.extend([
+                            BacktrackFrame::Restore(slot.as_usize(), old),
+                            BacktrackFrame::Visit(*next, at),
+                        ]);
+                    }
+                }
+                state => {
+                    follow(nfa, state, text, at, |next| {
+                        steps.push(BacktrackFrame::Visit(next, at))
+                    });
+                    let next = text.get(at).and_then(|byte| consume(state, *byte));
+                    steps.extend(next.map(|next| BacktrackFrame::Visit(next, at + 1)));
+                }
+            }
+        }
+        None
+    }
+
+    fn groups(&self, slots: &[Option<usize>]) -> Vec<Range<usize>> {
+        let is_mark = |group: usize| self.assertions.iter().any(|(mark, _)| *mark == group);
+        let own = slots.chunks(2).enumerate().filter(|(group, _)| !is_mark(*group));
+        own.map(|(_, ends)| ends[0].zip(ends[1]).map_or(0..0, |(start, end)| start..end))
+            .collect()
+    }
+}
+
+impl Assertion {
+    /// Whether it holds, for each position from 0 to the length of the text.
+    fn positions(&self, text: &[u8]) -> Vec<bool> {
+        let nfa = &self.nfa;
+        let mut holds = vec![self.is_negated; text.len() + 1];
+        let mut seen_at = vec![None; nfa.states().len()];
+        let (mut current, mut following) = (Vec::new(), Vec::new());
+        for count in 0..=text.len() {
+            let at = if nfa.is_reverse() {
+                text.len() - count
+            } else {
+                count
+            };
+            let byte = if nfa.is_reverse() {
+                text[..at].last()
+            } else {
+                text.get(at)
+            };
+            current.push(nfa.start_anchored());
+            while let Some(id) = current.pop() {
+                if seen_at[id.as_usize()].replace(at) == Some(at) {
+                    continue;
+                }
+                let state = nfa.state(id);
+                if matches!(state, State::Match { .. }) {
+                    holds[at] = !self.is_negated;
+                }
+                follow(nfa, state, text, at, |next| current.push(next));
+                following.extend(byte.and_then(|byte| consume(state, *byte)));
+            }
+            std::mem::swap(&mut current, &mut following);
+        }
+        holds
+    }
+}
+
+/// Pushes the states that follow without a byte, the preferred one last.
+fn follow(nfa: &NFA, state: &State, text: &[u8], at: usize, mut push: impl FnMut(StateID)) {
+    match state {
+        State::Union { alternates } => alternates.iter().rev().copied().for_each(push),
+        State::BinaryUnion { alt1, alt2 } => [*alt2, *alt1].into_iter().for_each(push),
+        State::Look { look, next } => {
+            // A reversed automaton has `^` for `$`, but the text is not reversed.
+            let look = if nfa.is_reverse() { look.reversed() } else { *look };
+            if nfa.look_matcher().matches(look, text, at) {
+                push(*next);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn consume(state: &State, byte: u8) -> Option<StateID> {
+    match state {
+        State::ByteRange { trans } => trans.matches_byte(byte).then_some(trans.next),
+        State::Sparse(transitions) => transitions.matches_byte(byte),
+        State::Dense(transitions) => transitions.matches_byte(byte),
+        _ => None,
+    }
+}
+
+/// Sets a bit, and returns whether it is new.
+fn insert(bits: &mut Vec<u64>, index: usize) -> bool {
+    let (word, mask) = (index / 64, 1 << (index % 64));
+    if bits.len() <= word {
+        bits.resize(word + 1, 0);
+    }
+    let is_new = bits[word] & mask == 0;
+    bits[word] |= mask;
+    is_new
+}
+
+/// The outermost look-arounds with their parentheses. The compiler reports nested and unbalanced ones.
+fn places(pattern: &str) -> Result<Vec<(&'static str, Range<usize>)>, String> {
+    let (mut found, mut open, mut classes) = (Vec::new(), Vec::new(), 0);
+    let (mut characters, mut has_flags) = (pattern.char_indices().peekable(), false);
+    while let Some((at, character)) = characters.next() {
+        let rest = &pattern[at..];
+        match character {
+            '\\' => _ = characters.next(),
+            '[' => {
+                classes += 1;
+                // The first character of a class may be a bracket.
+                characters.next_if(|(_, next)| *next == '^');
+                characters.next_if(|(_, next)| *next == ']');
+            }
+            ']' if classes > 0 => classes -= 1,
+            '(' if classes == 0 => {
+                let sets_flags = rest
+                    .strip_prefix("(?")
+                    .is_some_and(|flags| flags.starts_with(['i', 'm', 's', 'x', 'u', 'U', 'R', '-']));
+                let is_outside = open.iter().all(Option::is_none);
+                has_flags |= sets_flags && is_outside && !(at == 0 && rest.starts_with("(?i)"));
+                let opening = OPENINGS
+                    .into_iter()
+                    .find(|opening| is_outside && rest.starts_with(opening));
+                open.push(opening.map(|opening| (opening, at)));
+            }
+            ')' if classes == 0 => found.extend(
+                open.pop()
+                    .flatten()
+                    .map(|(opening, start)| (opening, start..at + 1)),
+            ),
+            _ => {}
+        }
+    }
+    if has_flags && !found.is_empty() {
+        return Err("with look-around, the only supported flag is (?i) at the start".to_string());
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use crate::routing::regex::Regex;
+
+    #[test]
+    fn look_around_matches_as_in_pcre() {
+        for (pattern, text, wanted) in [
+            ("/(?!admin)(.*)", "/shop/1", "/shop/1 shop/1"),
+            ("/(?!admin)(.*)", "/Admin/1", "no match"),
+            ("/(?!(api|ws)(/|$))(.*)", "/apis", "/apis   apis"),
+            ("/(?!(api|ws)(/|$))(.*)", "/api", "no match"),
+            (r"/((?:(?!\.git).)*)$", "/a/b", "/a/b a/b"),
+            (r"/((?:(?!\.git).)*)$", "/a/.git/b", "no match"),
+            (r"/(?=v\d)(\w+)", "/v2/x", "/v2 v2"),
+            (r"/(.*)(?<!\.map)$", "/a.js.map", "no match"),
+            (r"/(.*)(?<=^/a)(.*)", "/aaa", "/aaa a aa"),
+            (r"/[(?!]a\(?!", "/!a!", "/!a!"),
+            (r"/(?![)\]])(.)", "/)", "no match"),
+        ] {
+            let found = Regex::new(pattern, true).unwrap().captures(text);
+            let found = found.map_or("no match".to_string(), |groups| groups.join(" "));
+            assert_eq!(found, wanted, "{pattern} {text}");
+        }
+        let inner = Regex::new("(?i)(?<!x)a(?=b)", false).unwrap();
+        assert!(inner.is_match("xab Ab") && !inner.is_match("Xab a"));
+        for refused in ["(?!a(?!b))", "(?=(a))", "a(?i)(?!b)", "(?!a", "(?!a{2000})"] {
+            assert!(Regex::new(refused, false).is_err(), "{refused}");
+        }
+    }
+
+    #[test]
+    fn patterns_that_make_others_backtrack_are_decided() {
+        let regex = Regex::new("/(?:(?!.*x)a*)*b", false).unwrap();
+        let path = format!("/{}", "a".repeat(8000));
+        assert!(regex.captures(&path).is_none() && regex.captures(&(path + "b")).is_some());
+    }
+
+    proptest! {
+        #[test]
+        fn an_assertion_holds_where_the_plain_pattern_matches(
+            inner in r"([ab.][*+?]?|\$|\^|\||\\b|\(\?:a\|bb\)){1,5}",
+            text in "[ab/]{0,6}",
+        ) {
+            let matches = |pattern: String| Regex::new(&pattern, false).unwrap().is_match(&text);
+            prop_assert_eq!(matches(format!("^.(?!{inner})")), !text.is_empty() && !matches(format!("^.(?:{inner})")));
+            prop_assert_eq!(matches(format!("(?<={inner}).$")), matches(format!("(?:{inner}).$")));
+        }
+    }
+}

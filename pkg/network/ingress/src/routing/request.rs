@@ -1,0 +1,187 @@
+//! The fields of a request that routing depends on.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, Method, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::handshake::Handshake;
+
+/// All characters except those that RFC 3986 calls unreserved.
+const URL_ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    pub fn port(self) -> u16 {
+        match self {
+            Self::Http => 80,
+            Self::Https => 443,
+        }
+    }
+}
+
+/// A request as the client sent it; behind a trusted proxy, as the client sent it to that proxy.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    pub scheme: Scheme,
+    pub method: &'a Method,
+    /// With the port, if the client named one.
+    pub host: &'a str,
+    /// Path and query as received.
+    pub uri: &'a str,
+    pub headers: &'a HeaderMap,
+    pub client: IpAddr,
+    /// `X-Forwarded-Host` and `X-Forwarded-Port` come from a trusted proxy.
+    pub trusted: bool,
+    /// Of a TLS connection to svcnet itself.
+    pub handshake: Option<&'a Handshake>,
+    /// `X-Request-ID`; empty if the request has none.
+    pub id: &'a str,
+    /// Where the connection arrived.
+    pub entrance: EntryPoint,
+}
+
+impl<'a> Request<'a> {
+    pub fn path(&self) -> &'a str {
+        self.uri.split_once('?').map_or(self.uri, |(path, _)| path)
+    }
+
+    pub fn query(&self) -> Option<&'a str> {
+        self.uri.split_once('?').map(|(_, query)| query)
+    }
+
+    /// The host in lower case, without port and trailing dot.
+    pub fn host_name(&self) -> String {
+        without_port(self.host).trim_end_matches('.').to_ascii_lowercase()
+    }
+
+    /// The host that the client requested, with the port.
+    pub fn public_host(&self) -> &'a str {
+        // Several proxies may have added theirs; the first one is the client's.
+        let forwarded = self.header("x-forwarded-host").filter(|_| self.trusted);
+        let first = forwarded.and_then(|hosts| hosts.split(',').next());
+        first
+            .map(str::trim)
+            .filter(|host| !host.is_empty())
+            .unwrap_or(self.host)
+    }
+
+    /// The scheme and host that the client requested, without the default port.
+    pub fn origin(&self) -> String {
+        let default_port = match self.scheme {
+            Scheme::Http => ":80",
+            Scheme::Https => ":443",
+        };
+        let host = self.public_host();
+        format!(
+            "{}://{}",
+            self.scheme,
+            host.strip_suffix(default_port).unwrap_or(host)
+        )
+    }
+
+    pub fn header(&self, name: &str) -> Option<&'a str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub fn cookie(&self, name: &str) -> Option<&'a str> {
+        let cookies = self
+            .headers
+            .get_all(header::COOKIE)
+            .into_iter()
+            .filter_map(|value| value.to_str().ok());
+        let mut pairs = cookies
+            .flat_map(|value| value.split(';'))
+            .filter_map(|pair| pair.trim().split_once('='));
+        pairs.find(|(given, _)| *given == name).map(|(_, value)| value)
+    }
+
+    pub(crate) fn argument(&self, name: &str) -> Option<&'a str> {
+        let mut pairs = self.query()?.split('&').filter_map(|pair| pair.split_once('='));
+        pairs
+            .find(|(given, _)| given.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value)
+    }
+}
+
+/// All lines of `X-Forwarded-For` as one list. Lines with other than ASCII text are not addresses, and are left out.
+pub(crate) fn forwarded_chain(headers: &HeaderMap) -> String {
+    let lines = headers
+        .get_all("x-forwarded-for")
+        .into_iter()
+        .filter_map(|line| line.to_str().ok());
+    lines
+        .filter(|line| !line.is_empty())
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// The received `X-Forwarded-For` with one more address.
+pub(crate) fn append_forwarded_for(headers: &HeaderMap, address: IpAddr) -> String {
+    match forwarded_chain(headers) {
+        chain if chain.is_empty() => address.to_string(),
+        chain => format!("{chain}, {address}"),
+    }
+}
+
+/// User and password for basic authentication.
+pub(crate) fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let (scheme, encoded) = headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
+    let decoded = STANDARD
+        .decode(encoded.trim())
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
+    Some((user.to_string(), password.to_string()))
+}
+
+/// The host of an authority. Only a bracketed address contains colons itself.
+pub(crate) fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+/// Escapes text for a query parameter.
+pub(crate) fn escape(text: &str) -> String {
+    utf8_percent_encode(text, URL_ESCAPED).to_string()
+}
+
+impl fmt::Display for Scheme {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_hosts_too() {
+        assert_eq!(without_port("[::1]:8080"), "[::1]");
+        assert_eq!(without_port("[::1]"), "[::1]");
+        assert_eq!(without_port("a.test:80"), "a.test");
+    }
+}

@@ -1,0 +1,96 @@
+//! Access restrictions that apply to all Ingresses.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::{HeaderName, header};
+use ipnet::IpNet;
+
+use crate::routing::finding::{Effect, Finding};
+use crate::routing::regex::Regex;
+use crate::routing::request::Request;
+use crate::routing::rules::{AccessRule, Rules};
+use crate::routing::settings::HeaderChange;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Restrictions {
+    /// For Ingresses without the annotation of the same name.
+    pub allowed: Vec<IpNet>,
+    pub denied: Vec<IpNet>,
+    /// Blocked for all Ingresses: client addresses, and values of `User-Agent` and `Referer`.
+    pub blocked: Vec<IpNet>,
+    pub user_agents: Vec<Pattern>,
+    pub referers: Vec<Pattern>,
+    /// An Ingress whose annotations contain one of these words is closed.
+    pub words: Vec<String>,
+    pub http_rules: Vec<AccessRule>,
+    pub server_rules: Arc<Rules>,
+    pub path_rules: Arc<Rules>,
+    /// The changes to responses in the same snippets.
+    pub server_headers: Vec<HeaderChange>,
+    pub path_headers: Vec<HeaderChange>,
+    /// Options that restrict access and are not supported. Some of them close the paths of all Ingresses.
+    pub refused: Vec<Finding>,
+}
+
+/// As in a `map` of nginx: case-insensitive text, or a regular expression after `~` or `~*`.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Pattern {
+    Text(String),
+    Regex(Regex),
+}
+
+impl Restrictions {
+    /// Why the paths of all Ingresses are closed.
+    pub fn closed(&self) -> Option<&Finding> {
+        let closes = |finding: &&Finding| matches!(finding.effect, Effect::Refused { closes: true, .. });
+        self.refused.iter().find(closes)
+    }
+
+    /// The option that blocks a request.
+    pub fn blocks(&self, request: &Request<'_>) -> Option<&'static str> {
+        let matches = |patterns: &[Pattern], name: HeaderName| {
+            // Most clusters have no such options.
+            let given = || {
+                request
+                    .headers
+                    .get(name)
+                    .map_or(&[][..], |value| value.as_bytes())
+            };
+            !patterns.is_empty() && {
+                let text = String::from_utf8_lossy(given());
+                patterns.iter().any(|pattern| pattern.matches(&text))
+            }
+        };
+        if self.blocks_client(request.client) {
+            Some("block-cidrs")
+        } else if matches(&self.user_agents, header::USER_AGENT) {
+            Some("block-user-agents")
+        } else if matches(&self.referers, header::REFERER) {
+            Some("block-referers")
+        } else {
+            None
+        }
+    }
+
+    fn blocks_client(&self, client: IpAddr) -> bool {
+        self.blocked.iter().any(|network| network.contains(&client))
+    }
+}
+
+impl Pattern {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        Ok(match (text.strip_prefix("~*"), text.strip_prefix('~')) {
+            (Some(pattern), _) => Self::Regex(Regex::new(pattern, true)?),
+            (None, Some(pattern)) => Self::Regex(Regex::new(pattern, false)?),
+            (None, None) => Self::Text(text.trim_matches(['"', '\'']).to_string()),
+        })
+    }
+
+    pub(crate) fn matches(&self, text: &str) -> bool {
+        match self {
+            Self::Text(wanted) => wanted.eq_ignore_ascii_case(text),
+            Self::Regex(regex) => regex.is_match(text),
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Access restrictions from snippets of nginx configuration, as typed rules.
+//!
+//! As in nginx, `return` and `if` come first, then `allow` and `deny`, where the first match decides.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::StatusCode;
+use ipnet::IpNet;
+
+use crate::routing::regex::Regex;
+use crate::routing::template::Template;
+
+/// The rules of a snippet for requests to its server or path.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Rules {
+    pub replies: Vec<Conditional>,
+    pub access: Vec<AccessRule>,
+    /// Only of a server.
+    pub locations: Vec<Location>,
+    /// A restriction that is not supported: requests get 503.
+    pub closed: Option<String>,
+}
+
+/// A response instead of the backend's.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Conditional {
+    /// `None` replies to every request.
+    pub condition: Option<Condition>,
+    pub reply: Reply,
+}
+
+/// The condition of an `if`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Condition {
+    pub value: Template,
+    pub test: Test,
+    pub negated: bool,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Test {
+    /// Neither empty nor 0.
+    IsSet,
+    Equals(Template),
+    Matches(Regex),
+}
+
+/// `return`
+#[derive(Debug, Clone, PartialEq)]
+pub struct Reply {
+    pub status: StatusCode,
+    /// The URL of a redirect, or the body.
+    pub text: Option<Template>,
+}
+
+/// `allow` or `deny`
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccessRule {
+    pub allows: bool,
+    /// `None` for all.
+    pub network: Option<IpNet>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Location {
+    pub matcher: LocationMatch,
+    pub rules: Rules,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum LocationMatch {
+    /// `=`
+    Exact(String),
+    /// Any text with this prefix. With `^~`, it precedes regular expressions.
+    Prefix {
+        text: String,
+        is_final: bool,
+    },
+    Regex(Regex),
+}
+
+/// Source address rules for a path. The first match decides; without one, all clients are allowed.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Access(Arc<[AccessRule]>);
+
+/// The rules of snippets for a path, from those of its server to its own.
+#[derive(Debug, Default, PartialEq)]
+pub struct Guards {
+    pub server: Vec<Arc<Rules>>,
+    pub path: Vec<Arc<Rules>>,
+}
+
+impl Rules {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl AccessRule {
+    pub fn deny(network: IpNet) -> Self {
+        Self {
+            allows: false,
+            network: Some(network),
+        }
+    }
+
+    pub const DENY_ALL: Self = Self {
+        allows: false,
+        network: None,
+    };
+
+    /// The rules for an allow list and a deny list; either may be empty.
+    pub fn of_lists<'n>(allowed: &'n [IpNet], denied: &'n [IpNet]) -> impl Iterator<Item = Self> + 'n {
+        let allow = |network: &IpNet| Self {
+            allows: true,
+            network: Some(*network),
+        };
+        let denied = denied.iter().copied().map(Self::deny);
+        let others = (!allowed.is_empty()).then_some(Self::DENY_ALL);
+        denied.chain(allowed.iter().map(allow)).chain(others)
+    }
+}
+
+impl FromIterator<AccessRule> for Access {
+    fn from_iter<I: IntoIterator<Item = AccessRule>>(rules: I) -> Self {
+        Self(rules.into_iter().collect())
+    }
+}
+
+impl Access {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn admits(&self, client: IpAddr) -> bool {
+        let matches = |rule: &&AccessRule| rule.network.is_none_or(|network| network.contains(&client));
+        self.0.iter().find(matches).is_none_or(|rule| rule.allows)
+    }
+}
+
+impl LocationMatch {
+    pub fn matches(&self, path: &str) -> bool {
+        match self {
+            Self::Exact(exact) => path == exact,
+            Self::Prefix { text, .. } => path.starts_with(text.as_str()),
+            Self::Regex(regex) => regex.is_match(path),
+        }
+    }
+}
+
+/// The location that nginx would choose: an exact one, the longest prefix if it is final, the first regular expression, the
+/// longest prefix.
+pub fn locate<'r>(rules: impl Iterator<Item = &'r Arc<Rules>>, path: &str) -> Option<&'r Location> {
+    let matching = rules
+        .flat_map(|rules| &rules.locations)
+        .filter(|location| location.matcher.matches(path));
+    matching.min_by_key(|location| match &location.matcher {
+        LocationMatch::Exact(_) => (0, 0),
+        LocationMatch::Prefix { text, is_final: true } => (1, usize::MAX - text.len()),
+        LocationMatch::Regex(_) => (2, 0),
+        LocationMatch::Prefix { text, .. } => (3, usize::MAX - text.len()),
+    })
+}
+
+impl fmt::Display for LocationMatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exact(path) => write!(f, "= {path}"),
+            Self::Prefix { text, .. } => f.write_str(text),
+            Self::Regex(regex) => write!(f, "~ {}", regex.pattern()),
+        }
+    }
+}
+
+impl fmt::Display for Access {
+    /// As in `only for clients in 10.0.0.0/8, but not in 10.1.0.0/16`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let networks = |allows: bool| {
+            let rules = self.0.iter().filter(|rule| rule.allows == allows);
+            let networks = rules.filter_map(|rule| rule.network.as_ref().map(ToString::to_string));
+            networks.collect::<Vec<_>>().join(", ")
+        };
+        let (allowed, denied) = (networks(true), networks(false));
+        match (allowed.is_empty(), denied.is_empty()) {
+            (false, true) => write!(f, "only for clients in {allowed}"),
+            (false, false) => write!(f, "only for clients in {allowed}, but not in {denied}"),
+            (true, false) => write!(f, "not for clients in {denied}"),
+            (true, true) => f.write_str("for no client"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn access(allowed: &[&str], denied: &[&str]) -> Access {
+        let networks = |texts: &[&str]| Vec::from_iter(texts.iter().map(|text| text.parse().unwrap()));
+        AccessRule::of_lists(&networks(allowed), &networks(denied)).collect()
+    }
+
+    #[test]
+    fn the_first_rule_that_matches_decides() {
+        let admits = |access: &Access, client: &str| access.admits(client.parse().unwrap());
+        let office = access(&["10.0.0.0/8"], &["10.1.0.0/16"]);
+        assert!(admits(&office, "10.2.0.1") && !admits(&office, "10.1.0.1"));
+        assert!(!admits(&office, "192.0.2.1") && !admits(&office, "::1"));
+        assert!(admits(&access(&[], &["10.1.0.0/16"]), "10.2.0.1"));
+        assert!(admits(&access(&[], &[]), "10.2.0.1"));
+        assert_eq!(
+            office.to_string(),
+            "only for clients in 10.0.0.0/8, but not in 10.1.0.0/16"
+        );
+    }
+
+    #[test]
+    fn locations_have_the_order_of_nginx() {
+        let prefix = |text: &str, is_final| LocationMatch::Prefix {
+            text: text.to_string(),
+            is_final,
+        };
+        let matchers = [
+            prefix("/", false),
+            prefix("/a", false),
+            prefix("/a/final", true),
+            LocationMatch::Regex(Regex::new("\\.php$", false).unwrap()),
+            LocationMatch::Exact("/a/x.php".to_string()),
+        ];
+        let locations = matchers.map(|matcher| Location {
+            matcher,
+            rules: Rules::default(),
+        });
+        let rules = Arc::new(Rules {
+            locations: locations.into(),
+            ..Rules::default()
+        });
+        for (path, wanted) in [
+            ("/b", "/"),
+            ("/ab", "/a"),
+            ("/a/y.php", "~ \\.php$"),
+            ("/a/x.php", "= /a/x.php"),
+            ("/a/final.php", "/a/final"),
+        ] {
+            let found = locate([&rules].into_iter(), path).unwrap();
+            assert_eq!(found.matcher.to_string(), wanted, "{path}");
+        }
+    }
+}

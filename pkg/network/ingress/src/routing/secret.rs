@@ -1,0 +1,68 @@
+//! The contents of a Secret that routes use: certificates and password hashes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1 as core;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use crate::routing::certificate::{Certificate, CertificateError};
+
+/// A Secret that an Ingress names.
+#[derive(Debug, Clone)]
+pub struct Secret {
+    pub(crate) version: Option<String>,
+    /// The key `ca.crt`: who signs the certificates of backends or clients.
+    pub authorities: Vec<CertificateDer<'static>>,
+    pub certificate: Result<Certificate, CertificateError>,
+    /// The key `auth`: an htpasswd file.
+    pub htpasswd: Option<Arc<Users>>,
+    /// All keys, read as users.
+    pub users: Arc<Users>,
+}
+
+/// Password hashes by user.
+pub type Users = HashMap<String, String>;
+
+/// The contents are as unique as their version, and slow to compare.
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        self.version.is_some() && self.version == other.version
+    }
+}
+
+impl Secret {
+    pub fn of(object: &core::Secret) -> Self {
+        let data = object.data.clone().unwrap_or_default();
+        let bytes = |key: &str| data.get(key).map_or(&[][..], |value| &value.0);
+        let text = |value: &[u8]| String::from_utf8_lossy(value).trim().to_string();
+        let users = data.iter().map(|(user, hash)| (user.clone(), text(&hash.0)));
+        let lines = |file: &[u8]| {
+            let file = String::from_utf8_lossy(file);
+            let users = file.lines().filter_map(|line| line.trim().split_once(':'));
+            // After the hash, a line may contain a comment.
+            let users = users.map(|(user, hash)| {
+                (
+                    user.to_string(),
+                    hash.split(':').next().unwrap_or_default().to_string(),
+                )
+            });
+            Arc::new(users.collect())
+        };
+        let is_certificate = data.contains_key("tls.crt");
+        Self {
+            version: object.metadata.resource_version.clone(),
+            authorities: CertificateDer::pem_slice_iter(bytes("ca.crt"))
+                .filter_map(Result::ok)
+                .collect(),
+            certificate: Certificate::parse(bytes("tls.crt"), bytes("tls.key")),
+            htpasswd: data.get("auth").map(|file| lines(&file.0)),
+            users: Arc::new(if is_certificate {
+                Users::new()
+            } else {
+                users.collect()
+            }),
+        }
+    }
+}

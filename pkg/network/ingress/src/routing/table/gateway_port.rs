@@ -1,0 +1,95 @@
+//! A port of a Gateway: its listeners and their routes.
+
+use std::sync::Arc;
+
+use super::passthrough::Passthrough;
+use super::routes::{Routes, Weighted};
+use super::{Backend, TlsChoice};
+use crate::routing::certificate::Certificate;
+use crate::routing::client_auth::ClientAuth;
+use crate::routing::gateway::{Protocol, covers};
+use crate::routing::request::Scheme;
+
+#[derive(Debug, Clone, Default)]
+pub struct GatewayPort {
+    /// Of the listeners.
+    pub number: u16,
+    pub routes: Routes,
+    /// TLS connections that their backends terminate.
+    pub passthrough: Passthrough,
+    /// TLS connections that svcnet terminates, without looking at what they carry.
+    pub terminated: Passthrough,
+    /// Those for HTTPS and TLS; empty for HTTP.
+    pub listeners: Vec<TlsListener>,
+}
+
+#[derive(Debug, Clone)]
+pub struct TlsListener {
+    /// Empty for any name.
+    pub hostname: String,
+    /// Empty if the backends have them.
+    pub certificates: Vec<Arc<Certificate>>,
+    pub protocol: Protocol,
+    /// `spec.tls.frontend` of the Gateway.
+    pub client_auth: Option<Arc<ClientAuth>>,
+}
+
+impl GatewayPort {
+    pub fn scheme(&self) -> Scheme {
+        if self.listeners.is_empty() {
+            Scheme::Http
+        } else {
+            Scheme::Https
+        }
+    }
+
+    /// The most specific listener for a host.
+    pub(crate) fn listener(&self, host: &str) -> Option<&TlsListener> {
+        let fitting = self
+            .listeners
+            .iter()
+            .filter(|listener| covers(&listener.hostname, host));
+        fitting.max_by_key(|listener| (listener.hostname == host, listener.hostname.len()))
+    }
+
+    pub(super) fn has(&self, name: &str, protocol: Protocol) -> bool {
+        self.listener(name)
+            .is_some_and(|listener| listener.protocol == protocol)
+    }
+
+    /// As [`Passthrough::find`], unless a more specific listener terminates the connection.
+    pub(crate) fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
+        self.passthrough
+            .find(name, dice)
+            .filter(|_| self.has(name, Protocol::Passthrough))
+    }
+
+    /// The backends of the TLSRoute for a server name, if svcnet terminates its connections.
+    pub(super) fn terminated(&self, name: &str) -> Option<&[Weighted]> {
+        self.has(name, Protocol::Tls)
+            .then(|| self.terminated.route(name))?
+    }
+
+    /// `None` refuses the handshake: no listener or no TLSRoute has the server name.
+    pub(super) fn tls(&self, name: &str) -> Option<TlsChoice<'_>> {
+        let listener = self.listener(name)?;
+        let is_http = listener.protocol == Protocol::Https;
+        if !is_http {
+            self.terminated(name)?;
+        }
+        let mut certificates = listener.certificates.iter();
+        let fitting = certificates.find(|certificate| certificate.covers(name));
+        Some(TlsChoice {
+            certificate: Some(fitting.or(listener.certificates.first())?),
+            asks_for_certificate: listener.client_auth.is_some(),
+            client_auth: listener.client_auth.as_deref().filter(|auth| auth.is_required()),
+            is_http,
+        })
+    }
+
+    /// Whether a request belongs to another listener than its connection.
+    pub fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
+        let hostname = |name| self.listener(name).map(|listener| &listener.hostname);
+        hostname(host).is_some_and(|wanted| hostname(server_name) != Some(wanted))
+    }
+}

@@ -1,0 +1,373 @@
+//! The routing table, in which each request is looked up. A change creates a new table, which replaces the old one
+//! atomically and shares its unchanged parts.
+
+pub mod gateway_port;
+mod host_names;
+pub mod passthrough;
+pub mod routes;
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::backend_tls::BackendTls;
+use crate::routing::certificate::{Certificate, wildcard};
+use crate::routing::client_auth::ClientAuth;
+use crate::routing::defaults::Defaults;
+use crate::routing::entry_point::EntryPoint;
+use crate::routing::path::PathMatch;
+use crate::routing::request::Request;
+use crate::routing::rules::{Access, Guards};
+use crate::routing::secret::Users;
+use crate::routing::settings::{BackendProtocol, ExternalAuth, Settings};
+use crate::routing::template::Template;
+
+pub use host_names::HostNames;
+
+#[derive(Debug, Clone, Default)]
+pub struct Table {
+    /// By host name, by `*.a.b`, and by the empty name for rules without a host.
+    pub names: HostNames,
+    /// The `defaultBackend` of an Ingress without rules, or the Service of `--default-backend-service`, for requests
+    /// that no rule matches.
+    pub fallback: Option<Route>,
+    /// The Service of `--default-backend-service`.
+    pub default_backend: Option<Arc<Backend>>,
+    /// By host name or `*.a.b`.
+    pub certificates: Arc<HashMap<String, Arc<Certificate>>>,
+    /// Connections to endpoints that are no longer among them are closed.
+    pub endpoints: Arc<HashSet<SocketAddr>>,
+    pub defaults: Defaults,
+    /// The rules of HTTPRoutes and GRPCRoutes.
+    pub gateway: Arc<routes::Routes>,
+    pub passthrough: Arc<passthrough::Passthrough>,
+    /// Whether a Gateway shares the ports of the ingress.
+    pub has_gateways: bool,
+    /// The TLS listeners of these Gateways, and the connections that svcnet terminates for them.
+    pub shared: Arc<gateway_port::GatewayPort>,
+    /// By the port of the nodes that leads to them: see [`EntryPoint`].
+    pub ports: Arc<HashMap<u16, gateway_port::GatewayPort>>,
+}
+
+/// How a TLS handshake continues.
+pub struct TlsChoice<'t> {
+    /// `None` stands for the default one.
+    pub certificate: Option<&'t Arc<Certificate>>,
+    /// The client may send a certificate too.
+    pub asks_for_certificate: bool,
+    /// The handshake fails unless this accepts the client's certificate.
+    pub client_auth: Option<&'t ClientAuth>,
+    /// The connection carries HTTP.
+    pub is_http: bool,
+}
+
+#[derive(Debug)]
+pub enum Name {
+    Serves(Host),
+    /// A `server-alias` of this host.
+    AliasOf(String),
+    /// `from-to-www-redirect`
+    RedirectsTo(String),
+}
+
+#[derive(Debug, Default)]
+pub struct Host {
+    /// An Ingress has a `tls` entry for it.
+    pub tls: bool,
+    /// A route needs client certificates, so the handshake requests them.
+    pub asks_for_certificates: bool,
+    /// `app-root` of an Ingress, for requests to `/` that no rule matches.
+    pub app_root: Option<Template>,
+    /// The first that matches serves a request.
+    pub routes: Vec<Route>,
+}
+
+/// A path of an Ingress, or a match of a route of the Gateway API.
+#[derive(Debug, Clone)]
+pub struct Route {
+    /// The Ingress, or the route.
+    pub ingress: ObjectKey,
+    /// Of the rule; empty for any.
+    pub host: String,
+    /// As in the Ingress; empty for a default backend.
+    pub path: String,
+    pub matcher: PathMatch,
+    /// `no-auth-locations` and `no-tls-redirect-locations`
+    pub needs_no_auth: bool,
+    pub stays_http: bool,
+    pub settings: Arc<Settings>,
+    /// Why every request gets 503: an access restriction cannot be enforced.
+    pub closed: Option<String>,
+    /// Clients that these rules do not allow get 403.
+    pub access: Access,
+    /// `None` if no snippet applies to the path.
+    pub guards: Option<Arc<Guards>>,
+    /// Users and passwords, if `auth-type` is set.
+    pub users: Option<Arc<Users>>,
+    pub auth_service: Option<Arc<AuthService>>,
+    pub client_auth: Option<Arc<ClientAuth>>,
+    pub backend_tls: Option<BackendTls>,
+    /// Of the annotation `default-backend`.
+    pub default_backend: Option<Arc<Backend>>,
+    pub backend: Arc<Backend>,
+    /// The oldest first.
+    pub canaries: Vec<Canary>,
+    /// Servers that receive copies of the requests.
+    pub mirrors: Vec<Arc<Mirror>>,
+    /// Only of a route of the Gateway API.
+    pub gateway: Option<Box<routes::Entry>>,
+}
+
+/// The service that authorizes clients: `auth-url`, or `global-auth-url` of the ConfigMap.
+#[derive(Debug)]
+pub struct AuthService {
+    pub url: Template,
+    pub settings: ExternalAuth,
+    /// The Service that the URL refers to. Requests go directly to its endpoints, because NetworkPolicies
+    /// apply to pods.
+    pub backend: Option<Arc<Backend>>,
+}
+
+/// A server that gets copies of requests.
+#[derive(Debug)]
+pub struct Mirror {
+    pub destination: Destination,
+    /// Of the requests, from 0 to 1.
+    pub share: f64,
+    pub without_body: bool,
+}
+
+#[derive(Debug)]
+pub enum Destination {
+    /// `mirror-target`, with the Service that it names.
+    Url {
+        url: Template,
+        /// `Host`, by default that of the URL.
+        host: Option<Template>,
+        backend: Option<Arc<Backend>>,
+    },
+    /// Copies the request that the backend gets.
+    Service {
+        backend: Arc<Backend>,
+        protocol: BackendProtocol,
+        /// Of a BackendTLSPolicy.
+        tls: Option<BackendTls>,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub struct Canary {
+    pub ingress: ObjectKey,
+    pub settings: Arc<Settings>,
+    pub backend: Arc<Backend>,
+}
+
+/// A port of a Service.
+#[derive(Debug)]
+pub struct Backend {
+    pub service: ObjectKey,
+    pub port: PortRef,
+    pub endpoints: Result<Endpoints, Unavailable>,
+    /// The index of the next endpoint.
+    pub turn: AtomicUsize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Endpoints {
+    /// At least one.
+    Addresses(Vec<SocketAddr>),
+    /// An ExternalName.
+    Name { host: String, port: u16 },
+}
+
+/// Why a backend serves no requests.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unavailable {
+    #[error("the Service does not exist")]
+    NoService,
+    #[error("the Service has no such port")]
+    NoPort,
+    #[error("the Service has no ready endpoint")]
+    NoEndpoint,
+    #[error("the Service points to {0}, which belongs to the node or its network")]
+    Forbidden(IpAddr),
+    #[error("NetworkPolicies deny the ingress all endpoints")]
+    Denied,
+}
+
+impl Table {
+    /// The entry for a host: an exact match comes before a wildcard, and that before rules without a host.
+    pub fn name(&self, host: &str) -> Option<&Name> {
+        match self.listed(host)?.1 {
+            Name::AliasOf(other) => self.names.get(other),
+            found => Some(found),
+        }
+    }
+
+    /// The entry with the name under which it is listed.
+    fn listed(&self, host: &str) -> Option<(&str, &Name)> {
+        let found = self.names.get_key_value(host);
+        let found = found.or_else(|| self.names.get_key_value(&wildcard(host)?));
+        found.or_else(|| self.names.get_key_value(""))
+    }
+
+    /// Whether no Ingress has the host, not even by a wildcard.
+    pub(crate) fn is_unnamed(&self, host: &str) -> bool {
+        self.listed(host).is_none_or(|(name, _)| name.is_empty())
+    }
+
+    /// Whether Ingresses match a host more specifically than a route's hostname.
+    pub(crate) fn is_closer(&self, host: &str, hostname: &str) -> bool {
+        let precision = |name: &str| (name == host, name.len());
+        self.listed(host)
+            .is_some_and(|(name, _)| precision(name) > precision(hostname))
+    }
+
+    /// The certificate for a client that asks for this server name. `None` refuses the handshake.
+    pub fn tls(&self, entrance: EntryPoint, name: Option<&str>) -> Option<TlsChoice<'_>> {
+        let given = name.unwrap_or_default();
+        if let EntryPoint::Gateway(port) = entrance {
+            return self.ports.get(&port)?.tls(given);
+        }
+        if self.terminated(entrance, given).is_some() {
+            return self.shared.tls(given);
+        }
+        let certificate = name.and_then(|name| self.certificate(name));
+        let is_unknown = certificate.is_none() && name.is_none_or(|name| self.is_unnamed(name));
+        if is_unknown
+            && (self.defaults.tls.refuses_unknown
+                || self.has_gateways_alone() && self.shared.tls(given).is_none())
+        {
+            return None;
+        }
+        // Ingresses may have the host too, so that a client without a certificate is rejected with its request.
+        let of_gateway = self.shared.listener(given).is_some_and(|listener| {
+            let has_host = !self.is_closer(given, &listener.hostname) || self.gateway.0.contains_key(given);
+            listener.client_auth.is_some() && has_host
+        });
+        Some(TlsChoice {
+            certificate,
+            asks_for_certificate: of_gateway || name.is_some_and(|name| self.asks_for_certificates(name)),
+            client_auth: None,
+            is_http: true,
+        })
+    }
+
+    /// Whether Gateways use the ingress's port for TLS, and no Ingress does.
+    fn has_gateways_alone(&self) -> bool {
+        !self.shared.listeners.is_empty() && self.fallback.is_none() && self.names.iter().next().is_none()
+    }
+
+    /// The backends of a TLSRoute for a connection that svcnet terminates.
+    pub(crate) fn terminated(&self, entrance: EntryPoint, name: &str) -> Option<&[routes::Weighted]> {
+        match entrance {
+            EntryPoint::Gateway(port) => self.ports.get(&port)?.terminated(name),
+            EntryPoint::Ingress => {
+                let listener = self.shared.listener(name)?;
+                self.shared
+                    .terminated(name)
+                    .filter(|_| !self.is_closer(name, &listener.hostname))
+            }
+        }
+    }
+
+    /// Whether an Ingress serves the wildcard above a request's host with a wildcard certificate. As in ingress-nginx, a wildcard
+    /// in a certificate alone is not enough.
+    pub(crate) fn has_wildcard_tls(&self, request: &Request<'_>) -> bool {
+        // The first check saves two allocations per request on a cluster without TLS.
+        !self.certificates.is_empty()
+            && wildcard(&request.host_name()).is_some_and(|name| {
+                self.certificates.contains_key(&name)
+                    && matches!(self.names.get(&name), Some(Name::Serves(host)) if host.tls)
+            })
+    }
+
+    /// Whether clients of a host are requested to send a certificate.
+    pub(crate) fn asks_for_certificates(&self, host: &str) -> bool {
+        matches!(self.name(host), Some(Name::Serves(host)) if host.asks_for_certificates)
+    }
+
+    pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
+        self.certificates
+            .get(host)
+            .or_else(|| self.certificates.get(&wildcard(host)?))
+            // Of a Gateway's listener for any host. Hosts that only Ingresses have keep the default certificate.
+            .or_else(|| {
+                let any = self.certificates.get("")?;
+                (self.is_unnamed(host) || self.gateway.0.contains_key(host)).then_some(any)
+            })
+    }
+}
+
+impl Route {
+    /// A route for any host and path, open to all.
+    pub fn new(ingress: ObjectKey, settings: Arc<Settings>, backend: Arc<Backend>) -> Self {
+        Self {
+            ingress,
+            host: String::new(),
+            path: String::new(),
+            matcher: PathMatch::Fallback,
+            needs_no_auth: false,
+            stays_http: false,
+            settings,
+            closed: None,
+            access: Access::default(),
+            guards: None,
+            users: None,
+            auth_service: None,
+            client_auth: None,
+            backend_tls: None,
+            default_backend: None,
+            backend,
+            canaries: Vec::new(),
+            mirrors: Vec::new(),
+            gateway: None,
+        }
+    }
+}
+
+impl Backend {
+    /// For routes that forward no request.
+    pub(crate) fn none(namespace: &str) -> Arc<Self> {
+        Arc::new(Self {
+            service: ObjectKey::new(namespace, ""),
+            port: PortRef::Number(0),
+            endpoints: Err(Unavailable::NoService),
+            turn: 0.into(),
+        })
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Url { url, .. } => url.fmt(f),
+            Self::Service { backend, .. } => write!(f, "Service {backend}"),
+        }
+    }
+}
+
+impl fmt::Display for Backend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.service, self.port)
+    }
+}
+
+impl fmt::Display for PortRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(name) => f.write_str(name),
+            Self::Number(number) => number.fmt(f),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum PortRef {
+    Name(String),
+    Number(i32),
+}

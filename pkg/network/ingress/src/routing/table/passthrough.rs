@@ -1,0 +1,75 @@
+//! TLS connections that are passed through to a backend: those of `ssl-passthrough` and of TLSRoutes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::routes::{Weighted, hostnames, pick};
+use super::{Backend, Table};
+use crate::routing::certificate::wildcard;
+use crate::routing::gateway::Protocol;
+
+/// By server name, as in [`Routes`](super::routes::Routes). The first owner of a name keeps it.
+#[derive(Debug, Clone, Default)]
+pub struct Passthrough(HashMap<String, Entry>);
+
+#[derive(Debug, Clone)]
+enum Entry {
+    /// `*.test` stands for one label.
+    Ingress(Arc<Backend>),
+    TlsRoute(Arc<[Weighted]>),
+}
+
+impl Passthrough {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The backend of the most specific TLSRoute for a server name, or why there is none. See [`pick`] for `dice`.
+    pub fn find(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
+        let found = hostnames(name).find_map(|hostname| self.0.get(&hostname))?;
+        match found {
+            Entry::Ingress(backend) => Some(Ok(backend)),
+            Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),
+        }
+    }
+
+    /// The backends of the most specific TLSRoute for a server name.
+    pub(crate) fn route(&self, name: &str) -> Option<&[Weighted]> {
+        match hostnames(name).find_map(|hostname| self.0.get(&hostname))? {
+            Entry::TlsRoute(backends) => Some(backends),
+            Entry::Ingress(_) => None,
+        }
+    }
+
+    pub(crate) fn add_ingress(&mut self, host: &str, backend: Arc<Backend>) {
+        self.0.entry(host.to_string()).or_insert(Entry::Ingress(backend));
+    }
+
+    pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
+        let entry = self.0.entry(hostname.to_string());
+        entry.or_insert_with(|| Entry::TlsRoute(backends.clone()));
+    }
+}
+
+impl Table {
+    /// The backend for TLS connections with a server name, or why there is none. `None` if the ingress terminates the
+    /// connections. See [`pick`] for `dice`.
+    pub fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
+        let listed = hostnames(name).filter_map(|hostname| self.passthrough.0.get_key_value(&hostname));
+        let mut applying = listed.filter(|(hostname, entry)| match entry {
+            Entry::Ingress(_) => *hostname == name || wildcard(name).as_ref() == Some(hostname),
+            Entry::TlsRoute(_) => true,
+        });
+        let (hostname, entry) = applying.next()?;
+        if self.is_closer(name, hostname) {
+            return None;
+        }
+        match entry {
+            Entry::Ingress(backend) => Some(Ok(backend)),
+            // A listener that terminates TLS has the name.
+            Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
+            Entry::TlsRoute(_) if hostname != name && self.certificates.contains_key(name) => None,
+            Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),
+        }
+    }
+}

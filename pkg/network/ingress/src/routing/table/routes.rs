@@ -1,0 +1,131 @@
+//! The table's entries for the Gateway API, and their lookup.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use svcnet_api::types::ObjectKey;
+
+use super::{Backend, Mirror, Route};
+use crate::routing::backend_tls::BackendTls;
+use crate::routing::gateway::backend_ref::HeaderChanges;
+use crate::routing::gateway::cors::Cors;
+use crate::routing::gateway::matches::Match;
+use crate::routing::gateway::redirect::{PathChange, Redirect};
+use crate::routing::gateway::{RouteKind, covers};
+use crate::routing::regex::Captures;
+use crate::routing::request::{Request, Scheme};
+use crate::routing::settings::Settings;
+
+/// Routes by hostname: `a.test`, `*.test` for any number of labels, or empty for any host. The first that matches serves a
+/// request.
+#[derive(Debug, Clone, Default)]
+pub struct Routes(pub(crate) HashMap<String, Vec<Route>>);
+
+/// The properties of a route of the Gateway API that an Ingress does not have.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    pub kind: RouteKind,
+    pub gateway: ObjectKey,
+    /// Of the listener.
+    pub scheme: Scheme,
+    pub port: u16,
+    /// Hostnames of more specific listeners of the Gateway, which get these requests instead.
+    pub shadowed_by: Arc<[String]>,
+    pub matches: Match,
+    pub action: Action,
+    pub rewrite: Option<PathChange>,
+    pub cors: Option<Arc<Cors>>,
+}
+
+#[derive(Debug, Clone)]
+pub enum Action {
+    Redirect(Arc<Redirect>),
+    Forward(Arc<[Weighted]>),
+    /// Responds 500.
+    Fail(String),
+}
+
+#[derive(Debug, Clone)]
+pub struct Weighted {
+    pub weight: u32,
+    /// `Err` says why the reference is invalid.
+    pub backend: Result<Arc<Backend>, String>,
+    /// For requests to this backend, and its responses.
+    pub changes: Option<Arc<HeaderChanges>>,
+    /// Of a BackendTLSPolicy.
+    pub tls: Option<BackendTls>,
+    /// Those of the rule, with the protocol of this backend.
+    pub settings: Arc<Settings>,
+    /// Get copies of the requests to this backend alone.
+    pub mirrors: Vec<Arc<Mirror>>,
+}
+
+impl Routes {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn hostnames(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
+    /// The route for a request to a host, with the hostname under which it is listed. `path` is the normalised one.
+    pub fn find(&self, request: &Request<'_>, host: &str, path: &str) -> Option<(&str, &Route, Captures)> {
+        let listed = hostnames(host).filter_map(|name| self.0.get_key_value(&name));
+        let mut found = listed.filter_map(|(name, routes)| {
+            // Behind a proxy that terminates TLS, requests for HTTPS may arrive at the listener for HTTP.
+            let first = |same_scheme: bool| {
+                routes.iter().find_map(|route| {
+                    let entry = route.gateway.as_ref()?;
+                    let is_candidate = (entry.scheme == request.scheme) == same_scheme;
+                    let captures = route.matcher.matches(path).filter(|_| is_candidate)?;
+                    entry
+                        .accepts(request, host)
+                        .then_some((name.as_str(), route, captures))
+                })
+            };
+            first(true).or_else(|| first(false).filter(|_| request.trusted))
+        });
+        found.next()
+    }
+}
+
+/// The hostnames that include a host, the most specific one first.
+pub(super) fn hostnames(host: &str) -> impl Iterator<Item = String> {
+    let wildcards = host
+        .match_indices('.')
+        .map(|(dot, _)| format!("*{}", &host[dot..]));
+    std::iter::once(host.to_string())
+        .chain(wildcards)
+        .chain([String::new()])
+}
+
+/// One of the backends, by weight. `dice` is a random number from 0 to 1; with 1, it is the last one.
+pub(crate) fn pick(backends: &[Weighted], dice: f64) -> Result<(&Arc<Backend>, &Weighted), &str> {
+    let total: f64 = backends.iter().map(|backend| f64::from(backend.weight)).sum();
+    let mut share = 0.0;
+    let chosen = backends
+        .iter()
+        .filter(|backend| backend.weight > 0)
+        .find(|backend| {
+            share += f64::from(backend.weight);
+            dice * total < share || share >= total
+        });
+    let chosen = chosen.ok_or("the rule has no backend")?;
+    let backend = chosen.backend.as_ref().map_err(String::as_str)?;
+    Ok((backend, chosen))
+}
+
+impl Entry {
+    fn accepts(&self, request: &Request<'_>, host: &str) -> bool {
+        !self.shadowed_by.iter().any(|hostname| covers(hostname, host)) && self.matches.accepts(request)
+    }
+
+    /// The backends of the rule, if it has any.
+    pub fn backends(&self) -> &[Weighted] {
+        match &self.action {
+            Action::Forward(backends) => backends,
+            Action::Redirect(_) | Action::Fail(_) => &[],
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The certificates that a node lacks.
+
+use std::collections::{BTreeSet, HashSet};
+
+use svcnet_api::types::ObjectKey;
+
+use crate::desired::Desired;
+use crate::desired::problem::Problem;
+use crate::view::assumed_secrets::hosts;
+use crate::watch::feed::Feed;
+
+/// The hosts of Ingresses whose Secret may exist, but is not available on this node. The empty name stands for the hosts of
+/// `--default-ssl-certificate`.
+pub(crate) fn unavailable_hosts(feed: &Feed) -> HashSet<String> {
+    let mut unavailable = HashSet::new();
+    for secret in feed.named.unavailable_secrets() {
+        let named = hosts(&feed.view, secret).into_iter();
+        unavailable.extend(named.filter(|host| !host.is_empty()));
+        if feed.view.default_certificate.as_ref() == Some(secret) {
+            unavailable.insert(String::new());
+        }
+    }
+    unavailable
+}
+
+/// Certificates that are missing, invalid, forbidden or expired, for `svcnet status`.
+pub(crate) fn certificate_problems(desired: &Desired, feed: &Feed) -> Vec<String> {
+    let mut texts = Vec::new();
+    let unavailable: HashSet<&ObjectKey> = feed.named.unavailable_secrets().collect();
+    for (key, problems) in &desired.problems {
+        for problem in problems {
+            if let Problem::Certificate { secret, .. } | Problem::ClosingSecret { secret, .. } = problem
+                && !unavailable.contains(&ObjectKey::new(&key.namespace, secret))
+            {
+                texts.push(format!(
+                    "Ingress {key}: {problem}. To create it: kubectl -n {} create secret tls {secret} --cert FILE --key FILE",
+                    key.namespace
+                ));
+            }
+        }
+    }
+
+    for secret in feed.named.forbidden_secrets().collect::<BTreeSet<_>>() {
+        let remedy = if feed.view.default_certificate.as_ref() == Some(secret) {
+            ". Give --default-ssl-certificate to the server too"
+        } else {
+            ""
+        };
+        texts.push(format!(
+            "The ingress may not read the Secret {secret}, and does not serve the hosts that need it{remedy}"
+        ));
+    }
+
+    texts.extend(crate::routing::expiry::all_expired(
+        &desired.table,
+        jiff::Timestamp::now(),
+    ));
+    texts
+}

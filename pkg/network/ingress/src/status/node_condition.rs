@@ -1,0 +1,96 @@
+//! Maintains the Node's condition `IngressServing`, which makes other nodes accept connections of the ingress
+//! ([`crate::status::source_addresses`]).
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use svcnet_api::ingress_node;
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::CONDITION_INGRESS;
+use svcnet_runtime::{Change, Context, Index, Scope};
+use tokio::sync::mpsc::Receiver;
+use tokio::time::timeout;
+
+/// The maximum time that new routes wait for the condition.
+const WRITE_WITHIN: Duration = Duration::from_secs(1);
+
+pub(crate) struct NodeCondition {
+    nodes: Api<Node>,
+    name: String,
+    changes: Receiver<Change<Node>>,
+    /// Whether the condition is true, for this node only.
+    observed: Index<bool>,
+    /// Stays true while the process runs: upgraded connections outlive their Ingress.
+    wanted: bool,
+    reported_failure: bool,
+}
+
+impl NodeCondition {
+    pub(crate) fn new(context: &Context) -> Self {
+        Self {
+            nodes: Api::all(context.client.clone()),
+            name: context.node_name.clone(),
+            changes: context.informers.subscribe(Scope::default()),
+            observed: Index::default(),
+            wanted: false,
+            reported_failure: false,
+        }
+    }
+
+    /// Whether the condition changed.
+    pub(crate) async fn next(&mut self) -> bool {
+        let Some(change) = self.changes.recv().await else {
+            return std::future::pending().await;
+        };
+        let name = &self.name;
+        let own =
+            |node: &Node| (node.metadata.name.as_ref() == Some(name)).then(|| ingress_node::serves(node));
+        !self.observed.take(change, own).is_empty()
+    }
+
+    /// Writes the condition if necessary. Failures are retried at the next check, without delaying anything.
+    pub(crate) async fn keep(&mut self, is_used: bool) {
+        self.wanted |= is_used;
+        let observed = self.observed.get(&ObjectKey::new("", &self.name));
+        if observed.is_none_or(|is_true| *is_true == self.wanted) {
+            return;
+        }
+        let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        let (status, reason, message) = if self.wanted {
+            (
+                "True",
+                "IngressesExist",
+                "the ingress connects to pods of other nodes from the last address of this node's pod network",
+            )
+        } else {
+            ("False", "NoIngress", "there is no Ingress to serve")
+        };
+        let condition = json!({
+            "type": CONDITION_INGRESS, "status": status, "reason": reason, "message": message,
+            "lastHeartbeatTime": now, "lastTransitionTime": now,
+        });
+        let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
+        let parameters = PatchParams::default();
+        let written = timeout(
+            WRITE_WITHIN,
+            self.nodes.patch_status(&self.name, &parameters, &patch),
+        );
+        let reason = match written.await {
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) => Some(error.to_string()),
+            Err(elapsed) => Some(elapsed.to_string()),
+        };
+        let failed = reason.is_some();
+        if let Some(reason) = reason.filter(|_| !self.reported_failure) {
+            tracing::warn!(
+                reason,
+                "cannot write the Node's condition {CONDITION_INGRESS}: isolated pods of other nodes are out of reach"
+            );
+        }
+        self.reported_failure = failed;
+    }
+}

@@ -1,0 +1,187 @@
+//! Plans the writes to the Ingresses of a cluster: their addresses, and Events about their problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+
+use svcnet_api::types::ObjectKey;
+
+use crate::desired::missing_headers;
+use crate::desired::problem::Problem;
+use crate::gateway::forwards::of_config_maps;
+use crate::nginx::annotations::Effect;
+use crate::view::View;
+use crate::{CONTROLLER, NAMESPACE};
+
+/// A change of an object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// `status.loadBalancer`
+    SetAddresses {
+        ingress: ObjectKey,
+        addresses: Vec<String>,
+    },
+    Report {
+        ingress: ObjectKey,
+        uid: String,
+        reason: &'static str,
+        message: String,
+    },
+    /// About the controller's ConfigMap.
+    ReportConfig {
+        uid: String,
+        message: String,
+        is_warning: bool,
+    },
+}
+
+/// The ConfigMap with the defaults.
+pub(crate) fn config_map() -> ObjectKey {
+    ObjectKey::new(NAMESPACE, CONTROLLER)
+}
+
+/// The addresses of the Service, or else those of the nodes that serve port 80.
+pub(crate) fn addresses(view: &View, service: &ObjectKey, nodes: &BTreeSet<IpAddr>) -> Vec<String> {
+    let service = view
+        .services
+        .get(service)
+        .map(|service| service.external.clone())
+        .unwrap_or_default();
+    if !service.is_empty() {
+        return service;
+    }
+    nodes.iter().map(ToString::to_string).collect()
+}
+
+/// `reported` are the messages that have an Event already.
+pub(crate) fn plan(
+    view: &View,
+    problems: &BTreeMap<ObjectKey, Vec<Problem>>,
+    addresses: &[String],
+    reported: &BTreeSet<(ObjectKey, String)>,
+) -> Vec<Operation> {
+    let mut ops = Vec::new();
+    for (key, ingress) in view.ingresses.iter() {
+        let served = problems.get(key);
+        // If an Ingress now belongs to another controller, leave that controller's addresses unchanged.
+        let wanted = match served {
+            Some(_) => Some(addresses),
+            None if !addresses.is_empty() && ingress.addresses == addresses => Some(&[][..]),
+            None => None,
+        };
+        if let Some(wanted) = wanted.filter(|wanted| ingress.addresses != *wanted) {
+            ops.push(Operation::SetAddresses {
+                ingress: key.clone(),
+                addresses: wanted.to_vec(),
+            });
+        }
+        for problem in served.into_iter().flatten() {
+            let message = problem.to_string();
+            if !reported.contains(&(key.clone(), message.clone())) {
+                let (uid, reason) = (ingress.uid.clone(), problem.reason());
+                ops.push(Operation::Report {
+                    ingress: key.clone(),
+                    uid,
+                    reason,
+                    message,
+                });
+            }
+        }
+    }
+    for (message, is_warning) in config_messages(view) {
+        if !reported.contains(&(config_map(), message.clone())) {
+            let uid = view.config_uid.clone();
+            ops.push(Operation::ReportConfig {
+                uid,
+                message,
+                is_warning,
+            });
+        }
+    }
+    ops
+}
+
+/// What to say about the options of the ConfigMap, and whether it is a warning. Those without a meaning share one Event.
+pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
+    let (mut messages, mut needless) = (Vec::new(), Vec::new());
+    let missing = missing_headers(view);
+    let findings = view.defaults.findings.iter().chain(&missing);
+    let restrictions = view.defaults.restrictions.refused.iter();
+    for finding in findings.chain(restrictions) {
+        let message = (finding.to_string(), true);
+        match &finding.effect {
+            Effect::Served => {}
+            Effect::WithoutEffect(_) => needless.push(finding.name.as_str()),
+            Effect::Refused { .. } if messages.contains(&message) => {}
+            Effect::Refused { .. } => messages.push(message),
+        }
+    }
+    let (_, of_ports) = of_config_maps(view);
+    messages.extend(of_ports.into_iter().map(|problem| (problem, true)));
+    if !needless.is_empty() {
+        let text = format!(
+            "without effect, `svcnet ingress report` says why: {}",
+            needless.join(", ")
+        );
+        messages.push((text, false));
+    }
+    messages
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SetAddresses { ingress, addresses } => {
+                write!(f, "{ingress}: addresses {}", addresses.join(","))
+            }
+            Self::Report { ingress, message, .. } => write!(f, "{ingress}: {message}"),
+            Self::ReportConfig { message, .. } => write!(f, "ConfigMap {}: {message}", config_map()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::desired::desired;
+    use crate::view::{Ingress, Service};
+
+    #[test]
+    fn addresses_are_written_until_nothing_differs() {
+        let mut view = View::default();
+        let set = |view: &mut View, class: &str, address: Option<&str>| {
+            let status = address.map(|ip| json!({"loadBalancer": {"ingress": [{"ip": ip}]}}));
+            let object = json!({
+                "metadata": {"name": "w", "namespace": "d", "annotations": {"kubernetes.io/ingress.class": class}},
+                "spec": {"rules": [{"host": "w.test"}]}, "status": status,
+            });
+            let ingress = Ingress::of(&serde_json::from_value(object).unwrap());
+            view.ingresses.set(ObjectKey::new("d", "w"), Some(ingress));
+        };
+        let service = ObjectKey::new("ingress-nginx", "c");
+        let nodes = [[192, 0, 2, 1].into()].into();
+        let ops = |view: &View| {
+            let addresses = addresses(view, &service, &nodes);
+            let ops = plan(view, &desired(view).problems, &addresses, &BTreeSet::new());
+            ops.iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        set(&mut view, "nginx", None);
+        assert_eq!(ops(&view), ["d/w: addresses 192.0.2.1"]);
+        set(&mut view, "nginx", Some("192.0.2.1"));
+        assert_eq!(ops(&view), [""; 0]);
+        let object = json!({"spec": {}, "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}});
+        let balancer = Service::of(&serde_json::from_value(object).unwrap());
+        view.services.set(service.clone(), Some(balancer));
+        assert_eq!(ops(&view), ["d/w: addresses 203.0.113.1"]);
+        set(&mut view, "other", Some("203.0.113.1"));
+        assert_eq!(
+            ops(&view),
+            ["d/w: addresses "],
+            "it belongs to another controller now"
+        );
+        set(&mut view, "other", Some("198.51.100.1"));
+        assert_eq!(ops(&view), [""; 0]);
+    }
+}

@@ -1,0 +1,452 @@
+//! Writes the addresses and Events of Ingresses, and the objects that clients of ingress-nginx expect. It runs with the
+//! controllers; several may run at once, because all of them write the same. Under another API server it runs with the agents, of which
+//! one writes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use kube::core::Request;
+use serde_json::{Value, json};
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
+use svcnet_runtime::events::{Notices, Recorder, reference};
+use svcnet_runtime::{Component, Context, Health, Scope, leader, lenient};
+use svcnet_runtime::{Reconciler, SyncError, Trigger, if_any, reconcile};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::desired::Desired;
+use crate::gateway;
+use crate::gateway::forwards::{self, Forward};
+use crate::gateway::object_writer::{DesiredObjects, ObjectWriter, WriterHandle};
+use crate::gateway::retry_support::RetrySupport;
+use crate::gateway::services::Kind;
+use crate::gateway::status::{Addresses, Write};
+use crate::status::built_in::{BuiltIn, BuiltInObjects};
+use crate::status::plan::{Operation, addresses, config_map, config_messages, plan};
+use crate::status::serving_nodes::ServingNodes;
+use crate::view::gateway::{GATEWAYS, LISTENER_SETS, TLS_POLICIES};
+use crate::watch::feed::Feed;
+use crate::watch::pod_endpoints::PodEndpoints;
+use crate::watch::referenced_objects::Name;
+use crate::{CONTROLLER, NAMESPACE};
+
+/// The source of the Events.
+const COMPONENT: &str = "svcnet-ingress";
+
+pub struct Publisher {
+    feed: Feed,
+    desired: Desired,
+    nodes: ServingNodes,
+    client: kube::Client,
+    /// The Service whose addresses Ingresses get.
+    service: ObjectKey,
+    built_in: BuiltInObjects,
+    /// Only under another API server.
+    retry_support: Option<RetrySupport>,
+    /// Whether this agent writes, if one does it for all.
+    leads: Option<watch::Receiver<bool>>,
+    reported: BTreeSet<(ObjectKey, String)>,
+    /// Writes the Services and endpoints of Gateways. Taken by [`Self::run`].
+    writer: Option<ObjectWriter>,
+    writer_handle: WriterHandle,
+    pods: PodEndpoints,
+    /// Those that the Service of the ingress has got, as last written.
+    ports: Option<Vec<Value>>,
+    recorder: Recorder,
+    notices: Option<Notices>,
+    component: Component,
+    shutdown: CancellationToken,
+}
+
+impl Publisher {
+    /// With `create`, also creates the missing namespace, class, ConfigMap and Service of ingress-nginx; without it, only the
+    /// GatewayClass. Ingresses get the addresses of `service`, by default of that Service.
+    pub fn new(context: &Context, create: bool, service: Option<ObjectKey>) -> Self {
+        let (recorder, notices) = Recorder::new(COMPONENT);
+        let slices = context.informers.subscribe(Scope::default());
+        let (writer, writer_handle) = ObjectWriter::new(context.client.clone(), slices);
+
+        // Under another API server, the manifest has the other objects. It cannot create this one together with its kind.
+        let mut built_in = vec![BuiltIn::GatewayClass];
+        if create {
+            built_in.extend([BuiltIn::Namespace, BuiltIn::IngressClass, BuiltIn::ConfigMap]);
+            built_in.extend(service.is_none().then_some(BuiltIn::Service));
+        }
+        built_in.sort();
+
+        Self {
+            feed: Feed::subscribe(context, false),
+            desired: Desired::default(),
+            nodes: ServingNodes::subscribe(context, create),
+            client: context.client.clone(),
+            built_in: BuiltInObjects::new(built_in),
+            retry_support: (!create).then(RetrySupport::default),
+            service: service.unwrap_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER)),
+            leads: (!create).then(|| {
+                let lease = ObjectKey::new(NAMESPACE_SYSTEM, LEASE_INGRESS);
+                leader::elect(context, lease, ("the ingress status controller", COMPONENT))
+            }),
+            reported: BTreeSet::new(),
+            writer: Some(writer),
+            writer_handle,
+            pods: PodEndpoints::subscribe(context),
+            ports: None,
+            recorder,
+            notices: Some(notices),
+            component: context.health.component("ingress-status"),
+            shutdown: context.shutdown.clone(),
+        }
+    }
+
+    pub async fn run(mut self) -> Result<(), std::convert::Infallible> {
+        let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
+        let events = self
+            .notices
+            .take()
+            .map(|notices| notices.write(self.client.clone(), None));
+        // Its failures are logged, and concern single Gateways rather than the readiness of this process.
+        let writer_component = Health::default().component("gateway-services");
+        let mut writer = self.writer.take();
+        let writing = writer
+            .as_mut()
+            .map(|writer| reconcile(writer, &writer_component, &shutdown));
+
+        tokio::select! {
+            () = reconcile(&mut self, &component, &shutdown) => {}
+            () = if_any(writing) => {}
+            () = if_any(events) => {}
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, op: Operation) -> Result<(), kube::Error> {
+        match op {
+            Operation::SetAddresses { ingress, addresses } => {
+                let entry = |address: &String| match address.parse::<std::net::IpAddr>() {
+                    Ok(_) => json!({"ip": address}),
+                    Err(_) => json!({"hostname": address}),
+                };
+                let entries: Vec<Value> = addresses.iter().map(entry).collect();
+                let patch = json!({"status": {"loadBalancer": {"ingress": entries}}});
+                let ingresses = Api::<Ingress>::namespaced(self.client.clone(), &ingress.namespace);
+                match ingresses
+                    .patch_status(&ingress.name, &PatchParams::default(), &Patch::Merge(patch))
+                    .await
+                {
+                    Err(kube::Error::Api(status)) if status.code == 404 => {}
+                    patched => _ = patched?,
+                }
+            }
+            Operation::Report {
+                ingress,
+                uid,
+                reason,
+                message,
+            } => {
+                let about = reference::<Ingress>(&ingress, uid);
+                self.recorder.warning(about, reason, message.as_str());
+                self.reported.insert((ingress, message));
+            }
+            Operation::ReportConfig {
+                uid,
+                message,
+                is_warning,
+            } => {
+                let about = reference::<ConfigMap>(&config_map(), uid);
+                if is_warning {
+                    self.recorder.warning(about, "OptionRefused", message.as_str());
+                } else {
+                    self.recorder
+                        .normal(about, "OptionsWithoutEffect", message.as_str());
+                }
+                self.reported.insert((config_map(), message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the ports of `tcp-services` and `udp-services` to the Service of the ingress, and removes former ones.
+    async fn add_ports(&mut self, ports: Vec<Value>) -> Result<(), kube::Error> {
+        let Some(observed) = self.feed.view.services.get(&self.service) else {
+            return Ok(());
+        };
+        // A Service that was created again lacks them.
+        let has_port = |port: &Value| observed.ports.iter().any(|one| port["name"] == one.name);
+        if self.ports.as_ref() == Some(&ports) && ports.iter().all(has_port) {
+            return Ok(());
+        }
+
+        let service = json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.service.name}, "spec": {"ports": ports},
+        });
+        let services = Api::<Service>::namespaced(self.client.clone(), &self.service.namespace);
+        let parameters = PatchParams::apply("svcnet-ports").force();
+        let request = Request::new(services.resource_url()).patch(
+            &self.service.name,
+            &parameters,
+            &Patch::Apply(&service),
+        );
+        lenient::request::<Value>(&self.client, request).await?;
+        self.ports = Some(ports);
+        Ok(())
+    }
+
+    /// The Services whose pods get connections without the ingress.
+    fn forwarded(&self) -> BTreeSet<ObjectKey> {
+        let view = &self.feed.view;
+        let attached = gateway::attach::attach(view);
+        let gateways = view.gateway.own_gateways();
+        let of_gateways = gateways.flat_map(|(key, _)| forwards::of_gateway(view, &attached, key));
+        let all: Vec<Forward> = of_gateways.chain(forwards::of_config_maps(view).0).collect();
+        forwards::backends(all.iter()).cloned().collect()
+    }
+
+    /// The Services and EndpointSlices of Gateways, and the slices of `tcp-services` and `udp-services`.
+    fn desired_objects(&self, shared: &[String], ports: &[Forward]) -> DesiredObjects {
+        let (view, pods) = (&self.feed.view, &self.pods.slices);
+        let mut objects = gateway::services::objects(view, shared, &self.nodes.nodes(), pods);
+        if view.services.get(&self.service).is_some() {
+            objects.extend(forwards::slices(view, &self.service, &json!([]), ports, pods));
+        }
+
+        let missing = objects
+            .keys()
+            .filter(|(kind, key)| *kind == Kind::Service && view.services.get(key).is_none());
+        DesiredObjects {
+            missing: missing.map(|(_, key)| key.clone()).collect(),
+            obsolete: gateway::services::obsolete(view, &objects),
+            objects,
+        }
+    }
+
+    /// The addresses and Events of Ingresses that are still to be written.
+    fn plan_ingresses(&mut self, addresses: &[String]) -> Vec<Operation> {
+        let view = &self.feed.view;
+        let of_config = config_messages(view);
+        self.reported.retain(|(object, message)| {
+            let is_current = || of_config.iter().any(|(text, _)| text == message);
+            view.ingresses.get(object).is_some() || *object == config_map() && is_current()
+        });
+
+        // An unknown object looks like a missing one.
+        let is_complete = self.feed.named.unknown().next().is_none();
+        let mut ops = plan(view, &self.desired.problems, addresses, &self.reported);
+        ops.retain(|op| is_complete || matches!(op, Operation::SetAddresses { .. }));
+        ops
+    }
+
+    /// The statuses of the Gateway API that differ.
+    fn plan_statuses(&self, shared: &[String]) -> Vec<Write> {
+        let view = &self.feed.view;
+        let addresses = Addresses {
+            shared,
+            nodes: &self.nodes.nodes(),
+            refused: &self.writer_handle.refusals.borrow(),
+        };
+        let has_retry = self.retry_support.as_ref().map_or(Some(true), RetrySupport::get);
+        let mut writes =
+            gateway::status::plan_for_api(view, addresses, has_retry, &gateway::publisher::now());
+
+        // The conditions of these kinds would report an unknown certificate as missing.
+        let is_referenced = |name: &Name| match name {
+            Name::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
+            Name::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
+        };
+        if self.feed.named.unknown().any(is_referenced) {
+            writes.retain(|write| ![GATEWAYS, LISTENER_SETS, TLS_POLICIES].contains(&write.resource));
+        }
+        writes
+    }
+
+    /// Writes the statuses and Events of Ingresses and of the Gateway API.
+    async fn write_statuses(
+        &mut self,
+        addresses: &[String],
+        failure: &mut Failure,
+    ) -> Result<(), kube::Error> {
+        for op in self.plan_ingresses(addresses) {
+            tracing::debug!(%op, "writing");
+            failure.defer(self.apply(op).await)?;
+        }
+
+        if let Some(support) = self
+            .retry_support
+            .as_mut()
+            .filter(|_| !self.feed.view.gateway.classes.is_empty())
+        {
+            support.refresh(&self.client).await;
+        }
+        for status in self.plan_statuses(addresses) {
+            tracing::debug!(%status, "writing");
+            failure.defer(gateway::publisher::write(&self.client, &status).await)?;
+        }
+        Ok(())
+    }
+}
+
+/// The first error response of a sync. It concerns one object, and must not hold up the others.
+#[derive(Default)]
+struct Failure(Option<kube::Error>);
+
+impl Failure {
+    /// Records an error response. Other errors, such as an unreachable server, are returned.
+    fn defer(&mut self, result: Result<(), kube::Error>) -> Result<(), kube::Error> {
+        match result {
+            Err(error @ kube::Error::Api(_)) => {
+                self.0.get_or_insert(error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+}
+
+impl Reconciler for Publisher {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+    async fn next(&mut self) -> Option<Trigger> {
+        let changed = tokio::select! {
+            changed = self.feed.next() => changed?,
+            changed = self.nodes.next() => changed,
+            Ok(()) = if_any(self.leads.as_mut().map(watch::Receiver::changed)) => true,
+            changed = self.pods.next() => changed,
+            Ok(()) = self.writer_handle.refusals.changed() => true,
+            () = self.built_in.until_due() => true,
+        };
+        // The back-off after a failure of one object must not delay the statuses of others.
+        Some(if changed {
+            Trigger::SyncWithin(Duration::ZERO)
+        } else {
+            Trigger::Nothing
+        })
+    }
+
+    fn is_listed(&self) -> bool {
+        self.feed.is_listed() && self.nodes.is_listed()
+    }
+
+    async fn sync(&mut self) -> Result<(), SyncError> {
+        self.feed.watch_named();
+        let forwarded = self.forwarded();
+        self.pods.keep(&self.client, forwarded).await?;
+        self.desired
+            .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
+        if self.leads.as_ref().is_some_and(|leads| !*leads.borrow()) {
+            self.writer_handle.set(None);
+            return Ok(());
+        }
+
+        let addresses = addresses(&self.feed.view, &self.service, &self.nodes.addresses());
+        let (ports, _) = forwards::of_config_maps(&self.feed.view);
+        self.writer_handle
+            .set(Some(self.desired_objects(&addresses, &ports)));
+
+        // Gateways have Services of their own, which need the addresses of the pool.
+        let needs_service = !self.desired.problems.is_empty() || !ports.is_empty();
+        let mut failure = Failure::default();
+        let created = self
+            .built_in
+            .create_missing(&self.client, &self.feed.view, needs_service);
+        failure.defer(created.await)?;
+
+        self.write_statuses(&addresses, &mut failure).await?;
+        failure.defer(self.add_ports(forwards::service_ports(&ports)).await)?;
+        failure.0.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn check(&mut self) -> Trigger {
+        Trigger::Nothing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use http::Method;
+    use kube::client::Body;
+    use svcnet_runtime::Informers;
+    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+    use super::*;
+
+    fn items(plural: &str) -> Value {
+        let metadata = |name, namespace: Option<&str>| json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1", "generation": 1});
+        match plural {
+            "gatewayclasses" => json!([{
+                "metadata": metadata(gateway::CLASS, None), "spec": {"controllerName": gateway::CONTROLLER},
+            }]),
+            "gateways" => json!([{"metadata": metadata("g", Some("d")), "spec": {
+                "gatewayClassName": gateway::CLASS, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+            }}]),
+            _ => json!([]),
+        }
+    }
+
+    /// An API server with one Gateway, which reports the paths of patches and never responds to them.
+    fn hanging_server(patches: UnboundedSender<String>) -> kube::Client {
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            let (method, uri) = (request.method().clone(), request.uri().clone());
+            if method == Method::PATCH {
+                _ = patches.send(uri.path().to_string());
+            }
+            async move {
+                if method == Method::PATCH || uri.to_string().contains("watch=true") {
+                    std::future::pending::<()>().await;
+                }
+                let (code, body) = if method == Method::GET {
+                    let items = items(uri.path().rsplit('/').next().unwrap());
+                    (
+                        200,
+                        json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items}),
+                    )
+                } else {
+                    (
+                        409,
+                        json!({"kind": "Status", "status": "Failure", "code": 409, "reason": "AlreadyExists"}),
+                    )
+                };
+                let body = Body::from(body.to_string().into_bytes());
+                Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
+            }
+        });
+        kube::Client::new(server, "d")
+    }
+
+    #[tokio::test]
+    async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other() {
+        let (sender, mut patches) = unbounded_channel();
+        let (client, shutdown) = (hanging_server(sender), CancellationToken::new());
+        let dir = tempfile::tempdir().unwrap();
+        let context = Context {
+            node_name: "n1".to_string(),
+            informers: Informers::new(client.clone(), None, shutdown.clone()),
+            client,
+            health: Health::default(),
+            shutdown,
+            data_dir: dir.path().into(),
+            run_dir: dir.path().into(),
+        };
+        let publisher = Publisher::new(&context, true, None);
+        context.informers.start();
+
+        let (mut has_status, mut has_service) = (false, false);
+        let both = async {
+            while !(has_status && has_service) {
+                let path = patches.recv().await.unwrap();
+                has_status |= path.ends_with("/status");
+                has_service |= path.contains("/namespaces/d/services/");
+            }
+        };
+        tokio::select! {
+            _ = publisher.run() => {}
+            _ = tokio::time::timeout(Duration::from_secs(60), both) => {}
+        }
+        assert_eq!((has_status, has_service), (true, true));
+    }
+}

@@ -1,0 +1,404 @@
+//! Registers the ingress of a node in the API.
+//!
+//! In svcnet's own API, this is a [`Pod`] object. Other API servers get none, because their kubelets would try to start it.
+//! There, the Pod that runs the agent is the only one. The Node's annotation `svcnet.io/ingress-ports` is the same in both.
+//!
+//! Permissions required from other API servers: `get` and `delete` for pods in the namespace `ingress-nginx`, to remove the
+//! object of an earlier release, and `patch` for `nodes/status`.
+
+use std::net::IpAddr;
+
+use futures::StreamExt as _;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
+use kube::runtime::{WatchStreamExt as _, watcher};
+use serde_json::json;
+use svcnet_api::types;
+use svcnet_api::wellknown::ANNOTATION_INGRESS_PORTS;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::{Change, Context, NodePart, Scope, foreign, one_node};
+use tokio::sync::{mpsc, watch};
+
+use crate::NAMESPACE;
+use crate::status::pod::{Pod, PodChange, name};
+
+/// The number of unread states of the Pod to queue.
+const SEEN_MAX: usize = 16;
+
+pub(crate) struct Registration {
+    pods: Api<types::Pod>,
+    /// The desired Pod.
+    pod: Pod,
+    /// More entries of the annotation.
+    of_gateways: Vec<String>,
+    seen: ObservedPod,
+    news: mpsc::Receiver<ObservedPod>,
+    ports: watch::Sender<Option<String>>,
+}
+
+/// The observed state in the API.
+#[derive(Debug, PartialEq)]
+enum ObservedPod {
+    /// The server has not answered yet.
+    Nothing,
+    /// Another API server.
+    Foreign,
+    Pod(Option<Pod>),
+}
+
+impl Registration {
+    /// Must be called before the informers start.
+    pub(crate) fn new(context: &Context, addresses: Vec<IpAddr>) -> Self {
+        let pods = Api::namespaced(context.client.clone(), NAMESPACE);
+        let (sender, news) = mpsc::channel(SEEN_MAX);
+        let (ports, desired) = watch::channel(None);
+        let nodes = context.informers.subscribe(Scope::default());
+        tokio::spawn(keep_annotation(
+            context.client.clone(),
+            context.node_name.clone(),
+            nodes,
+            desired,
+        ));
+        tokio::spawn(follow(context.client.clone(), name(&context.node_name), sender));
+        let pod = Pod {
+            node: context.node_name.clone(),
+            addresses,
+            ports: Vec::new(),
+            ready: true,
+            not_for_kubelets: true,
+        };
+        Self {
+            pods,
+            pod,
+            of_gateways: Vec::new(),
+            seen: ObservedPod::Nothing,
+            news,
+            ports,
+        }
+    }
+
+    /// Whether another API server than svcnet's answers.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.seen == ObservedPod::Foreign
+    }
+
+    /// Waits until the state in the API changes. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> bool {
+        match self.news.recv().await {
+            Some(seen) => std::mem::replace(&mut self.seen, seen) != self.seen,
+            // The state does not change under another API server.
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Updates the open ports and readiness. Ports of Gateways are not part of the Pod, because a change would replace it.
+    pub(crate) async fn keep(
+        &mut self,
+        ports: Vec<(String, u16)>,
+        of_gateways: Vec<String>,
+        ready: bool,
+    ) -> Result<(), kube::Error> {
+        (self.pod.ports, self.pod.ready) = (ports, ready);
+        self.of_gateways = of_gateways;
+        self.publish().await
+    }
+
+    /// Sends new clients to other nodes.
+    pub(crate) async fn leave(&mut self) -> Result<(), kube::Error> {
+        self.pod.ready = false;
+        self.publish().await
+    }
+
+    /// What the keeper needs to do the same as [`leave`](Self::leave), without the tasks and the client of this process.
+    pub(crate) fn withdrawal(&self) -> Withdrawal {
+        Withdrawal {
+            pod: Pod {
+                ready: false,
+                ..self.pod.clone()
+            },
+            is_foreign: self.is_foreign(),
+        }
+    }
+
+    async fn publish(&self) -> Result<(), kube::Error> {
+        let of_gateways = self.of_gateways.iter().filter(|_| self.pod.ready);
+        let ports = self.pod.host_ports().map(|port| port.to_string());
+        let ports: Vec<String> = ports.chain(of_gateways.cloned()).collect();
+        self.ports.send_replace(Some(ports.join(",")));
+        match &self.seen {
+            ObservedPod::Nothing | ObservedPod::Foreign => Ok(()),
+            ObservedPod::Pod(observed) => self.write(observed.as_ref()).await,
+        }
+    }
+
+    /// Only in svcnet's own API.
+    async fn write(&self, observed: Option<&Pod>) -> Result<(), kube::Error> {
+        let name = name(&self.pod.node);
+        let change = self.pod.change(observed);
+        if change == PodChange::None {
+            return Ok(());
+        }
+        if change == PodChange::Replace {
+            self.pods
+                .delete(&name, &DeleteParams::default().grace_period(0))
+                .await?;
+        }
+        if change != PodChange::Status {
+            let client = self.pods.clone().into_client();
+            match svcnet_runtime::create::<types::Pod>(&client, self.pod.object()).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                created => _ = created?,
+            }
+        }
+        let status = Patch::Merge(self.pod.status(Timestamp::now()));
+        self.pods
+            .patch_status(&name, &PatchParams::default(), &status)
+            .await?;
+        Ok(())
+    }
+}
+
+/// Sends new clients to other nodes when no process has taken over the ingress.
+pub(crate) struct Withdrawal {
+    pod: Pod,
+    is_foreign: bool,
+}
+
+impl Withdrawal {
+    pub(crate) async fn write(&self, client: kube::Client) -> Result<(), kube::Error> {
+        let parameters = PatchParams::default();
+        if !self.is_foreign {
+            let pods = Api::<types::Pod>::namespaced(client.clone(), NAMESPACE);
+            let status = Patch::Merge(self.pod.status(Timestamp::now()));
+            pods.patch_status(&name(&self.pod.node), &parameters, &status)
+                .await?;
+        }
+
+        let no_ports = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION_INGRESS_PORTS: null}}}));
+        let nodes = Api::<Node>::all(client);
+        nodes.patch_status(&self.pod.node, &parameters, &no_ports).await?;
+        Ok(())
+    }
+}
+
+/// Determines the type of the API server, and reports each state of the Pod in svcnet's own.
+async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedPod>) {
+    let resource = ApiResource::erase::<types::Pod>(&());
+    let objects = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE, &resource);
+    let mut backoff = Backoff::default();
+    loop {
+        match foreign::is_foreign(&client).await {
+            Ok(false) => break,
+            Ok(true) => {
+                _ = news.send(ObservedPod::Foreign).await;
+                return delete_previous(&objects, &name).await;
+            }
+            Err(reason) => {
+                tracing::debug!(reason, "cannot determine the type of the API server");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+    let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let mut events = std::pin::pin!(watcher::watcher(objects, config).default_backoff());
+    let read = |object: DynamicObject| object.try_parse().ok().as_ref().and_then(Pod::of);
+    let mut listed = None;
+    while let Some(event) = events.next().await {
+        let pod = match event {
+            Ok(watcher::Event::Init) => {
+                listed = None;
+                continue;
+            }
+            Ok(watcher::Event::InitApply(pod)) => {
+                listed = read(pod);
+                continue;
+            }
+            Ok(watcher::Event::InitDone) => listed.take(),
+            Ok(watcher::Event::Apply(pod)) => read(pod),
+            Ok(watcher::Event::Delete(_)) => None,
+            Err(error) => {
+                tracing::debug!(%error, "cannot watch the Pod of the ingress");
+                continue;
+            }
+        };
+        if news.send(ObservedPod::Pod(pod)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Deletes the Pod that an earlier release wrote to another API server, where a kubelet tries to start it.
+async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
+    let mut backoff = Backoff::default();
+    loop {
+        let found = pods.get_opt(name).await;
+        let deleted = match &found {
+            Ok(Some(pod)) if Pod::is_ours(pod) => {
+                let preconditions = Preconditions {
+                    uid: pod.metadata.uid.clone(),
+                    ..Preconditions::default()
+                };
+                let parameters = DeleteParams::default()
+                    .grace_period(0)
+                    .preconditions(preconditions);
+                pods.delete(name, &parameters).await.map(|_| ())
+            }
+            Ok(_) => return,
+            Err(_) => Ok(()),
+        };
+        match (found, deleted) {
+            (Ok(_), Ok(())) => {
+                return tracing::info!(object.name = name, "deleted the Pod object of an earlier release");
+            }
+            (Ok(_), Err(kube::Error::Api(status))) if status.is_forbidden() => {
+                return tracing::warn!(
+                    "kubelets try to run the Pod object of an earlier release, which this agent may not delete: kubectl -n {NAMESPACE} delete pod {name}"
+                );
+            }
+            // Without this permission, the earlier release could not write one.
+            (Err(kube::Error::Api(status)), _) if status.code < 500 => return,
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::debug!(%error, "cannot delete the Pod object of an earlier release");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+/// Maintains the Node's annotation with the open host ports.
+async fn keep_annotation(
+    client: kube::Client,
+    node: String,
+    mut changes: mpsc::Receiver<Change<Node>>,
+    desired: watch::Receiver<Option<String>>,
+) {
+    let (noted, observed) = watch::channel(None);
+    let part = NodePart {
+        name: "annotation svcnet.io/ingress-ports",
+        desired,
+        observed,
+    };
+    let keep = part.keep(client, &node, |ports: &String, noted: &String| {
+        let wanted = (!ports.is_empty()).then_some(ports);
+        (ports != noted).then(|| json!({"metadata": {"annotations": {ANNOTATION_INGRESS_PORTS: wanted}}}))
+    });
+    let follow = async {
+        while let Some(change) = changes.recv().await {
+            if let Some(node) = one_node(&change, &node) {
+                noted.send_replace(node.map(|node| annotated_ports(node).to_string()));
+            }
+        }
+    };
+    tokio::join!(keep, follow);
+}
+
+/// The host ports on which a node serves Ingresses, separated by commas.
+pub(crate) fn annotated_ports(node: &Node) -> &str {
+    let annotations = node.metadata.annotations.as_ref();
+    annotations
+        .and_then(|all| all.get(ANNOTATION_INGRESS_PORTS))
+        .map_or("", String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::{Arc, Mutex};
+
+    use kube::client::Body;
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Requests that change something, as `METHOD PATH`.
+    type Writes = Arc<Mutex<Vec<String>>>;
+
+    /// An API server of this version, with one Pod.
+    fn server(version: &'static str, pod: Value) -> (kube::Client, Writes) {
+        let writes = Writes::default();
+        let recorded = writes.clone();
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (method, uri) = (request.method().to_string(), request.uri().clone());
+            let body = if uri.path() == "/version" {
+                json!({
+                    "major": "1", "minor": "34", "gitVersion": version, "gitCommit": "", "gitTreeState": "",
+                    "buildDate": "", "goVersion": "", "compiler": "", "platform": "",
+                })
+            } else if method != "GET" {
+                recorded.lock().unwrap().push(format!("{method} {}", uri.path()));
+                pod.clone()
+            } else if uri.query().is_some_and(|query| query.contains("watch=true")) {
+                json!({"type": "DELETED", "object": pod})
+            } else if uri.query().is_some_and(|query| query.contains("fieldSelector")) {
+                json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": "1"}, "items": [pod]})
+            } else {
+                pod.clone()
+            };
+            let body = Body::from((body.to_string() + "\n").into_bytes());
+            async { Ok::<_, Infallible>(http::Response::new(body)) }
+        });
+        (kube::Client::new(service, "default"), writes)
+    }
+
+    fn former_pod() -> Value {
+        json!({
+            "apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": "ingress-nginx-controller-n1", "namespace": NAMESPACE, "uid": "u", "resourceVersion": "1"},
+            "spec": {"nodeName": "n1", "containers": [{"name": "controller", "image": "svcnet/ingress"}]},
+        })
+    }
+
+    fn registration(client: &kube::Client) -> Registration {
+        let (sender, news) = mpsc::channel(SEEN_MAX);
+        tokio::spawn(follow(client.clone(), name("n1"), sender));
+        Registration {
+            pods: Api::namespaced(client.clone(), NAMESPACE),
+            pod: Pod {
+                node: "n1".to_string(),
+                addresses: vec![[192, 0, 2, 1].into()],
+                ports: Vec::new(),
+                ready: true,
+                not_for_kubelets: true,
+            },
+            of_gateways: Vec::new(),
+            seen: ObservedPod::Nothing,
+            news,
+            ports: watch::Sender::new(None),
+        }
+    }
+
+    #[tokio::test]
+    async fn another_api_server_gets_no_pod_and_loses_that_of_an_earlier_release() {
+        let (client, writes) = server("v1.34.3", former_pod());
+        let mut registration = registration(&client);
+        let ports = || vec![("http-host".to_string(), 80), ("http".to_string(), 10080)];
+        registration.keep(ports(), Vec::new(), true).await.unwrap();
+        assert!(registration.next().await, "the server is known");
+        registration.keep(ports(), Vec::new(), true).await.unwrap();
+        registration.leave().await.unwrap();
+        // The channel closes once the old Pod is gone.
+        assert!(registration.news.recv().await.is_none());
+        let path = "/api/v1/namespaces/ingress-nginx/pods/ingress-nginx-controller-n1";
+        assert_eq!(*writes.lock().unwrap(), [format!("DELETE {path}")]);
+    }
+
+    #[tokio::test]
+    async fn the_own_api_server_gets_a_pod_that_no_kubelet_starts() {
+        let (client, writes) = server("v1.33.0+svcnet", former_pod());
+        let mut registration = registration(&client);
+        assert!(registration.next().await && matches!(registration.seen, ObservedPod::Pod(Some(_))));
+        registration.keep(Vec::new(), Vec::new(), true).await.unwrap();
+        let pods = "/api/v1/namespaces/ingress-nginx/pods";
+        let pod = format!("{pods}/ingress-nginx-controller-n1");
+        assert_eq!(
+            *writes.lock().unwrap(),
+            [
+                format!("DELETE {pod}"),
+                format!("POST {pods}"),
+                format!("PATCH {pod}/status")
+            ]
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! The nodes on which clients reach the ingress, and its ports there.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Node;
+use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::read::node;
+use svcnet_api::types;
+use svcnet_api::wellknown::CONDITION_PROXY_MODE;
+use svcnet_runtime::{Change, Context, Index, Scope};
+use tokio::sync::mpsc::Receiver;
+
+use crate::NAMESPACE;
+use crate::gateway::services::ServingNode;
+use crate::status::pod::{LABELS, Pod};
+use crate::status::registration::annotated_ports;
+
+/// The Nodes, whose annotations work with any API server.
+pub(crate) struct ServingNodes {
+    nodes: Index<ServingNode>,
+    changes: Receiver<Change<Node>>,
+    /// The Pods that represent the ingress in svcnet's own API, also of nodes that have an earlier release.
+    pods: Option<(Index<Pod>, Receiver<Change<types::Pod>>)>,
+}
+
+impl ServingNodes {
+    pub(crate) fn subscribe(context: &Context, has_pods: bool) -> Self {
+        let informers = &context.informers;
+        let labels = LABELS.map(|(label, value)| format!("{label}={value}"));
+        let pods = Scope {
+            namespace: Some(NAMESPACE.to_string()),
+            labels: Some(labels.join(",")),
+            ..Scope::default()
+        };
+        Self {
+            nodes: Index::default(),
+            changes: informers.subscribe(Scope::default()),
+            pods: has_pods.then(|| (Index::default(), informers.subscribe(pods))),
+        }
+    }
+
+    /// Waits for a change, and returns whether it is relevant. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> bool {
+        let pods = async {
+            match &mut self.pods {
+                Some((pods, changes)) => changes
+                    .recv()
+                    .await
+                    .map(|change| !pods.take(change, Pod::of).is_empty()),
+                None => std::future::pending().await,
+            }
+        };
+        let changed = tokio::select! {
+            change = self.changes.recv() => change.map(|change| !self.nodes.take(change, serving).is_empty()),
+            changed = pods => changed,
+        };
+        match changed {
+            Some(changed) => changed,
+            // The process is stopping.
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn is_listed(&self) -> bool {
+        self.nodes.is_synced() && self.pods.as_ref().is_none_or(|(pods, _)| pods.is_synced())
+    }
+
+    /// Of the nodes that serve Ingresses at port 80.
+    pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
+        match &self.pods {
+            Some((pods, _)) => {
+                let serving = pods.iter().filter(|(_, pod)| pod.has_host_port());
+                serving
+                    .filter_map(|(_, pod)| pod.addresses.first().copied())
+                    .collect()
+            }
+            None => {
+                let serving = self.nodes.iter().filter(|(_, node)| node.ports.contains(&80));
+                serving
+                    .filter_map(|(_, node)| node.addresses.first().copied())
+                    .collect()
+            }
+        }
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<ServingNode> {
+        self.nodes.iter().map(|(_, node)| node.clone()).collect()
+    }
+}
+
+/// A Node that is ready and serves a port.
+fn serving(node: &Node) -> Option<ServingNode> {
+    let ports = annotated_ports(node).split(',');
+    let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+    // Other proxies do not read the annotation.
+    let has_proxy = node::condition(node, CONDITION_PROXY_MODE).is_some();
+    let forwarded: Vec<_> = ForwardedPort::of(node).filter(|_| has_proxy).collect();
+    let serves = !ports.is_empty() || !forwarded.is_empty();
+    (serves && node::is_ready(node)).then(|| ServingNode {
+        name: node.metadata.name.clone().unwrap_or_default(),
+        addresses: node::internal_ips(node).collect(),
+        ports,
+        forwarded,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_ready_nodes_with_ports_count() {
+        let found = |ports: &str, ready: &str| {
+            let node = json!({
+                "metadata": {"name": "n1", "annotations": {"svcnet.io/ingress-ports": ports}},
+                "status": {
+                    "conditions": [{"type": "Ready", "status": ready}],
+                    "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "192.0.2.1"}],
+                },
+            });
+            serving(&serde_json::from_value(node).unwrap()).map(|node| node.ports)
+        };
+        assert_eq!(found("80,11000", "True"), Some(vec![80, 11_000]));
+        assert_eq!((found("", "True"), found("80", "False")), (None, None));
+    }
+}

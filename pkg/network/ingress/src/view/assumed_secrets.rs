@@ -1,0 +1,50 @@
+//! Stands in for Secrets that the user may not read, so that a request can be followed past them. Viewers may read none.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::certificate::Certificate;
+use crate::view::{Secret, View};
+
+/// The view in which each of these Secrets is valid for every use: as a certificate for its hosts, a CA and a list of users.
+pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result<View> {
+    let certificate = crate::dataplane::self_signed().context("cannot create a certificate")?;
+    let mut assumed = view.clone();
+    for key in secrets {
+        let secret = Secret {
+            version: None,
+            authorities: certificate.key.cert.clone(),
+            certificate: Ok(Certificate {
+                names: hosts(view, key),
+                ..certificate.clone()
+            }),
+            htpasswd: Some(Arc::default()),
+            users: Arc::default(),
+        };
+        assumed.secrets.set(key.clone(), Some(secret));
+    }
+    Ok(assumed)
+}
+
+/// The hosts for which Ingresses name the Secret. The listeners of Gateways use a certificate whatever its names are.
+pub(crate) fn hosts(view: &View, secret: &ObjectKey) -> Vec<String> {
+    let mut hosts = Vec::new();
+    for (_, ingress) in view
+        .ingresses
+        .iter()
+        .filter(|(key, _)| key.namespace == secret.namespace)
+    {
+        for tls in ingress.tls.iter().filter(|tls| tls.secret == secret.name) {
+            let of_rules = ingress.rules.iter().map(|rule| &rule.host);
+            hosts.extend(
+                tls.hosts
+                    .iter()
+                    .chain(of_rules.filter(|_| tls.hosts.is_empty()))
+                    .cloned(),
+            );
+        }
+    }
+    hosts
+}

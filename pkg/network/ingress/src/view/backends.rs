@@ -1,0 +1,173 @@
+//! Resolves the backend of an Ingress to the addresses of its endpoints.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::blocked_addresses::blocked_literal;
+use crate::routing::table::{Backend, Endpoints, Unavailable};
+use crate::view::{BackendRef, PortRef, Service, ServicePort, Slice, View};
+
+/// The backends of a table; routes to the same port of a Service share one.
+pub(crate) struct Backends<'v> {
+    view: &'v View,
+    slices: HashMap<&'v ObjectKey, Vec<&'v Slice>>,
+    known: HashMap<(ObjectKey, PortRef), Arc<Backend>>,
+}
+
+impl<'v> Backends<'v> {
+    pub(crate) fn new(view: &'v View) -> Self {
+        let mut slices: HashMap<_, Vec<_>> = HashMap::new();
+        for (_, slice) in view.slices.iter() {
+            slices.entry(&slice.service).or_default().push(slice);
+        }
+        Self {
+            view,
+            slices,
+            known: HashMap::new(),
+        }
+    }
+
+    pub(crate) fn get(&mut self, namespace: &str, backend: &BackendRef) -> Arc<Backend> {
+        let service = ObjectKey::new(namespace, &backend.service);
+        let key = (service, backend.port.clone());
+        if let Some(known) = self.known.get(&key) {
+            return known.clone();
+        }
+        let made = Arc::new(Backend {
+            service: key.0.clone(),
+            port: key.1.clone(),
+            endpoints: self.endpoints(&key.0, &key.1),
+            turn: 0.into(),
+        });
+        self.known.insert(key, made.clone());
+        made
+    }
+
+    /// The first port of a Service.
+    pub(crate) fn first_port(&mut self, service: &ObjectKey) -> Arc<Backend> {
+        let ports = self.view.services.get(service).map(|service| &service.ports);
+        let number = ports
+            .and_then(|ports| ports.first())
+            .map_or(80, |port| port.number);
+        let backend = BackendRef {
+            service: service.name.clone(),
+            port: PortRef::Number(number),
+        };
+        self.get(&service.namespace, &backend)
+    }
+
+    /// The Service that a URL names.
+    pub(crate) fn named_by(&mut self, url: &str) -> Option<Arc<Backend>> {
+        let (service, port) = service_of(url, &self.view.domain)?;
+        self.view.services.get(&service)?;
+        let backend = BackendRef {
+            service: service.name,
+            port: PortRef::Number(port),
+        };
+        Some(self.get(&service.namespace, &backend))
+    }
+
+    /// All endpoints of the backends.
+    pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
+        let endpoints = self.known.values().map(|backend| &backend.endpoints);
+        let addresses = endpoints.filter_map(|endpoints| match endpoints {
+            Ok(Endpoints::Addresses(addresses)) => Some(addresses),
+            Ok(Endpoints::Name { .. }) | Err(_) => None,
+        });
+        addresses.flatten().copied().collect()
+    }
+
+    fn endpoints(&self, key: &ObjectKey, port: &PortRef) -> Result<Endpoints, Unavailable> {
+        let service = self.view.services.get(key).ok_or(Unavailable::NoService)?;
+        if let Some(name) = &service.external_name {
+            return external(name, service, port);
+        }
+        let port = service.port(port).ok_or(Unavailable::NoPort)?;
+        let addresses = |ready: bool| -> Vec<SocketAddr> {
+            let slices = self
+                .slices
+                .get(key)
+                .into_iter()
+                .flatten()
+                .filter(|slice| slice.v6 == service.v6);
+            let mut found: Vec<SocketAddr> = slices
+                .filter_map(|slice| Some((slice, *slice.ports.get(&port.name)?)))
+                .flat_map(|(slice, number)| {
+                    let usable = slice
+                        .endpoints
+                        .iter()
+                        .filter(move |e| if ready { e.ready } else { e.fallback });
+                    usable.map(move |endpoint| SocketAddr::new(endpoint.address, number))
+                })
+                .collect();
+            found.sort_unstable();
+            found.dedup();
+            found
+        };
+        // Terminating endpoints serve only while no endpoint is ready.
+        let ready = addresses(true);
+        let usable = if ready.is_empty() { addresses(false) } else { ready };
+        if usable.is_empty() {
+            Err(Unavailable::NoEndpoint)
+        } else {
+            Ok(Endpoints::Addresses(usable))
+        }
+    }
+}
+
+/// The Service and port of a URL like `http://auth.default.svc.cluster.local:8080/`.
+pub(crate) fn service_of(url: &str, domain: &str) -> Option<(ObjectKey, i32)> {
+    let (scheme, rest) = url.split_once("://")?;
+    // Without a slash, a variable may follow the host.
+    let (authority, _) = rest.split_once('/')?;
+    let (host, port) = match authority.split_once(':') {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (authority, if scheme == "https" { 443 } else { 80 }),
+    };
+    let host = host.to_ascii_lowercase();
+    let host = host.trim_end_matches('.');
+    let host = host
+        .strip_suffix(domain)
+        .map_or(host, |host| host.trim_end_matches('.'));
+    let mut labels = host.split('.');
+    let (name, namespace) = (labels.next()?, labels.next()?);
+    let is_service = labels.next() == Some("svc") && labels.next().is_none();
+    is_service.then(|| (ObjectKey::new(namespace, name), port))
+}
+
+impl Service {
+    /// Finds a port by name or number, or else by the number or name of its target port.
+    fn port(&self, wanted: &PortRef) -> Option<&ServicePort> {
+        let named = |port: &&ServicePort| match wanted {
+            PortRef::Name(name) => port.name == *name,
+            PortRef::Number(number) => port.number == *number,
+        };
+        let ports = || self.ports.iter();
+        ports()
+            .find(named)
+            .or_else(|| ports().find(|port| port.target == *wanted))
+    }
+}
+
+fn external(name: &str, service: &Service, port: &PortRef) -> Result<Endpoints, Unavailable> {
+    if let Some(address) = blocked_literal(name) {
+        return Err(Unavailable::Forbidden(address));
+    }
+    // An ExternalName needs no ports: the number applies to the external host.
+    let number = match (service.port(port), port) {
+        (Some(port), _) => match port.target {
+            PortRef::Number(target) => target,
+            PortRef::Name(_) => port.number,
+        },
+        (None, PortRef::Number(number)) => *number,
+        (None, PortRef::Name(_)) => return Err(Unavailable::NoPort),
+    };
+    let port = u16::try_from(number).map_err(|_| Unavailable::NoPort)?;
+    Ok(Endpoints::Name {
+        host: name.trim_end_matches('.').to_string(),
+        port,
+    })
+}

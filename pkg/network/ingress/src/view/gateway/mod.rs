@@ -1,0 +1,494 @@
+//! The watched objects of the Gateway API, reduced to what affects routes and conditions.
+
+pub mod gateway_tls;
+pub mod listener_set;
+pub mod rule;
+pub mod tls_policy;
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use kube::api::DynamicObject;
+use serde::Deserialize as _;
+use serde_json::Value;
+use svcnet_api::Fields;
+use svcnet_api::gateway::{CONTROLLER, GROUP, Reference};
+use svcnet_api::selector::LabelSelector;
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::{Index, ResourceName};
+
+use self::gateway_tls::GatewayTls;
+use self::listener_set::ListenerSet;
+use self::rule::Rule;
+use self::tls_policy::TlsPolicy;
+
+pub use crate::routing::gateway::{Protocol, RouteKind, backend_ref, cors, covers, redirect};
+
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    pub classes: Index<Object<String>>,
+    pub gateways: Index<Object<Gateway>>,
+    pub listener_sets: Index<Object<ListenerSet>>,
+    /// By the place of the kind in [`RouteKind::ALL`].
+    pub routes: [Index<Object<Route>>; 5],
+    /// `spec` of the ReferenceGrants.
+    pub grants: Index<Value>,
+    pub tls_policies: Index<Object<TlsPolicy>>,
+    /// The labels of the namespaces.
+    pub namespaces: Index<BTreeMap<String, String>>,
+}
+
+/// What all kinds have, with `spec` as a type of its own.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Object<T> {
+    /// Of two routes for the same request, the older one wins.
+    pub created: Option<Timestamp>,
+    pub generation: i64,
+    pub spec: T,
+    /// For the process that writes statuses. Null for all others, which a change of it does not concern.
+    pub status: Value,
+    /// `metadata.resourceVersion`, like `status`.
+    pub version: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Gateway {
+    pub class: String,
+    pub listeners: Vec<Listener>,
+    /// Where its ListenerSets may be; `None` if it takes none.
+    pub allowed_listeners: Option<Namespaces>,
+    pub tls: GatewayTls,
+    pub uid: String,
+    /// `spec.addresses`
+    pub addresses: Vec<String>,
+    /// `spec.addresses` has a type other than `IPAddress`.
+    pub has_unknown_address: bool,
+    /// `status.addresses`
+    assigned: Vec<String>,
+    pub has_address: bool,
+    /// `spec.infrastructure`, for the Service.
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+    /// A field that must not be ignored, and that svcnet does not implement.
+    pub unsupported: Option<&'static str>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Listener {
+    pub name: String,
+    /// In lower case; empty for any.
+    pub hostname: String,
+    pub port: i64,
+    pub protocol: Protocol,
+    /// The Secrets of `tls.certificateRefs`; `Err` is a reference to another kind.
+    pub certificates: Vec<Result<ObjectKey, String>>,
+    pub namespaces: Namespaces,
+    /// `allowedRoutes.kinds`: kinds of this group, and whether there are others. Empty for all that fit the protocol.
+    pub kinds: Vec<Option<RouteKind>>,
+}
+
+/// Where the routes of a listener, or the ListenerSets of a Gateway, may be.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Namespaces {
+    Same,
+    All,
+    Selected(LabelSelector),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Route {
+    /// In lower case.
+    pub hostnames: Vec<String>,
+    pub parents: Vec<Parent>,
+    pub rules: Vec<Rule>,
+}
+
+/// An entry of `parentRefs`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Parent {
+    /// As in the object: the status repeats it.
+    pub reference: Value,
+    /// Both are `None` for another kind, such as the Services of a mesh.
+    pub gateway: Option<ObjectKey>,
+    pub set: Option<ObjectKey>,
+    /// Empty for all listeners.
+    pub section: String,
+    pub port: Option<i64>,
+}
+
+const fn resource(version: &'static str, kind: &'static str, plural: &'static str) -> ResourceName {
+    ResourceName {
+        group: GROUP,
+        version,
+        kind,
+        plural,
+    }
+}
+
+/// Label of the objects behind a Gateway, as in other implementations.
+pub const LABEL_GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
+/// Of the names of the Services behind svcnet's Gateways.
+pub const SERVICE_PREFIX: &str = "svcnet-gateway-";
+pub const CLASSES: ResourceName = resource("v1", "GatewayClass", "gatewayclasses");
+pub const GATEWAYS: ResourceName = resource("v1", "Gateway", "gateways");
+pub const LISTENER_SETS: ResourceName = resource("v1", "ListenerSet", "listenersets");
+/// The version that every release of the Gateway API serves.
+pub const GRANTS: ResourceName = resource("v1beta1", "ReferenceGrant", "referencegrants");
+
+pub const TLS_POLICIES: ResourceName = resource("v1", "BackendTLSPolicy", "backendtlspolicies");
+
+impl RouteKind {
+    pub const ALL: [Self; 5] = [Self::Http, Self::Grpc, Self::Tls, Self::Tcp, Self::Udp];
+
+    pub fn resource(self) -> ResourceName {
+        match self {
+            Self::Http => resource("v1", "HTTPRoute", "httproutes"),
+            Self::Grpc => resource("v1", "GRPCRoute", "grpcroutes"),
+            Self::Tls => resource("v1", "TLSRoute", "tlsroutes"),
+            Self::Tcp => resource("v1", "TCPRoute", "tcproutes"),
+            Self::Udp => resource("v1", "UDPRoute", "udproutes"),
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.resource().kind
+    }
+}
+
+impl View {
+    /// The kinds that [`add`](Self::add) takes.
+    pub fn resources() -> impl Iterator<Item = ResourceName> {
+        let routes = RouteKind::ALL.into_iter().map(RouteKind::resource);
+        [CLASSES, GATEWAYS, LISTENER_SETS, GRANTS, TLS_POLICIES]
+            .into_iter()
+            .chain(routes)
+    }
+
+    /// Adds an object that was listed, without its status.
+    pub fn add(&mut self, resource: ResourceName, object: &DynamicObject) {
+        let key = ObjectKey::of(&object.metadata);
+        match RouteKind::ALL
+            .into_iter()
+            .find(|kind| kind.resource() == resource)
+        {
+            Some(kind) => {
+                _ = self
+                    .routes_mut(kind)
+                    .set(key, Some(Object::route(kind, object, false)))
+            }
+            None if resource == CLASSES => _ = self.classes.set(key, Some(Object::class(object, false))),
+            None if resource == GATEWAYS => _ = self.gateways.set(key, Some(Object::gateway(object, false))),
+            None if resource == LISTENER_SETS => {
+                self.listener_sets
+                    .set(key, Some(Object::listener_set(object, false)));
+            }
+            None if resource == TLS_POLICIES => {
+                _ = self
+                    .tls_policies
+                    .set(key, Some(Object::tls_policy(object, false)))
+            }
+            None => _ = self.grants.set(key, Some(object.data["spec"].clone())),
+        }
+    }
+
+    /// The Gateways of svcnet's classes.
+    pub fn own_gateways(&self) -> impl Iterator<Item = (&ObjectKey, &Object<Gateway>)> {
+        self.gateways
+            .iter()
+            .filter(|(_, gateway)| self.serves(&gateway.spec.class))
+    }
+
+    pub fn serves(&self, class: &str) -> bool {
+        let class = self.classes.get(&ObjectKey::new("", class));
+        class.is_some_and(|class| class.spec == CONTROLLER)
+    }
+
+    pub fn routes(&self) -> impl Iterator<Item = (RouteKind, &ObjectKey, &Object<Route>)> {
+        let kinds = RouteKind::ALL.into_iter().zip(&self.routes);
+        kinds.flat_map(|(kind, index)| index.iter().map(move |(key, route)| (kind, key, route)))
+    }
+
+    pub fn routes_mut(&mut self, kind: RouteKind) -> &mut Index<Object<Route>> {
+        let [http, grpc, tls, tcp, udp] = &mut self.routes;
+        match kind {
+            RouteKind::Http => http,
+            RouteKind::Grpc => grpc,
+            RouteKind::Tls => tls,
+            RouteKind::Tcp => tcp,
+            RouteKind::Udp => udp,
+        }
+    }
+
+    pub fn is_permitted(&self, reference: &Reference<'_>) -> bool {
+        let grants = self.grants.iter();
+        reference.is_permitted(grants.map(|(key, spec)| (key.namespace.as_str(), spec)))
+    }
+
+    /// Whether a namespace is among those that an object of the namespace `own` allows.
+    pub(crate) fn includes(&self, allowed: &Namespaces, own: &str, namespace: &str) -> bool {
+        match allowed {
+            Namespaces::Same => namespace == own,
+            Namespaces::All => true,
+            Namespaces::Selected(selector) => {
+                selector.matches_labels(self.namespaces.get(&ObjectKey::new("", namespace)))
+            }
+        }
+    }
+
+    /// The Secrets with certificates that Gateways and their ListenerSets may use.
+    pub fn secrets_needed(&self) -> impl Iterator<Item = ObjectKey> {
+        self.own_gateways().flat_map(move |(key, gateway)| {
+            let of_listeners = self
+                .listeners(key, &gateway.spec)
+                .flat_map(move |(set, listener)| {
+                    let named = listener.certificates.iter().flatten();
+                    named.filter(move |secret| self.listener_may_use(key, set, secret))
+                });
+            let for_backends = gateway.spec.tls.backend.iter().flatten();
+            of_listeners
+                .chain(for_backends.filter(move |secret| self.may_use(key, secret)))
+                .cloned()
+        })
+    }
+
+    /// The ConfigMaps with the authorities of clients and backends.
+    pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
+        let of_clients = self.own_gateways().flat_map(move |(key, gateway)| {
+            let named = gateway
+                .spec
+                .tls
+                .validations()
+                .flat_map(|one| one.authorities.iter().flatten());
+            named
+                .filter(move |name| self.may_refer((GATEWAYS, key), "ConfigMap", name))
+                .cloned()
+        });
+        let policies = self.tls_policies.iter();
+        of_clients.chain(policies.flat_map(|(key, policy)| policy.spec.config_maps(&key.namespace)))
+    }
+
+    /// Whether a Gateway may use the certificate in a Secret.
+    pub fn may_use(&self, gateway: &ObjectKey, secret: &ObjectKey) -> bool {
+        self.may_refer((GATEWAYS, gateway), "Secret", secret)
+    }
+
+    /// A ListenerSet does not inherit the grants of its Gateway.
+    pub(crate) fn listener_may_use(
+        &self,
+        gateway: &ObjectKey,
+        set: Option<&ObjectKey>,
+        secret: &ObjectKey,
+    ) -> bool {
+        let from = set.map_or((GATEWAYS, gateway), |set| (LISTENER_SETS, set));
+        self.may_refer(from, "Secret", secret)
+    }
+
+    pub(crate) fn may_refer(
+        &self,
+        (resource, from): (ResourceName, &ObjectKey),
+        kind: &str,
+        to: &ObjectKey,
+    ) -> bool {
+        self.is_permitted(&Reference {
+            from_kind: resource.kind,
+            from_namespace: &from.namespace,
+            kind,
+            namespace: &to.namespace,
+            name: &to.name,
+        })
+    }
+}
+
+impl<T> Object<T> {
+    fn new(object: &DynamicObject, keep_status: bool, spec: T) -> Self {
+        let metadata = &object.metadata;
+        Self {
+            created: metadata.creation_timestamp.as_ref().map(|time| time.0),
+            generation: metadata.generation.unwrap_or_default(),
+            spec,
+            status: if keep_status {
+                object.data["status"].clone()
+            } else {
+                Value::Null
+            },
+            version: metadata.resource_version.clone().filter(|_| keep_status),
+        }
+    }
+}
+
+impl Object<String> {
+    /// A GatewayClass, reduced to its controller.
+    pub fn class(object: &DynamicObject, keep_status: bool) -> Self {
+        let controller = object.data["spec"].text("controllerName");
+        Self::new(object, keep_status, controller.to_string())
+    }
+}
+
+impl Object<Gateway> {
+    pub fn gateway(object: &DynamicObject, keep_status: bool) -> Self {
+        let spec = &object.data["spec"];
+        let own = object.metadata.namespace.as_deref().unwrap_or_default();
+        let unsupported = spec["infrastructure"]
+            .has("parametersRef")
+            .then_some("spec.infrastructure.parametersRef: svcnet has no parameters");
+        let assigned = object.data["status"].list("addresses").iter();
+        let assigned: Vec<String> = assigned
+            .map(|address| address.text("value").to_string())
+            .collect();
+        let gateway = Gateway {
+            class: spec.text("gatewayClassName").to_string(),
+            listeners: spec
+                .list("listeners")
+                .iter()
+                .map(|listener| Listener::of(listener, own))
+                .collect(),
+            addresses: spec
+                .list("addresses")
+                .iter()
+                .map(|address| address.text("value").to_string())
+                .filter(|value| !value.is_empty())
+                .collect(),
+            unsupported,
+            allowed_listeners: Namespaces::of(&spec["allowedListeners"]["namespaces"]),
+            tls: GatewayTls::of(&spec["tls"], own),
+            uid: object.metadata.uid.clone().unwrap_or_default(),
+            has_unknown_address: spec
+                .list("addresses")
+                .iter()
+                .any(|address| !matches!(address.text("type"), "" | "IPAddress")),
+            has_address: !assigned.is_empty(),
+            assigned,
+            labels: texts(&spec["infrastructure"]["labels"]),
+            annotations: texts(&spec["infrastructure"]["annotations"]),
+        };
+        Self::new(object, keep_status, gateway)
+    }
+}
+
+fn texts(map: &Value) -> BTreeMap<String, String> {
+    let entries = map.as_object().into_iter().flatten();
+    let texts = entries.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_string())));
+    texts.collect()
+}
+
+impl Gateway {
+    pub fn current_addresses(&self) -> &[String] {
+        &self.assigned
+    }
+}
+
+/// The object that a reference names, or its kind if that is not this one of the core group.
+fn core_object(reference: &Value, wanted: &str, own_namespace: &str) -> Result<ObjectKey, String> {
+    let (group, kind) = (
+        reference.text("group"),
+        reference["kind"].as_str().unwrap_or(wanted),
+    );
+    if !group.is_empty() || kind != wanted {
+        return Err(format!("{kind}.{group}").trim_end_matches('.').to_string());
+    }
+    let namespace = reference["namespace"].as_str().unwrap_or(own_namespace);
+    Ok(ObjectKey::new(namespace, reference.text("name")))
+}
+
+impl Namespaces {
+    fn of(namespaces: &Value) -> Option<Self> {
+        match namespaces.text("from") {
+            "All" => Some(Self::All),
+            "Same" => Some(Self::Same),
+            "Selector" => {
+                let selector = meta::LabelSelector::deserialize(&namespaces["selector"]).ok()?;
+                LabelSelector::try_from(&selector).ok().map(Self::Selected)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Listener {
+    fn of(listener: &Value, own_namespace: &str) -> Self {
+        let (tls, allowed) = (&listener["tls"], &listener["allowedRoutes"]);
+        let protocol = match (listener.text("protocol"), tls.text("mode")) {
+            ("HTTP", _) => Protocol::Http,
+            ("HTTPS", _) => Protocol::Https,
+            ("TLS", "Passthrough") => Protocol::Passthrough,
+            ("TLS", "Terminate") => Protocol::Tls,
+            ("TCP", _) => Protocol::Tcp,
+            ("UDP", _) => Protocol::Udp,
+            _ => Protocol::Unsupported,
+        };
+        let certificate = |secret: &Value| core_object(secret, "Secret", own_namespace);
+        let kind = |kind: &Value| {
+            let is_own = matches!(kind["group"].as_str(), None | Some(GROUP));
+            let mut known = RouteKind::ALL.into_iter().filter(|_| is_own);
+            known.find(|known| known.name() == kind.text("kind"))
+        };
+        Self {
+            name: listener.text("name").to_string(),
+            hostname: listener.text("hostname").to_ascii_lowercase(),
+            port: listener.number("port"),
+            protocol,
+            certificates: tls.list("certificateRefs").iter().map(certificate).collect(),
+            namespaces: Namespaces::of(&allowed["namespaces"]).unwrap_or(Namespaces::Same),
+            kinds: allowed.list("kinds").iter().map(kind).collect(),
+        }
+    }
+
+    /// The kinds of routes that may attach.
+    pub fn route_kinds(&self) -> Vec<RouteKind> {
+        let possible: &[RouteKind] = match self.protocol {
+            Protocol::Http | Protocol::Https => &[RouteKind::Http, RouteKind::Grpc],
+            Protocol::Passthrough | Protocol::Tls => &[RouteKind::Tls],
+            Protocol::Tcp => &[RouteKind::Tcp],
+            Protocol::Udp => &[RouteKind::Udp],
+            Protocol::Unsupported => &[],
+        };
+        let is_allowed = |kind: &RouteKind| self.kinds.is_empty() || self.kinds.contains(&Some(*kind));
+        possible.iter().copied().filter(is_allowed).collect()
+    }
+}
+
+impl Object<Route> {
+    pub fn route(kind: RouteKind, object: &DynamicObject, keep_status: bool) -> Self {
+        let spec = &object.data["spec"];
+        let own = object.metadata.namespace.as_deref().unwrap_or_default();
+        let hostnames = spec.list("hostnames").iter().filter_map(Value::as_str);
+        let route = Route {
+            hostnames: hostnames.map(str::to_ascii_lowercase).collect(),
+            parents: spec
+                .list("parentRefs")
+                .iter()
+                .map(|parent| Parent::of(parent, own))
+                .collect(),
+            rules: spec
+                .list("rules")
+                .iter()
+                .map(|rule| Rule::of(kind, rule, own))
+                .collect(),
+        };
+        Self::new(object, keep_status, route)
+    }
+}
+
+impl Parent {
+    fn of(parent: &Value, own_namespace: &str) -> Self {
+        let group = parent["group"].as_str().unwrap_or(GROUP);
+        let kind = parent["kind"].as_str().unwrap_or(GATEWAYS.kind);
+        let namespace = parent["namespace"].as_str().unwrap_or(own_namespace);
+        let named = |resource: ResourceName| {
+            ((group, kind) == (GROUP, resource.kind)).then(|| ObjectKey::new(namespace, parent.text("name")))
+        };
+        Self {
+            reference: parent.clone(),
+            gateway: named(GATEWAYS),
+            set: named(LISTENER_SETS),
+            section: parent.text("sectionName").to_string(),
+            port: parent["port"].as_i64(),
+        }
+    }
+}
+
+pub fn labels(namespace: &Namespace) -> BTreeMap<String, String> {
+    namespace.metadata.labels.clone().unwrap_or_default()
+}

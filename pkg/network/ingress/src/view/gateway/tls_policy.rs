@@ -1,0 +1,71 @@
+//! BackendTLSPolicies, reduced to what connections to backends need.
+
+use kube::api::DynamicObject;
+use serde_json::Value;
+use svcnet_api::Fields;
+use svcnet_api::types::ObjectKey;
+
+use super::Object;
+
+pub use crate::routing::gateway::AltName;
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct TlsPolicy {
+    /// Services of its namespace, each with the name of a port; empty for all ports.
+    pub targets: Vec<(String, String)>,
+    /// ConfigMaps of its namespace with the key `ca.crt`; `Err` is another kind. Empty for the authorities of the system.
+    pub authorities: Vec<Result<String, String>>,
+    pub hostname: String,
+    /// `subjectAltNames`
+    pub names: Vec<AltName>,
+    /// A field that must not be ignored, and that svcnet does not implement.
+    pub unsupported: Option<&'static str>,
+}
+
+impl Object<TlsPolicy> {
+    pub fn tls_policy(object: &DynamicObject, keep_status: bool) -> Self {
+        let spec = &object.data["spec"];
+        let validation = &spec["validation"];
+        let targets = spec.list("targetRefs").iter();
+        let targets = targets.filter(|target| (target.text("group"), target.text("kind")) == ("", "Service"));
+        let authority = |reference: &Value| match (reference.text("group"), reference.text("kind")) {
+            ("", "ConfigMap") => Ok(reference.text("name").to_string()),
+            (_, kind) => Err(kind.to_string()),
+        };
+        let name = |name: &Value| match name.text("type") {
+            "URI" => AltName::Uri(name.text("uri").to_string()),
+            _ => AltName::Hostname(name.text("hostname").to_ascii_lowercase()),
+        };
+        let has_authorities = !validation.list("caCertificateRefs").is_empty()
+            || validation.text("wellKnownCACertificates") == "System";
+        let policy = TlsPolicy {
+            targets: targets
+                .map(|target| {
+                    (
+                        target.text("name").to_string(),
+                        target.text("sectionName").to_string(),
+                    )
+                })
+                .collect(),
+            authorities: validation
+                .list("caCertificateRefs")
+                .iter()
+                .map(authority)
+                .collect(),
+            hostname: validation.text("hostname").to_string(),
+            names: validation.list("subjectAltNames").iter().map(name).collect(),
+            unsupported: (!has_authorities).then_some("wellKnownCACertificates: only System is supported"),
+        };
+        Self::new(object, keep_status, policy)
+    }
+}
+
+impl TlsPolicy {
+    pub fn config_maps(&self, namespace: &str) -> impl Iterator<Item = ObjectKey> {
+        let names = self
+            .authorities
+            .iter()
+            .filter_map(|authority| authority.as_ref().ok());
+        names.map(move |name| ObjectKey::new(namespace, name))
+    }
+}

@@ -1,0 +1,411 @@
+//! The watched objects, reduced to what affects routes.
+
+pub(crate) mod assumed_secrets;
+pub(crate) mod backends;
+pub mod gateway;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::discovery::v1 as discovery;
+use k8s_openapi::api::networking::v1 as networking;
+use svcnet_api::read::endpoint_slice;
+use svcnet_api::read::service::{self, TargetPort};
+use svcnet_api::types::{Family, ObjectKey, Protocol};
+use svcnet_runtime::Index;
+
+use crate::nginx::annotations::Annotations;
+use crate::routing::defaults::Defaults;
+use crate::routing::path::PathMatch;
+use crate::routing::regex::Regex;
+use crate::view::gateway::{LABEL_GATEWAY, SERVICE_PREFIX};
+
+pub use crate::routing::secret::{Secret, Users};
+pub use crate::routing::table::PortRef;
+
+/// Controllers of the classes that svcnet serves.
+pub const CONTROLLERS: [&str; 3] = [crate::NGINX_CONTROLLER, "svcnet.io/ingress", SECOND_CONTROLLER];
+/// The usual name of a second controller, for hosts that are not public.
+pub const SECOND_CONTROLLER: &str = "k8s.io/internal-ingress-nginx";
+/// The class of Ingresses that name theirs in the older annotation.
+const ANNOTATED_CLASS: &str = "nginx";
+const ANNOTATION_CLASS: &str = "kubernetes.io/ingress.class";
+const ANNOTATION_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
+
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    pub ingresses: Index<Ingress>,
+    pub classes: Index<Class>,
+    pub services: Index<Service>,
+    pub slices: Index<Slice>,
+    pub secrets: Index<Secret>,
+    /// The data of the ConfigMaps that Ingresses name; `None` for one that does not exist.
+    pub config_maps: Index<Option<BTreeMap<String, String>>>,
+    pub defaults: Defaults,
+    /// `tcp-services` and `udp-services`, by the name of their ConfigMap.
+    pub port_services: BTreeMap<String, BTreeMap<String, String>>,
+    /// `metadata.uid` of the ConfigMap with the defaults.
+    pub config_uid: String,
+    pub gateway: gateway::View,
+    /// Of the cluster's names; empty if unknown.
+    pub domain: String,
+    /// The Secret of `--default-ssl-certificate`.
+    pub default_certificate: Option<ObjectKey>,
+    /// The Service of `--default-backend-service`.
+    pub default_service: Option<ObjectKey>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Ingress {
+    /// Where two Ingresses claim the same path, the older one wins.
+    pub created: Option<Timestamp>,
+    pub class: ClassName,
+    pub rules: Vec<Rule>,
+    pub default_backend: Option<BackendRef>,
+    pub tls: Vec<Tls>,
+    pub annotations: Annotations,
+    /// `status.loadBalancer`, IP addresses and host names.
+    pub addresses: Vec<String>,
+    pub uid: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClassName {
+    /// `spec.ingressClassName`
+    Spec(String),
+    /// The annotation `kubernetes.io/ingress.class`.
+    Annotation(String),
+    Default,
+}
+
+/// A host with its paths.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Rule {
+    /// In lower case; empty for any host.
+    pub host: String,
+    pub paths: Vec<Path>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Path {
+    pub path: String,
+    pub kind: PathType,
+    pub backend: BackendRef,
+    /// Compiled once, as regexes take long.
+    pub matcher: Result<PathMatch, String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum PathType {
+    Exact,
+    Prefix,
+    ImplementationSpecific,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackendRef {
+    pub service: String,
+    pub port: PortRef,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tls {
+    /// In lower case; empty for all hosts of the Ingress.
+    pub hosts: Vec<String>,
+    /// Empty for the default certificate.
+    pub secret: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Class {
+    pub controller: String,
+    pub is_default: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Service {
+    pub external_name: Option<String>,
+    pub ports: Vec<ServicePort>,
+    /// Of the family that its clients use; a pod has an address of each.
+    pub v6: bool,
+    /// `status.loadBalancer` and `spec.externalIPs`, IP addresses and host names.
+    pub external: Vec<String>,
+    /// No pool has an address for it.
+    pub is_refused: bool,
+    /// The label with the name of the Gateway that it stands behind.
+    pub gateway: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServicePort {
+    /// Empty if the Service has one port.
+    pub name: String,
+    pub number: i32,
+    pub protocol: Protocol,
+    pub target: PortRef,
+    /// `appProtocol` is `kubernetes.io/h2c`: HTTP/2 without TLS.
+    pub h2c: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slice {
+    pub service: ObjectKey,
+    pub v6: bool,
+    /// By the name of the Service's port.
+    pub ports: BTreeMap<String, u16>,
+    pub endpoints: Vec<Endpoint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub address: IpAddr,
+    pub ready: bool,
+    /// Whether it serves while none is ready.
+    pub fallback: bool,
+}
+
+impl View {
+    pub fn serves(&self, class: &ClassName) -> bool {
+        let is_ours = |class: &Class| CONTROLLERS.contains(&class.controller.as_str());
+        match class {
+            ClassName::Spec(name) => self.classes.get(&ObjectKey::new("", name)).is_some_and(is_ours),
+            ClassName::Annotation(name) => name == ANNOTATED_CLASS,
+            ClassName::Default => self
+                .classes
+                .iter()
+                .any(|(_, class)| class.is_default && is_ours(class)),
+        }
+    }
+
+    /// The Secrets that routes and certificates need.
+    pub fn secrets_needed(&self) -> impl Iterator<Item = ObjectKey> {
+        let ours = self
+            .ingresses
+            .iter()
+            .filter(|(_, ingress)| self.serves(&ingress.class));
+        let named = ours.flat_map(|(key, ingress)| {
+            let names = ingress.secrets();
+            names.map(|name| ObjectKey::new(&key.namespace, name))
+        });
+        named
+            .chain(self.default_certificate.clone())
+            .chain(self.gateway.secrets_needed())
+    }
+
+    /// The ConfigMaps with headers and authorities.
+    pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
+        let ours = self
+            .ingresses
+            .iter()
+            .filter(|(_, ingress)| self.serves(&ingress.class));
+        ours.flat_map(|(_, ingress)| {
+            let settings = &ingress.annotations.settings;
+            let named = [
+                &settings.response_headers_from,
+                &settings.external_auth.request_headers_from,
+            ];
+            named.into_iter().flatten().cloned()
+        })
+        .chain(self.gateway.config_maps_needed())
+        .chain(self.defaults.headers.response_from.clone())
+        .chain(self.defaults.headers.request_from.clone())
+    }
+}
+
+impl Ingress {
+    /// The Secrets of its namespace that it names.
+    pub(crate) fn secrets(&self) -> impl Iterator<Item = &str> {
+        let tls = self.tls.iter().map(|tls| tls.secret.as_str());
+        let settings = &self.annotations.settings;
+        let auth = &settings.basic_auth;
+        let names = tls.chain(auth.enabled.then_some(auth.secret.as_str())).chain([
+            settings.backend_secret.as_str(),
+            settings.client_auth.secret.as_str(),
+        ]);
+        names.filter(|name| !name.is_empty() && !name.contains('/'))
+    }
+
+    pub fn of(object: &networking::Ingress) -> Self {
+        let spec = object.spec.clone().unwrap_or_default();
+        let metadata = &object.metadata;
+        let annotations = metadata.annotations.clone().unwrap_or_default();
+        let class = match (spec.ingress_class_name, annotations.get(ANNOTATION_CLASS)) {
+            (Some(class), _) => ClassName::Spec(class),
+            (None, Some(class)) => ClassName::Annotation(class.clone()),
+            (None, None) => ClassName::Default,
+        };
+        let status = object
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let addresses = status
+            .into_iter()
+            .flatten()
+            .filter_map(|address| address.ip.clone().or(address.hostname.clone()));
+        let annotations = Annotations::parse(&annotations, metadata.namespace.as_deref().unwrap_or_default());
+        let regexes = annotations.settings.use_regex || annotations.settings.rewrite_target.is_some();
+        let rules = spec.rules.unwrap_or_default();
+        Self {
+            created: metadata.creation_timestamp.as_ref().map(|time| time.0),
+            class,
+            rules: rules.into_iter().map(|rule| Rule::of(rule, regexes)).collect(),
+            default_backend: spec.default_backend.and_then(BackendRef::of),
+            tls: spec.tls.unwrap_or_default().into_iter().map(Tls::of).collect(),
+            annotations,
+            addresses: addresses.collect(),
+            uid: metadata.uid.clone().unwrap_or_default(),
+        }
+    }
+}
+
+impl Rule {
+    fn of(rule: networking::IngressRule, regexes: bool) -> Self {
+        let paths = rule.http.map(|http| http.paths).unwrap_or_default();
+        let path = |path: networking::HTTPIngressPath| {
+            let kind = match path.path_type.as_str() {
+                "Exact" => PathType::Exact,
+                "Prefix" => PathType::Prefix,
+                _ => PathType::ImplementationSpecific,
+            };
+            let backend = BackendRef::of(path.backend)?;
+            let path = path
+                .path
+                .filter(|path| !path.is_empty())
+                .unwrap_or_else(|| "/".to_string());
+            let matcher = matcher(&path, kind, regexes);
+            Some(Path {
+                path,
+                kind,
+                backend,
+                matcher,
+            })
+        };
+        Self {
+            host: rule.host.unwrap_or_default().to_ascii_lowercase(),
+            paths: paths.into_iter().filter_map(path).collect(),
+        }
+    }
+}
+
+/// Exact and Prefix paths beside `use-regex` are regexes only if they look like one: manifests written before path types
+/// were checked.
+fn matcher(path: &str, kind: PathType, regexes: bool) -> Result<PathMatch, String> {
+    let special = path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
+    Ok(match kind {
+        _ if regexes && (special || kind == PathType::ImplementationSpecific) => {
+            PathMatch::Regex(Regex::new(path, true)?)
+        }
+        PathType::Exact => PathMatch::Exact(path.to_string()),
+        PathType::Prefix => PathMatch::Prefix(path.strip_suffix('/').unwrap_or(path).to_string()),
+        PathType::ImplementationSpecific => PathMatch::Text(path.to_string()),
+    })
+}
+
+impl Path {
+    /// What no other Ingress can have with the same host and path type: `/a` and `/a/` are the same Prefix.
+    pub fn claimed(&self) -> &str {
+        match self.kind {
+            PathType::Prefix => self.path.strip_suffix('/').unwrap_or(&self.path),
+            PathType::Exact | PathType::ImplementationSpecific => &self.path,
+        }
+    }
+}
+
+impl BackendRef {
+    /// `None` for a backend that is no Service.
+    fn of(backend: networking::IngressBackend) -> Option<Self> {
+        let service = backend.service?;
+        let port = service.port.unwrap_or_default();
+        Some(Self {
+            service: service.name,
+            port: port
+                .name
+                .map_or_else(|| PortRef::Number(port.number.unwrap_or_default()), PortRef::Name),
+        })
+    }
+}
+
+impl Tls {
+    fn of(tls: networking::IngressTLS) -> Self {
+        let hosts = tls.hosts.unwrap_or_default();
+        Self {
+            hosts: hosts.iter().map(|host| host.to_ascii_lowercase()).collect(),
+            secret: tls.secret_name.unwrap_or_default(),
+        }
+    }
+}
+
+impl Class {
+    pub fn of(object: &networking::IngressClass) -> Self {
+        let annotations = object.metadata.annotations.as_ref();
+        Self {
+            controller: object
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.controller.clone())
+                .unwrap_or_default(),
+            is_default: annotations
+                .and_then(|all| all.get(ANNOTATION_DEFAULT_CLASS))
+                .is_some_and(|value| value == "true"),
+        }
+    }
+}
+
+impl Service {
+    pub fn of(object: &core::Service) -> Self {
+        let port = |port: service::ServicePort<'_>| ServicePort {
+            name: port.name.to_string(),
+            number: port.number.into(),
+            protocol: port.protocol,
+            h2c: port.app_protocol == Some("kubernetes.io/h2c"),
+            target: match port.target {
+                TargetPort::Number(number) => PortRef::Number(number.into()),
+                TargetPort::Name(name) => PortRef::Name(name.to_string()),
+            },
+        };
+        let balancer = service::load_balancer_ingress(object).iter();
+        let assigned = balancer.filter_map(|address| address.ip.clone().or(address.hostname.clone()));
+        let external = service::external_ips(object).map(|ip| ip.to_string());
+        let name = object.metadata.name.as_deref().unwrap_or_default();
+        Self {
+            external: assigned.chain(external).collect(),
+            is_refused: svcnet_api::metallb::refusal(object).is_some(),
+            gateway: object
+                .metadata
+                .labels
+                .as_ref()
+                .and_then(|labels| labels.get(LABEL_GATEWAY).cloned())
+                // Other controllers give their Services the same label.
+                .filter(|_| name.starts_with(SERVICE_PREFIX)),
+            external_name: service::external_name(object).map(str::to_string),
+            ports: service::ports(object).map(port).collect(),
+            v6: service::families(object).first() == Some(&Family::V6),
+        }
+    }
+}
+
+impl Slice {
+    pub fn of(object: &discovery::EndpointSlice) -> Option<Self> {
+        let endpoints = endpoint_slice::endpoints(object).filter_map(|endpoint| {
+            Some(Endpoint {
+                address: endpoint.address()?,
+                ready: endpoint.ready,
+                fallback: endpoint.is_serving_terminating(),
+            })
+        });
+        let ports = endpoint_slice::ports(object);
+        Some(Self {
+            service: ObjectKey::new(
+                object.metadata.namespace.as_deref()?,
+                endpoint_slice::service(object)?,
+            ),
+            v6: endpoint_slice::family(object)? == Family::V6,
+            ports: ports
+                .map(|(name, _, number)| (name.to_string(), number))
+                .collect(),
+            endpoints: endpoints.collect(),
+        })
+    }
+}

@@ -1,0 +1,183 @@
+//! Feeds the view from the watches.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::{Change, Context, Index, Scope};
+use tokio::sync::mpsc::Receiver;
+
+use crate::desired::Changes;
+use crate::gateway;
+use crate::gateway::forwards::CONFIG_MAPS;
+use crate::nginx::annotations::Finding;
+use crate::routing::defaults::Defaults;
+use crate::view::{self, View};
+use crate::watch::referenced_objects::{Name, ReferencedObjects};
+use crate::{CONTROLLER, NAMESPACE};
+
+/// The ConfigMap of the controller.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Config {
+    uid: String,
+    defaults: Defaults,
+    /// Of `tcp-services` and `udp-services`.
+    ports: BTreeMap<String, String>,
+}
+
+/// Watches everything that routes depend on.
+pub(crate) struct Feed {
+    pub(crate) view: View,
+    /// The changes since the last update of the table.
+    pub(crate) changes: Changes,
+    pub(crate) named: ReferencedObjects,
+    configs: Index<Config>,
+    /// Unsupported options of the ConfigMap that were already logged. Only one process of a node logs them.
+    logged: Option<Vec<Finding>>,
+    ingresses: Receiver<Change<Ingress>>,
+    classes: Receiver<Change<IngressClass>>,
+    services: Receiver<Change<Service>>,
+    slices: Option<Receiver<Change<EndpointSlice>>>,
+    config_maps: Receiver<Change<ConfigMap>>,
+    gateway: gateway::feed::Feed,
+}
+
+impl Feed {
+    /// Without endpoints, all backends are unavailable, and referenced Secrets and ConfigMaps are not stored for the
+    /// next start.
+    pub(crate) fn subscribe(context: &Context, with_endpoints: bool) -> Self {
+        let informers = &context.informers;
+        let namespace = Scope {
+            namespace: Some(NAMESPACE.to_string()),
+            ..Scope::default()
+        };
+        Self {
+            view: View::default(),
+            changes: Changes::all(),
+            named: ReferencedObjects::new(
+                context.client.clone(),
+                with_endpoints.then(|| context.run_dir.clone()),
+            ),
+            configs: Index::default(),
+            logged: with_endpoints.then(Vec::new),
+            ingresses: informers.subscribe(Scope::default()),
+            classes: informers.subscribe(Scope::default()),
+            services: informers.subscribe(Scope::default()),
+            slices: with_endpoints.then(|| informers.subscribe(Scope::default())),
+            config_maps: informers.subscribe(namespace),
+            gateway: gateway::feed::Feed::subscribe(informers, !with_endpoints),
+        }
+    }
+
+    /// Applies the next change to the view, and returns whether it is relevant. `None` after the watches have
+    /// ended.
+    pub(crate) async fn next(&mut self) -> Option<bool> {
+        let view = &mut self.view;
+        let slices = async {
+            match &mut self.slices {
+                Some(slices) => slices.recv().await,
+                None => std::future::pending().await,
+            }
+        };
+        // Objects that any Ingress may depend on.
+        let shared = |changed: bool| {
+            if changed {
+                Changes::all()
+            } else {
+                Changes::default()
+            }
+        };
+        let changes = tokio::select! {
+            Some(change) = self.ingresses.recv() => {
+                Changes::of_ingresses(view.ingresses.take(change, |object| Some(view::Ingress::of(object))))
+            }
+            Some(change) = self.classes.recv() => {
+                shared(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
+            }
+            Some(change) = self.services.recv() => {
+                let updates = view.services.take(change, |object| Some(view::Service::of(object)));
+                Changes::of_services(updates.into_iter().map(|update| update.key))
+            }
+            Some(change) = slices => {
+                let updates = view.slices.take(change, view::Slice::of);
+                let new = updates.iter().filter_map(|update| view.slices.get(&update.key));
+                let slices = updates.iter().filter_map(|update| update.old.as_ref()).chain(new);
+                Changes::of_services(slices.map(|slice| slice.service.clone()))
+            }
+            Some(change) = self.config_maps.recv() => {
+                let changed = !self.configs.take(change, Config::of).is_empty();
+                let config = self.configs.get(&ObjectKey::new(NAMESPACE, CONTROLLER));
+                let Config { uid, defaults, .. } = config.cloned().unwrap_or_default();
+                (view.config_uid, view.defaults) = (uid, defaults);
+                let maps = self.configs.iter().filter(|(_, config)| !config.ports.is_empty());
+                view.port_services = maps.map(|(key, config)| (key.name.clone(), config.ports.clone())).collect();
+                if let Some(logged) = &mut self.logged {
+                    log_refused(&view.defaults.restrictions.refused, logged);
+                }
+                shared(changed)
+            }
+            Some(changed) = self.gateway.next(&mut view.gateway) => shared(changed),
+            // Also if the object does not exist: routes may have been waiting for that result.
+            (name, object) = self.named.next() => {
+                let changes = match &name {
+                    Name::Secret(key) => Changes::of_secret(key.clone()),
+                    Name::ConfigMap(_) => Changes::all(),
+                };
+                name.set(view, object);
+                changes
+            }
+            else => return None,
+        };
+        let matters = !changes.is_empty();
+        self.changes.add(changes);
+        Some(matters)
+    }
+
+    /// Watches the Secrets and ConfigMaps that Ingresses currently refer to.
+    pub(crate) fn watch_named(&mut self) {
+        if self.changes.may_name_objects() {
+            self.named.watch(&mut self.view);
+        }
+    }
+
+    /// Whether all initial lists have arrived.
+    pub(crate) fn is_listed(&self) -> bool {
+        let view = &self.view;
+        let lists = [
+            view.ingresses.is_synced(),
+            view.classes.is_synced(),
+            view.services.is_synced(),
+            view.gateway.is_listed(),
+        ];
+        let slices = self.slices.is_none() || view.slices.is_synced();
+        lists.iter().all(|listed| *listed) && slices && self.configs.is_synced()
+    }
+}
+
+impl Config {
+    fn of(object: &ConfigMap) -> Option<Self> {
+        let data = object.data.clone().unwrap_or_default();
+        let name = object.metadata.name.as_deref();
+        if CONFIG_MAPS.iter().any(|(known, _)| name == Some(known)) {
+            return Some(Self {
+                ports: data,
+                ..Self::default()
+            });
+        }
+        (name == Some(CONTROLLER)).then(|| Self {
+            uid: object.metadata.uid.clone().unwrap_or_default(),
+            defaults: Defaults::parse(&data),
+            ports: BTreeMap::new(),
+        })
+    }
+}
+
+/// Logs unsupported options that restrict access, once.
+fn log_refused(refused: &[Finding], logged: &mut Vec<Finding>) {
+    for finding in refused.iter().filter(|finding| !logged.contains(finding)) {
+        tracing::warn!(%finding, "an option of the ConfigMap {NAMESPACE}/{CONTROLLER} restricts access and is not served");
+    }
+    *logged = refused.to_vec();
+}
