@@ -118,7 +118,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         !unknown.ok
             && unknown
                 .out
-                .contains("not reached: no Ingress has the host wa.test; similar: w.test; "),
+                .contains("not reached: no Ingress matches the host wa.test; similar: w.test; "),
         "{unknown:?}"
     );
 
@@ -204,7 +204,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         )
     };
     let unchecked =
-        "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
+        "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
     let secure = "https://w.test/hostname";
     let (viewer, admin) = (as_viewer(secure), why(secure));
     for text in [

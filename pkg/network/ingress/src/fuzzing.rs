@@ -5,7 +5,7 @@ pub use crate::dataplane::fuzzing::{request, response};
 
 use crate::routing::path::{escape, normalise};
 
-/// A normalised path has one form only: no rule can be bypassed with another spelling.
+/// Checks that a normalised path has a single form, so that no rule can be bypassed with another spelling.
 pub fn path(data: &[u8]) {
     let Ok(raw) = std::str::from_utf8(data) else {
         return;

@@ -37,7 +37,7 @@ pub use role::restart::Restart;
 pub use role::{Config, IngressRole};
 pub use status::publisher::Publisher;
 
-// The paths of these modules before they were grouped.
+// Aliases that are part of the public API.
 pub use dataplane::{self as wire, responses};
 pub use desired::problem;
 pub use inspect::{explain, report};

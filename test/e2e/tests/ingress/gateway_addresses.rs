@@ -171,10 +171,10 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     reports(
         &lab,
         "two",
-        "port 8080 of the nodes, and default/one asked for it first",
+        "port 8080 of the nodes, and default/one claimed it first",
     );
-    reports(&lab, "busy", "port 10249 of the nodes, and no node has opened it");
-    reports(&lab, "a-typo", "the API refuses the Service of the Gateway");
+    reports(&lab, "busy", "port 10249 of the nodes, and no node listens on it");
+    reports(&lab, "a-typo", "the API server rejected the Gateway's Service");
     assert_eq!(
         condition(&lab, "listenerset/secure", "conditions", "Programmed").as_deref(),
         Some("Programmed")

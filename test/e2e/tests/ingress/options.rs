@@ -98,7 +98,7 @@ fn the_report_reads_standard_input_and_fails_for_restrictions() {
     );
     let (code, text) = report(&OBJECTS.replace("'true'", "'false'"));
     assert!(
-        code == Some(0) && text.contains("worker-processes: without effect"),
+        code == Some(0) && text.contains("worker-processes: no effect"),
         "{text}"
     );
     assert!(!text.contains("enable-modsecurity"), "{text}");

@@ -1,4 +1,4 @@
-//! Readers of the access log: a file, and `svcnet ingress log`, which reads from a socket.
+//! Consumers of the access log: a file, and the socket that `svcnet ingress log` reads.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -34,7 +34,7 @@ pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: 
         let line = entry.formatted.clone().unwrap_or_else(|| entry.to_string()) + "\n";
         let written = file.write_all(line.as_bytes());
         if let Err(error) = written.and_then(|()| if lines.is_empty() { file.flush() } else { Ok(()) }) {
-            return tracing::warn!(%error, "cannot write the access log, and stopped writing it");
+            return tracing::warn!(%error, "cannot write the access log; access logging to the file is disabled");
         }
     }
 }
@@ -51,7 +51,7 @@ pub(crate) async fn serve(log: AccessLog, path: PathBuf) {
             }
             Err(error) if !has_failed => {
                 has_failed = true;
-                tracing::warn!(%error, path = %path.display(), "`svcnet ingress log` does not work, retrying");
+                tracing::warn!(%error, path = %path.display(), "cannot serve the socket for `svcnet ingress log`, retrying");
             }
             Err(_) => {}
         }
@@ -66,7 +66,7 @@ async fn serve_on(socket: &LocalSocket, log: &AccessLog) {
             let mut lines = log.subscribe();
             tokio::spawn(async move {
                 let json = |entry: &Entry| serde_json::to_string(entry).unwrap_or_default();
-                // The client disconnects when it has seen enough.
+                // The client may disconnect at any time.
                 _ = copy(&mut lines, stream, json).await;
             });
         }

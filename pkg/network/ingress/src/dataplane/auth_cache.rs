@@ -16,9 +16,9 @@ use crate::routing::request::Request;
 use crate::routing::settings::ExternalAuth;
 use crate::routing::table::AuthService;
 
-/// For the statuses 200, 202 and 401, unless `auth-cache-duration` is set.
-const DURATION: Duration = Duration::from_secs(300);
-/// The maximum for one Ingress. Beyond it, the responses that expire first are dropped.
+/// Default cache duration for the statuses 200, 202 and 401; `auth-cache-duration` overrides it.
+const DEFAULT_TTL: Duration = Duration::from_secs(300);
+/// Maximum number of cached responses per Ingress. The responses that expire first are evicted.
 const RESPONSES_MAX: usize = 1000;
 /// The maximum size of the cached headers of one response.
 const BYTES_MAX: usize = 8 << 10;
@@ -26,7 +26,7 @@ const BYTES_MAX: usize = 8 << 10;
 #[derive(Default)]
 pub(super) struct AuthCache(Mutex<HashMap<ObjectKey, HashMap<Key, CachedResponse>>>);
 
-/// A digest, because keys contain credentials.
+/// A cache key. It is stored as a digest because it contains credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Key(Vec<u8>);
 
@@ -50,18 +50,19 @@ impl Key {
 }
 
 impl AuthCache {
-    /// `asked` are the request headers for the service.
+    /// Looks up a cached response. `request_headers` holds the headers of the request to the authentication service.
     pub(super) fn get(
         &self,
         ingress: &ObjectKey,
         key: &Key,
         service: &Arc<AuthService>,
-        asked: &HeaderMap,
+        request_headers: &HeaderMap,
     ) -> Option<Arc<Parts>> {
         let cached = self.lock();
         let cached = cached.get(ingress)?.get(key)?;
         let is_same = Arc::ptr_eq(&cached.service, service) || cached.service.settings == service.settings;
-        let varies = |(name, values): &(HeaderName, Vec<HeaderValue>)| asked.get_all(name).iter().ne(values);
+        let varies =
+            |(name, values): &(HeaderName, Vec<HeaderValue>)| request_headers.get_all(name).iter().ne(values);
         let is_valid = is_same && cached.expires > Instant::now() && !cached.varying.iter().any(varies);
         is_valid.then(|| cached.response.clone())
     }
@@ -71,7 +72,7 @@ impl AuthCache {
         ingress: &ObjectKey,
         key: Key,
         service: &Arc<AuthService>,
-        asked: &HeaderMap,
+        request_headers: &HeaderMap,
         response: Parts,
     ) {
         let Some(duration) = duration(&response, &service.settings) else {
@@ -79,7 +80,7 @@ impl AuthCache {
         };
         let varying = list(&response.headers, header::VARY).filter_map(|name| name.parse().ok());
         let varying = varying.map(|name: HeaderName| {
-            let values = asked.get_all(&name).iter().cloned().collect();
+            let values = request_headers.get_all(&name).iter().cloned().collect();
             (name, values)
         });
         let expires = Instant::now() + duration;
@@ -124,7 +125,7 @@ fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
             };
             durations.iter().find(applies)?.1
         }
-        None if matches!(response.status.as_u16(), 200 | 202 | 401) => DURATION,
+        None if matches!(response.status.as_u16(), 200 | 202 | 401) => DEFAULT_TTL,
         None => return None,
     };
     let size: usize = headers
@@ -148,14 +149,14 @@ fn duration(response: &Parts, auth: &ExternalAuth) -> Option<Duration> {
     }
     match max_age.map(Duration::from_secs) {
         Some(max_age) => Some(max_age.min(given)),
-        // Most services that send a date do not want their responses cached.
+        // Most services that send `Expires` do not want their responses cached.
         None if headers.contains_key(header::EXPIRES) => None,
         None => Some(given),
     }
     .filter(|duration| !duration.is_zero())
 }
 
-/// The parts of a header with a list, in lower case.
+/// Splits a list-valued header into its lowercase elements.
 fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
     let values = headers
         .get_all(name)

@@ -41,7 +41,7 @@ impl Worker {
         }
         if let Some(service) = &route.auth_service {
             // Boxed, because few requests need it: keeps the future small.
-            match Box::pin(self.ask(service, found, request, peer, &table.defaults)).await {
+            match Box::pin(self.check_external_auth(service, found, request, peer, &table.defaults)).await {
                 Ok(granted) => return Ok(granted),
                 Err(answer) => refusals.add(answer, settings)?,
             }
@@ -59,12 +59,12 @@ fn no_password(settings: &Settings) -> Answer {
     answer
 }
 
-/// The response if no check passes. As in nginx, a request to authenticate takes precedence.
+/// The response to send if no check passes. As in nginx, an authentication challenge takes precedence.
 #[derive(Default)]
 struct AuthResponse(Option<Answer>);
 
 impl AuthResponse {
-    /// Fails if the client must pass this check.
+    /// Records a failed check. Returns an error if the check is mandatory.
     fn add(&mut self, answer: Answer, settings: &Settings) -> Result<(), Answer> {
         // The service made no decision, so the other checks cannot decide either.
         if !settings.satisfy_any || answer.status.is_server_error() {

@@ -8,17 +8,17 @@ use jiff::Timestamp;
 use crate::routing::request::Scheme;
 use crate::routing::settings::Affinity;
 
-/// The name of the cookie unless `session-cookie-name` is set.
+/// The default cookie name; `session-cookie-name` overrides it.
 const COOKIE: &str = "INGRESSCOOKIE";
 
 /// The order in which endpoints are tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Round-robin, starting with this one.
-    Turn(usize),
+    /// Round-robin, starting at this index.
+    RoundRobin(usize),
     /// By hash, so that a client keeps its endpoint (`upstream-hash-by`).
     Hash(u64),
-    /// This one first.
+    /// This endpoint first (session affinity).
     Pinned(SocketAddr),
 }
 
@@ -26,7 +26,7 @@ pub(super) enum Order {
 pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order) -> Option<SocketAddr> {
     let mut left = endpoints.iter().filter(|endpoint| !tried.contains(endpoint));
     match order {
-        Order::Turn(turn) => {
+        Order::RoundRobin(turn) => {
             let start = turn % endpoints.len().max(1);
             let (before, after) = endpoints.split_at(start);
             after
@@ -44,13 +44,13 @@ pub(super) fn next(endpoints: &[SocketAddr], tried: &[SocketAddr], order: Order)
     }
 }
 
-/// FNV-1a: the same on all nodes and in all versions.
+/// FNV-1a, which is stable across nodes and versions.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, add))
 }
 
-/// The finalizer of MurmurHash3, which distributes similar texts.
+/// The MurmurHash3 finalizer, which spreads the hashes of similar strings.
 fn mix(mut hash: u64) -> u64 {
     hash = (hash ^ hash >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
     hash = (hash ^ hash >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
@@ -75,7 +75,7 @@ impl Affinity {
             .copied()
     }
 
-    /// `Set-Cookie` for a client that was sent to an endpoint. `path` is that of the rule.
+    /// Builds the `Set-Cookie` value that pins a client to an endpoint. `path` is the rule's path.
     pub(super) fn set_cookie(
         &self,
         endpoint: SocketAddr,
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn each_endpoint_is_tried_once() {
         let all = endpoints(3);
-        for order in [Order::Turn(4), Order::Hash(7), Order::Pinned(all[2])] {
+        for order in [Order::RoundRobin(4), Order::Hash(7), Order::Pinned(all[2])] {
             let mut tried = Vec::new();
             while let Some(endpoint) = next(&all, &tried, order) {
                 tried.push(endpoint);
@@ -135,7 +135,7 @@ mod tests {
             tried.sort_unstable();
             assert_eq!(tried, all, "{order:?}");
         }
-        assert_eq!(next(&[], &[], Order::Turn(1)), None);
+        assert_eq!(next(&[], &[], Order::RoundRobin(1)), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Bodies in transit. Nothing is stored: each side reads as fast as the other one writes.
+//! Streaming bodies. Nothing is buffered: each side reads only as fast as the other side writes.
 
 use std::io;
 use std::pin::Pin;
@@ -18,9 +18,9 @@ use super::telemetry::Record;
 use super::upgrade::UpgradedBackend;
 use crate::routing::settings::Rate;
 
-/// Where a body comes from.
+/// The source of a body.
 pub(super) enum Source {
-    /// Already complete.
+    /// A body that is already in memory.
     Full(Bytes),
     Http2(Incoming),
     Client(http1::Incoming),
@@ -57,7 +57,7 @@ pub(super) struct Body {
     record: Option<Record>,
     /// Allocated only with `limit-rate`.
     limiter: Option<Box<RateLimiter>>,
-    /// `keep-alive` is 0.
+    /// Whether to close the connection after the response (`keep-alive: 0`).
     pub(super) ends_connection: bool,
 }
 
@@ -68,11 +68,11 @@ enum Content {
     Switched(Option<UpgradedBackend>),
 }
 
-/// A body that fails if its sender pauses too long.
+/// A body with a timeout between reads.
 struct TimeoutBody {
     incoming: Source,
-    pause_max: Duration,
-    /// Allocated for the first pause.
+    read_timeout: Duration,
+    /// The timer, allocated when a read first blocks.
     pause: Option<Pin<Box<Sleep>>>,
     is_paused: bool,
 }
@@ -131,10 +131,10 @@ impl HttpBody for Source {
 }
 
 impl TimeoutBody {
-    fn new(incoming: Source, pause_max: Duration) -> Self {
+    fn new(incoming: Source, read_timeout: Duration) -> Self {
         Self {
             incoming,
-            pause_max,
+            read_timeout,
             pause: None,
             is_paused: false,
         }
@@ -145,9 +145,11 @@ impl TimeoutBody {
             self.is_paused = false;
             return Poll::Ready(frame);
         }
-        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(self.pause_max)));
+        let pause = self
+            .pause
+            .get_or_insert_with(|| Box::pin(sleep(self.read_timeout)));
         if !std::mem::replace(&mut self.is_paused, true) {
-            pause.as_mut().reset(Instant::now() + self.pause_max);
+            pause.as_mut().reset(Instant::now() + self.read_timeout);
         }
         ready!(pause.as_mut().poll(context));
         Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
@@ -155,11 +157,11 @@ impl TimeoutBody {
 }
 
 impl Upload {
-    /// `max` is in bytes; 0 is no limit. The sender may pause for `pause_max`.
-    pub(super) fn new(incoming: Source, max: u64, pause_max: Duration) -> Self {
+    /// `max` is the size limit in bytes, or 0 for none. `read_timeout` is the timeout between reads.
+    pub(super) fn new(incoming: Source, max: u64, read_timeout: Duration) -> Self {
         let finished = incoming.is_end_stream();
         Self {
-            incoming: (!finished).then(|| TimeoutBody::new(incoming, pause_max)),
+            incoming: (!finished).then(|| TimeoutBody::new(incoming, read_timeout)),
             left: if max == 0 { u64::MAX } else { max },
             progress: Arc::new(Progress::new(finished)),
         }
@@ -169,7 +171,7 @@ impl Upload {
         Self::empty(&Arc::new(Progress::new(true)))
     }
 
-    /// Repeats an upload without a body.
+    /// Creates an empty upload, to retry a request that has no body.
     pub(super) fn empty(progress: &Arc<Progress>) -> Self {
         Self {
             incoming: None,
@@ -190,7 +192,7 @@ impl Upload {
         &self.progress
     }
 
-    /// Whether the announced length is over the limit.
+    /// Whether the declared length exceeds the limit.
     pub(super) fn is_too_large(&self) -> bool {
         self.size_hint().lower() > self.left
     }
@@ -220,12 +222,12 @@ impl Progress {
         let started = Instant::now();
         loop {
             let last = self.started + Duration::from_millis(self.last.load(Ordering::Relaxed));
-            let pause_max = if self.finished.load(Ordering::Relaxed) {
+            let read_timeout = if self.finished.load(Ordering::Relaxed) {
                 read
             } else {
                 send
             };
-            let deadline = last.max(started) + pause_max;
+            let deadline = last.max(started) + read_timeout;
             if deadline <= Instant::now() {
                 return;
             }
@@ -292,9 +294,9 @@ impl Body {
         }
     }
 
-    pub(super) fn relayed(incoming: Source, pause_max: Duration) -> Self {
+    pub(super) fn relayed(incoming: Source, read_timeout: Duration) -> Self {
         Self {
-            content: Content::Relayed(TimeoutBody::new(incoming, pause_max)),
+            content: Content::Relayed(TimeoutBody::new(incoming, read_timeout)),
             record: None,
             limiter: None,
             ends_connection: false,
@@ -318,8 +320,8 @@ impl Body {
         }
     }
 
-    /// Whether the response is svcnet's own.
-    pub(super) fn is_own(&self) -> bool {
+    /// Whether the ingress generated the response itself.
+    pub(super) fn is_generated(&self) -> bool {
         matches!(self.content, Content::Text(_))
     }
 
@@ -328,7 +330,7 @@ impl Body {
         self.content = Content::Text(None);
     }
 
-    pub(super) fn paced(mut self, rate: Rate) -> Self {
+    pub(super) fn rate_limited(mut self, rate: Rate) -> Self {
         self.limiter = RateLimiter::new(rate).map(Box::new);
         self
     }

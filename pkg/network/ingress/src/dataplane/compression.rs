@@ -16,13 +16,14 @@ use super::body::Source;
 use crate::routing::defaults::{Compression, Defaults};
 use crate::routing::request::Request;
 
-/// Compressed data is collected up to this size, unless the backend pauses.
-const COLLECTED_MAX: usize = 16 << 10;
+/// Compressed output is buffered up to this size, or until the backend stalls.
+const BUFFERED_MAX: usize = 16 << 10;
 /// The window of brotli is 2^19 bytes, as in ingress-nginx.
 const BROTLI_WINDOW: u32 = 19;
 const BROTLI_BUFFER: usize = 4096;
 
-/// Compresses the body if the options include the response and the client reads their coding, with brotli rather than gzip.
+/// Compresses the body if the options apply to the response and the client accepts the encoding. Prefers
+/// brotli to gzip.
 pub(super) fn compress(
     defaults: &Defaults,
     request: &Request<'_>,
@@ -50,7 +51,7 @@ pub(super) fn compress(
     parts
         .headers
         .insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding));
-    // The bytes differ from those that the backend named.
+    // A strong ETag does not apply to the compressed representation.
     let tag = parts.headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
     if let Some(tag) = tag.filter(|tag| !tag.starts_with("W/"))
         && let Ok(weak) = format!("W/{tag}").parse()
@@ -134,7 +135,7 @@ impl Encoder {
 
 struct Compressed {
     body: Source,
-    /// `None` after the end.
+    /// `None` once the stream is finished.
     encoder: Option<Encoder>,
     is_flushed: bool,
 }
@@ -158,7 +159,7 @@ impl HttpBody for Compressed {
                         encoder.input().write_all(data)?;
                         this.is_flushed = false;
                     }
-                    if encoder.output().len() < COLLECTED_MAX {
+                    if encoder.output().len() < BUFFERED_MAX {
                         continue;
                     }
                 }
@@ -167,7 +168,7 @@ impl HttpBody for Compressed {
                     return Poll::Ready(rest.map(|rest| Ok(Frame::data(rest.into()))));
                 }
                 Poll::Pending if this.is_flushed => return Poll::Pending,
-                // The client gets everything that the backend has sent.
+                // Flush, so that the client receives everything that the backend has sent.
                 Poll::Pending => {
                     encoder.input().flush()?;
                     this.is_flushed = true;

@@ -1,4 +1,4 @@
-//! `custom-http-errors`: the default backend responds instead of errors. Headers describe the error to it.
+//! `custom-http-errors`: the default backend serves error pages. Request headers describe the error to it.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use crate::routing::settings::Settings;
 use crate::routing::table::{Backend, Table};
 
 impl Worker {
-    /// The response of the default backend to an error, if it responds.
+    /// Fetches the error page from the default backend. Returns `None` if the backend does not respond.
     pub(super) async fn error_page(
         &self,
         table: &Table,
@@ -37,7 +37,7 @@ impl Worker {
         };
         let route = Route {
             endpoints: backend.endpoints.as_ref().ok()?,
-            order: Order::Turn(backend.turn.fetch_add(1, Ordering::Relaxed)),
+            order: Order::RoundRobin(backend.turn.fetch_add(1, Ordering::Relaxed)),
             settings: &Settings::default(),
             defaults: &table.defaults,
             scheme: request.scheme,
@@ -49,7 +49,7 @@ impl Worker {
     }
 }
 
-/// The headers that error pages for ingress-nginx read.
+/// Adds the headers that ingress-nginx error page backends expect.
 pub(super) fn describe(
     headers: &mut HeaderMap,
     found: &RouteMatch<'_>,

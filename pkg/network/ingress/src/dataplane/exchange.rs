@@ -18,7 +18,7 @@ use super::forward::{ConnectTime, Head, Route};
 use super::head::{self, Connection};
 use super::limits::LimitExceeded;
 use super::telemetry::{Record, Responded, Trace};
-use super::upgrade::{SILENCE_MAX, Upgrade, UpgradedBackend};
+use super::upgrade::{UPGRADE_IDLE_TIMEOUT, Upgrade, UpgradedBackend};
 use super::{compression, error_page};
 use crate::routing::defaults::{Defaults, Headers};
 use crate::routing::gateway::backend_ref::HeaderChanges;
@@ -171,11 +171,11 @@ impl Worker {
             Source::Switched(backend) if upgrade.is_some() => Body::switch(UpgradedBackend {
                 backend,
                 endpoint,
-                silence_max: settings.timeouts.read.unwrap_or(SILENCE_MAX),
+                idle_timeout: settings.timeouts.read.unwrap_or(UPGRADE_IDLE_TIMEOUT),
             }),
             Source::Switched(_) => {
                 let reason =
-                    Reason::Backend("the backend switched protocols without a request for it".to_string());
+                    Reason::Backend("the backend switched protocols without an upgrade request".to_string());
                 return Err(Answer::new(StatusCode::BAD_GATEWAY, reason));
             }
             body => relayed(found, request, defaults, &mut parts, body),
@@ -183,7 +183,7 @@ impl Worker {
         Ok(Response::from_parts(parts, body))
     }
 
-    /// All checks between the route and the backend that can end a request.
+    /// Runs the checks that can reject a request after routing and before forwarding.
     async fn admit(
         &self,
         table: &Table,
@@ -213,7 +213,7 @@ impl Worker {
     }
 }
 
-/// Rewrites the backend's own URLs in its response, and applies the filters of that single backend.
+/// Rewrites the backend's own URLs in its response, and applies the per-backend filters.
 fn filter(
     response: &mut Response<Source>,
     filters: Option<&HeaderChanges>,
@@ -231,7 +231,7 @@ fn filter(
     }
 }
 
-/// Sets the cookie that keeps the client at its endpoint.
+/// Sets the session affinity cookie.
 fn pin(response: &mut Response<Source>, found: &RouteMatch<'_>, request: &Request<'_>, endpoint: SocketAddr) {
     let (affinity, path) = (&found.route.settings.affinity, &found.route.path);
     let cookie = affinity.set_cookie(endpoint, path, request.scheme, Timestamp::now());
@@ -239,7 +239,7 @@ fn pin(response: &mut Response<Source>, found: &RouteMatch<'_>, request: &Reques
     response.headers_mut().extend(cookie);
 }
 
-/// The body of a backend's response, compressed and paced as the options ask for.
+/// Wraps the backend's response body with the configured compression and rate limit.
 fn relayed(
     found: &RouteMatch<'_>,
     request: &Request<'_>,
@@ -248,24 +248,24 @@ fn relayed(
     body: Source,
 ) -> Body {
     let settings = &found.route.settings;
-    let pause_max = settings.timeouts.read.unwrap_or(defaults.read_timeout);
+    let read_timeout = settings.timeouts.read.unwrap_or(defaults.read_timeout);
     if found.route.gateway.is_some() {
-        return Body::relayed(body, pause_max);
+        return Body::relayed(body, read_timeout);
     }
     let body = if defaults.gzip.enabled || defaults.brotli.enabled {
         compression::compress(defaults, request, parts, body)
     } else {
         body
     };
-    Body::relayed(body, pause_max).paced(settings.rate.unwrap_or(defaults.rate))
+    Body::relayed(body, read_timeout).rate_limited(settings.rate.unwrap_or(defaults.rate))
 }
 
 /// Removes the hop-by-hop headers of the backend's connection.
 pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
-    // The backend may use an older version than the client.
+    // The backend may use an older HTTP version than the client.
     *response.version_mut() = Version::default();
     headers::strip_connection(response.headers_mut());
-    // ingress-nginx does not name the server either.
+    // ingress-nginx also hides the `Server` header.
     if !options.keeps_server {
         response.headers_mut().remove(header::SERVER);
     }
@@ -274,7 +274,7 @@ pub(super) fn strip(response: &mut Response<Source>, options: &Headers) {
     }
 }
 
-/// Adds the headers of the authentication service, and those of an upgrade.
+/// Adds the headers from the authentication service and the upgrade headers.
 fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&Upgrade>) {
     for (name, value) in granted {
         match value {
@@ -289,7 +289,8 @@ fn complete(headers: &mut HeaderMap, granted: GrantedHeaders, upgrade: Option<&U
     headers.remove(header::EXPECT);
 }
 
-/// The backend and the order in which its endpoints are tried. A cookie of `affinity` also decides about canaries.
+/// Selects the backend and the order in which to try its endpoints. The `affinity` cookie also selects the
+/// canary.
 fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(SelectedBackend<'t>, Order), Answer> {
     let (route, settings) = (found.route, &found.route.settings);
     let affinity = &settings.affinity;
@@ -303,7 +304,7 @@ fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(Selected
     };
     if !affinity.ignores_canary {
         let main = SelectedBackend::from(&route.backend);
-        // ingress-nginx reads the annotation at the canary.
+        // ingress-nginx reads this annotation from the canary Ingress.
         let sticky = |canary: &&Canary| !canary.settings.affinity.ignores_canary;
         let canaries = route.canaries.iter().filter(sticky).map(SelectedBackend::from);
         for chosen in std::iter::once(main).chain(canaries) {
@@ -316,7 +317,7 @@ fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(Selected
     let order = match (pinned(&chosen), &settings.hash_by) {
         (Some(endpoint), _) => Order::Pinned(endpoint),
         (None, Some(text)) => Order::Hash(balance::hash(found.render(text, request).as_bytes())),
-        (None, None) => Order::Turn(chosen.backend.turn.fetch_add(1, Ordering::Relaxed)),
+        (None, None) => Order::RoundRobin(chosen.backend.turn.fetch_add(1, Ordering::Relaxed)),
     };
     Ok((chosen, order))
 }

@@ -24,25 +24,25 @@ use crate::routing::table::AuthService;
 use crate::routing::template::Template;
 use crate::routing::{Answer, Reason, RouteMatch};
 
-/// Bodies up to this size are read and dropped, so that the connection can be used again.
+/// Bodies up to this size are drained, so that the connection can be reused.
 const BODY_MAX: usize = 64 << 10;
-const BODY_WITHIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Headers for the backend. `None` removes the client's header of this name.
+/// Headers for the backend. `None` removes the client's header with that name.
 pub(super) type GrantedHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
 
 /// The headers that the authentication service adds.
 #[derive(Debug, Default)]
 pub(super) struct AuthGrant {
     pub(super) headers: GrantedHeaders,
-    /// For the client.
+    /// Cookies to return to the client.
     pub(super) cookies: Vec<HeaderValue>,
-    /// Also with errors of the backend.
+    /// Whether to set the cookies even if the backend returns an error.
     pub(super) always_set_cookie: bool,
 }
 
 impl Worker {
-    pub(super) async fn ask(
+    pub(super) async fn check_external_auth(
         &self,
         service: &Arc<AuthService>,
         found: &RouteMatch<'_>,
@@ -66,10 +66,10 @@ impl Worker {
             .as_ref()
             .and_then(|key| cache.get(ingress, key, service, &head.headers));
         if let Some(cached) = hit {
-            return judge(&cached, auth, found, request);
+            return interpret(&cached, auth, found, request);
         }
         let response = self.call(service, &target, &head, defaults).await?;
-        let judged = judge(&response, auth, found, request);
+        let judged = interpret(&response, auth, found, request);
         if let Some(key) = key {
             cache.put(ingress, key, service, &head.headers, response);
         }
@@ -95,7 +95,7 @@ impl Worker {
         };
         let route = Route {
             endpoints,
-            order: Order::Turn(turn),
+            order: Order::RoundRobin(turn),
             settings: &target.settings,
             defaults,
             scheme: target.scheme,
@@ -109,8 +109,8 @@ impl Worker {
     }
 }
 
-/// Interprets a response of the service.
-fn judge(
+/// Interprets the response of the authentication service.
+fn interpret(
     response: &Parts,
     auth: &ExternalAuth,
     found: &RouteMatch<'_>,
@@ -128,7 +128,7 @@ fn judge(
             always_set_cookie: auth.always_set_cookie,
         });
     }
-    let reason = Reason::ExternalAuth(format!("the service responded {}", status.as_u16()));
+    let reason = Reason::ExternalAuth(format!("the authentication service returned {}", status.as_u16()));
     let mut answer = match (status, &auth.signin) {
         (StatusCode::UNAUTHORIZED, Some(signin)) => Answer::redirect(
             StatusCode::FOUND,
@@ -155,10 +155,10 @@ fn failed(reason: String) -> Answer {
 
 async fn drain(body: Source) {
     // A longer body only prevents reuse of the connection.
-    _ = tokio::time::timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await;
+    _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await;
 }
 
-/// The URL of the login page, with the URL to return to unless the annotation contains one.
+/// Builds the URL of the login page. Appends the return URL unless the annotation already contains one.
 fn signin_url(
     signin: &Template,
     auth: &ExternalAuth,
@@ -178,7 +178,7 @@ fn signin_url(
     )
 }
 
-/// The request to the authentication service. `None` if a header cannot have its value.
+/// Builds the request to the authentication service. Returns `None` if a header value is invalid.
 fn head(
     target: &Target,
     auth: &ExternalAuth,

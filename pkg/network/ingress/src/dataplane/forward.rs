@@ -24,7 +24,7 @@ use crate::routing::settings::{BackendProtocol, RetryOn, Settings};
 use crate::routing::table::{Endpoints, Unavailable};
 use crate::routing::{Answer, Reason};
 
-/// `proxy-next-upstream-tries`
+/// Default of `proxy-next-upstream-tries`.
 const TRIES: u32 = 3;
 
 /// A request for the backend, without its body.
@@ -41,7 +41,7 @@ pub(super) struct Route<'a> {
     pub(super) order: Order,
     pub(super) settings: &'a Settings,
     pub(super) defaults: &'a Defaults,
-    /// Of the client's connection.
+    /// The scheme of the client's connection.
     pub(super) scheme: Scheme,
     pub(super) backend_tls: Option<&'a BackendTls>,
 }
@@ -52,14 +52,14 @@ pub(super) struct Timeouts {
     pub(super) read: Duration,
 }
 
-/// How often, and until when, a request is sent.
+/// The attempt limit and the deadline for retries.
 struct RetryLimits {
     tries: u32,
     deadline: Option<Instant>,
     backoff: Option<Duration>,
 }
 
-/// How long it took to open the connection, in a response to the first request on it.
+/// The time taken to establish the connection. It is attached to the first response on that connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConnectTime(pub(super) Duration);
 
@@ -68,21 +68,21 @@ pub(super) struct ConnectTime(pub(super) Duration);
 pub(super) enum SendError {
     #[error("invalid request")]
     Request(#[source] io::Error),
-    #[error("the connection broke")]
+    #[error("the connection failed")]
     Connection(#[source] io::Error),
     #[error("invalid response")]
     Response(#[source] io::Error),
-    #[error("no response in time")]
+    #[error("timed out waiting for the response")]
     TimedOut,
-    /// Caused by the client.
-    #[error("the body of the request ended early")]
+    /// The client failed to send the request body.
+    #[error("the request body is incomplete")]
     Body(#[source] io::Error),
 }
 
 /// Why an endpoint did not respond.
 struct Failure {
     reason: String,
-    /// For the client, if no other endpoint responds.
+    /// The status to return if no other endpoint responds.
     status: StatusCode,
     /// The backend may already have processed the request.
     sent: bool,
@@ -105,7 +105,7 @@ impl Worker {
         let repeatable = upload.is_end_stream() && idempotent;
         let (progress, mut upload) = (upload.progress().clone(), Some(upload));
         let (mut tried, mut attempts, mut last) = (Vec::new(), 0, None);
-        // The attempts before the current pass over the endpoints.
+        // The number of attempts before the current pass over the endpoints.
         let mut earlier = 0;
         loop {
             let Some(address) = balance::next(&addresses, &tried, route.order) else {
@@ -190,7 +190,7 @@ impl Worker {
             .backend_tls_name
             .as_ref()
             .and_then(|name| ServerName::try_from(name.clone()).ok());
-        // For an address, TLS sends no server name.
+        // TLS sends no server name (SNI) for an IP address.
         let tls = secure.then(|| name.unwrap_or_else(|| ServerName::IpAddress(address.ip().into())));
         let required = route.backend_tls.and_then(|tls| tls.server_name.clone());
         let tls = required.or(tls);
@@ -203,7 +203,8 @@ impl Worker {
         })
     }
 
-    /// Tries one endpoint. Pooled connections that it has closed in the meantime do not count.
+    /// Tries one endpoint. A pooled connection that the endpoint has already closed does not count as an
+    /// attempt.
     async fn attempt(
         &self,
         peer: &Peer,
@@ -273,7 +274,7 @@ impl Worker {
                 Err(failed(StatusCode::BAD_GATEWAY, reason))
             }
             Err(_) => {
-                let reason = format!("{} did not accept the connection in time", peer.address);
+                let reason = format!("timed out connecting to {}", peer.address);
                 Err(failed(StatusCode::GATEWAY_TIMEOUT, reason))
             }
         }
@@ -341,7 +342,7 @@ impl RetryLimits {
         }
     }
 
-    /// Whether another attempt may follow these.
+    /// Whether another attempt is allowed after `attempts` attempts.
     fn allow(&self, attempts: u32) -> bool {
         let start = Instant::now() + self.backoff.unwrap_or_default();
         attempts < self.tries && self.deadline.is_none_or(|deadline| start < deadline)
@@ -379,7 +380,7 @@ impl Failure {
 }
 
 impl Head {
-    /// For HTTP/2.
+    /// Builds the HTTP/2 request.
     fn request(&self, peer: &Peer, body: Upload) -> Result<Request<Upload>, http::Error> {
         let mut headers = self.headers.clone();
         let uri = match headers.get(header::HOST).and_then(|host| host.to_str().ok()) {

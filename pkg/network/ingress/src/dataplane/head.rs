@@ -12,13 +12,13 @@ use crate::routing::entry_point::EntryPoint;
 use crate::routing::handshake::Handshake;
 use crate::routing::request::{Request, Scheme, without_port};
 
-/// Longer ones get 414.
+/// Maximum URI length. Longer URIs are rejected with 414.
 const URI_MAX: usize = 8 << 10;
 
 /// The client of a connection.
 #[derive(Debug, Clone)]
 pub(super) struct Connection {
-    /// From the PROXY protocol, if it is used.
+    /// The client address, taken from the PROXY protocol header if that is enabled.
     pub(super) client: IpAddr,
     pub(super) scheme: Scheme,
     pub(super) handshake: Option<Arc<Handshake>>,
@@ -85,7 +85,7 @@ fn host(parts: &Parts) -> Result<&str, StatusCode> {
         (Some(authority), Some(host)) if parts.version == Version::HTTP_2 && host != authority => None,
         (Some(authority), _) => Some(authority),
         (None, Some(host)) => Some(host),
-        // Health checks of load balancers.
+        // Load balancer health checks may omit the host.
         (None, None) if parts.version < Version::HTTP_11 => Some(""),
         (None, None) => None,
     };

@@ -1,4 +1,4 @@
-//! Limits per client and Ingress, counted for the whole node.
+//! Rate and connection limits per client and Ingress, shared by all workers of the node.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,12 +9,12 @@ use svcnet_api::types::ObjectKey;
 
 use crate::routing::settings;
 
-/// The maximum number of clients; beyond it, inactive ones are dropped.
+/// Maximum number of tracked clients. Inactive clients are evicted beyond it.
 const CLIENTS_MAX: usize = 100_000;
-/// Requests beyond the rate, as a multiple of it (`limit-burst-multiplier`).
+/// The default burst size, as a multiple of the rate (`limit-burst-multiplier`).
 const BURST: u32 = 5;
 
-/// Cheap to clone.
+/// The limiter state of all clients. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Limits(Arc<Mutex<Clients>>);
 
@@ -26,14 +26,14 @@ struct Clients {
 
 type Key = (ObjectKey, IpAddr);
 
-/// A request that counts for `limit-connections`.
+/// A request that counts towards `limit-connections`.
 #[derive(Debug)]
 pub(super) struct Permit {
     limits: Limits,
     key: Key,
 }
 
-/// The client is over a limit.
+/// The limit that a client has exceeded.
 #[derive(Debug)]
 pub(super) enum LimitExceeded {
     /// `limit-rps` or `limit-rpm`
@@ -82,7 +82,8 @@ impl Limits {
 }
 
 impl Clients {
-    /// Each request pays for one interval, and a client may pay for `burst` of them in advance: nginx's leaky bucket.
+    /// Implements nginx's leaky bucket: each request consumes one interval, and a client may be up to `burst`
+    /// intervals ahead.
     fn count(
         &mut self,
         key: &Key,

@@ -21,13 +21,13 @@ use super::body::Source;
 use super::head::Connection;
 use super::http1::{self, HEAD_MAX, Stream};
 use super::telemetry::OpenConnection;
-use super::{HEAD_WITHIN, IDLE_MAX, Server, Worker, proxy_protocol};
+use super::{HEAD_TIMEOUT, IDLE_TIMEOUT, Server, Worker, proxy_protocol};
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::request::Scheme;
 
 const BACKLOG: i32 = 4096;
-/// The pause after a failure to accept a connection.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay after a failure to accept a connection.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const STREAMS_MAX: u32 = 128;
 const HTTPS: u16 = 443;
 
@@ -45,12 +45,12 @@ impl ListenError {
     }
 }
 
-/// An address to listen on, closed when this is dropped. Accepted connections stay open.
+/// A listening address. Dropping it closes the sockets; accepted connections stay open.
 #[derive(Debug)]
 pub struct Listener {
     pub address: SocketAddr,
     pub scheme: Scheme,
-    /// Owned by the tasks that accept, so that they close at shutdown.
+    /// The accept tasks own the sockets, so that they close at shutdown.
     sockets: Vec<Weak<Socket>>,
     _open: DropGuard,
 }
@@ -62,7 +62,7 @@ impl Listener {
 }
 
 impl Server {
-    /// For Ingresses and the Gateways that share their address.
+    /// Listens for Ingresses and for the Gateways that share their address.
     pub fn listen(&self, address: SocketAddr, scheme: Scheme) -> Result<Listener, ListenError> {
         self.listen_for(address, scheme, EntryPoint::Ingress)
     }
@@ -98,12 +98,14 @@ impl Server {
         })
     }
 
-    /// Replaces the listeners of the previous process. [`listen_for`](Self::listen_for) uses them instead of new sockets.
+    /// Stores the listeners inherited from the previous process. [`listen_for`](Self::listen_for) uses them
+    /// instead of new sockets.
     pub(crate) fn inherit(&self, inherited: Inherited) {
         *self.inherited.lock().unwrap_or_else(PoisonError::into_inner) = inherited;
     }
 
-    /// The bound address, and at least one socket for each worker. Closing an inherited one would reset the clients in its queue.
+    /// Returns the bound address and at least one socket per worker. All inherited sockets are kept, because
+    /// closing one would reset the connections in its accept queue.
     fn sockets(&self, address: SocketAddr) -> io::Result<(SocketAddr, Vec<Socket>)> {
         let mut inherited = self.inherited.lock().unwrap_or_else(PoisonError::into_inner);
         let claimed = inherited.claim(Type::STREAM, address);
@@ -111,7 +113,8 @@ impl Server {
 
         let mut bound = address;
         if sockets.is_empty() {
-            // Sockets that share a port would also share it with other programs.
+            // Bind without `SO_REUSEPORT` first: with it, a port that another program uses would be shared
+            // silently.
             bound = bind(address, false)?.local_addr()?.as_socket().unwrap_or(address);
         }
         while sockets.len() < self.workers.len() {
@@ -124,7 +127,7 @@ impl Server {
 fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address == (Ipv6Addr::UNSPECIFIED, address.port()).into() {
-        // IPv4 too.
+        // Also accept IPv4 connections.
         socket.set_only_v6(false)?;
     }
     socket.set_reuse_address(true)?;
@@ -155,7 +158,7 @@ impl Worker {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::debug!(%error, "accepting a connection failed");
-                    sleep(PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -167,7 +170,7 @@ impl Worker {
                 let _permit = permit;
                 let _open = OpenConnection::new(&worker.shared.open_connections);
                 if let Err(error) = worker.serve(stream, from, kind).await {
-                    tracing::debug!(src.addr = %from, error = %svcnet_runtime::reason(&*error), "a connection broke");
+                    tracing::debug!(src.addr = %from, error = %svcnet_runtime::reason(&*error), "a connection failed");
                 }
             }));
         }
@@ -187,7 +190,7 @@ impl Worker {
             entrance,
         };
         if entrance == EntryPoint::Ingress && self.shared.table.load().defaults.use_proxy_protocol {
-            let named = timeout(HEAD_WITHIN, proxy_protocol::read(&mut stream)).await??;
+            let named = timeout(HEAD_TIMEOUT, proxy_protocol::read(&mut stream)).await??;
             if let Some(client) = named {
                 connection.client = client.address.to_canonical();
                 // The load balancer has terminated TLS.
@@ -203,7 +206,7 @@ impl Worker {
                 let Some(stream) = Box::pin(self.pass_through(stream, entrance)).await? else {
                     return Ok(());
                 };
-                let accepted = Box::pin(timeout(HEAD_WITHIN, self.accept_tls(stream, entrance))).await;
+                let accepted = Box::pin(timeout(HEAD_TIMEOUT, self.accept_tls(stream, entrance))).await;
                 let (stream, handshake) = accepted??;
                 let name = handshake.server_name.as_deref();
                 let Some(stream) = Box::pin(self.relay_terminated(stream, entrance, name)).await? else {
@@ -217,10 +220,10 @@ impl Worker {
 
     async fn http(self: Arc<Self>, stream: Stream, connection: Connection) -> Result<(), BoxError> {
         let mut stream = http1::Connection::new(stream);
-        stream.head_within = self.shared.table.load().defaults.client_timeouts.head;
+        stream.head_timeout = self.shared.table.load().defaults.client_timeouts.head;
         let close_idle = self.shared.close_idle.clone();
         let is_http2 = tokio::select! {
-            is_http2 = timeout(HEAD_WITHIN, stream.is_http2()) => is_http2??,
+            is_http2 = timeout(HEAD_TIMEOUT, stream.is_http2()) => is_http2??,
             () = close_idle.cancelled() => return Ok(()),
         };
         if is_http2 {
@@ -240,7 +243,7 @@ impl Worker {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
-            .keep_alive_interval(IDLE_MAX)
+            .keep_alive_interval(IDLE_TIMEOUT)
             .max_header_list_size(HEAD_MAX as u32)
             .max_concurrent_streams(STREAMS_MAX);
         let service = service_fn(move |request: Request<Incoming>| {

@@ -1,5 +1,5 @@
-//! Copies of requests for other servers (`mirror-target` and the filter RequestMirror). They are sent in the
-//! background, and their responses are dropped.
+//! Request mirroring (`mirror-target` and the RequestMirror filter). Copies are sent in the background, and
+//! their responses are discarded.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -28,18 +28,18 @@ use crate::routing::table::routes::Weighted;
 use crate::routing::table::{Destination, Endpoints, Mirror};
 
 /// The maximum number of copies in flight, so that slow mirrors cannot exhaust memory and sockets.
-const OPEN_MAX: u32 = 1000;
-/// The maximum for one Ingress or route.
-const OPEN_MAX_EACH: u32 = 250;
+const IN_FLIGHT_MAX: u32 = 1000;
+/// The maximum number of copies in flight per Ingress or route.
+const IN_FLIGHT_PER_ROUTE_MAX: u32 = 250;
 /// The maximum size of all bodies that are buffered for mirrors, in bytes.
 const BYTES_MAX: usize = 16 << 20;
 /// The timeout for the body of a response. A connection can only be reused after a complete one.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that all copies share. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Mirrors {
-    /// By Ingress or route.
+    /// The number of copies in flight, by Ingress or route.
     open: Arc<Mutex<HashMap<ObjectKey, u32>>>,
     free: Arc<Semaphore>,
 }
@@ -74,7 +74,7 @@ impl Mirrors {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let total: u32 = open.values().sum();
         let own = open.get(key).copied().unwrap_or_default();
-        if total >= OPEN_MAX || own >= OPEN_MAX_EACH {
+        if total >= IN_FLIGHT_MAX || own >= IN_FLIGHT_PER_ROUTE_MAX {
             return None;
         }
         open.insert(key.clone(), own + 1);
@@ -128,7 +128,7 @@ impl Worker {
             } else {
                 let (writer, reader) = tee::copy(upload.size_hint(), &self.shared.mirrors.free);
                 writers.push(writer);
-                Upload::new(Source::Other(reader.boxed_unsync()), 0, RESPONSE_WITHIN)
+                Upload::new(Source::Other(reader.boxed_unsync()), 0, RESPONSE_TIMEOUT)
             };
             let worker = self.clone();
             tokio::spawn(async move { worker.send_copy(copy, body, permit).await });
@@ -143,7 +143,7 @@ impl Worker {
     async fn send_copy(&self, copy: MirroredRequest, body: Upload, permit: Permit) {
         let route = Route {
             endpoints: &copy.endpoints,
-            order: Order::Turn(copy.turn),
+            order: Order::RoundRobin(copy.turn),
             settings: &copy.settings,
             defaults: &Defaults::default(),
             scheme: copy.scheme,
@@ -153,7 +153,7 @@ impl Worker {
             Ok((response, _)) => {
                 let mut body = response.into_body();
                 let reading = async { while let Some(Ok(_)) = body.frame().await {} };
-                _ = timeout(RESPONSE_WITHIN, reading).await;
+                _ = timeout(RESPONSE_TIMEOUT, reading).await;
             }
             Err(answer) => {
                 tracing::debug!(object.name = %permit.key, reason = %answer.reason, "cannot mirror a request");
@@ -174,7 +174,8 @@ fn missed(key: &ObjectKey, reason: &'static str) {
 }
 
 impl MirroredRequest {
-    /// `head` is the head for the backend. `None` if the mirror has no endpoint, or an invalid URL.
+    /// `head` is the request head for the backend. Returns `None` if the mirror has no endpoint or its URL is
+    /// invalid.
     fn new(mirror: &Mirror, found: &RouteMatch<'_>, request: &Request<'_>, head: &Head) -> Option<Self> {
         let mut headers = head.headers.clone();
         // Only the client's request is upgraded.

@@ -1,7 +1,7 @@
-//! The data plane: listeners, connections to backends, and what happens to a request between them.
+//! The data plane: listeners, backend connections, and the handling of each request.
 //!
-//! Each worker is a thread with its own runtime, sockets and backend connections. All of them use the same routing table,
-//! which every change replaces as a whole, so that changes do not affect connections.
+//! Each worker is a thread with its own runtime, sockets and backend connections. All workers share one
+//! routing table, which is replaced atomically on every change, so changes do not affect open connections.
 
 pub(crate) mod access_log;
 mod auth_cache;
@@ -66,11 +66,11 @@ use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 
 /// The timeout for a request's head, and for a TLS handshake.
-const HEAD_WITHIN: Duration = Duration::from_secs(60);
-/// Between requests, as nginx's `keepalive_timeout`.
-const IDLE_MAX: Duration = Duration::from_secs(75);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The idle timeout between requests, like nginx's `keepalive_timeout`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The interval at which idle connections to backends are checked.
-const CLEANING_INTERVAL: Duration = Duration::from_secs(30);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long idle connections stay open after the next process has taken over. Closing one loses a request that the client is
 /// sending at that moment, so active clients get `Connection: close` with their next response instead.
 const IDLE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ const IDLE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
 pub struct Config {
     pub threads: usize,
     pub names: Names,
-    /// For hosts without a certificate.
+    /// The certificate for hosts that have none.
     pub default_certificate: Certificate,
     /// The Pod that represents the ingress.
     pub pod: HostNetworkPod,
@@ -112,13 +112,13 @@ struct Shared {
     pod: HostNetworkPod,
     open_connections: Gauge,
     connections: Connections,
-    /// Tracks requests and upgraded connections until they end.
+    /// Tracks requests and upgraded connections until they complete.
     open: TaskTracker,
-    /// Closes the listeners, and connections after their next response.
+    /// Closes the listeners, and closes each connection after its next response.
     shutdown: CancellationToken,
     /// Closes idle connections.
     close_idle: CancellationToken,
-    /// Cancelled when the connections are closed or their time is up.
+    /// Cancelled when all connections are closed or the drain times out.
     drained: CancellationToken,
     handover: Handover,
 }
@@ -145,7 +145,7 @@ impl Server {
         Self::start_with(config, Handover::none(Part::Ingress))
     }
 
-    /// The workers continue in the keeper.
+    /// Starts the workers on threads that keep running in the keeper process.
     pub(crate) fn start_with(config: Config, handover: Handover) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             table: ArcSwap::default(),
@@ -208,7 +208,7 @@ impl Server {
         }
     }
 
-    /// Stops accepting connections, and closes the open ones when their requests are complete.
+    /// Stops accepting connections, and closes open connections once their requests complete.
     pub fn shutdown(&self) {
         self.shared.shutdown.cancel();
         self.shared.close_idle.cancel();
@@ -231,11 +231,11 @@ impl Server {
 }
 
 impl Shared {
-    /// Completes when the connections have been closed after a shutdown, or their time is up.
+    /// Completes after a shutdown, when all connections are closed or the drain times out.
     async fn drain(&self) {
         tokio::select! {
             () = self.shutdown.cancelled() => {}
-            // The role has stopped without offering its listeners.
+            // The role has stopped without handing over its listeners.
             () = self.handover.abandoned() => self.shutdown.cancel(),
         }
         self.open.close();
@@ -272,8 +272,8 @@ impl Worker {
         let mut endpoints = self.shared.table.load().endpoints.clone();
         let cleaning = async {
             loop {
-                // Fails only without a sender, and `self` has one.
-                _ = tokio::time::timeout(CLEANING_INTERVAL, changes.changed()).await;
+                // This fails only if there is no sender, and `self` holds one.
+                _ = tokio::time::timeout(CLEANUP_INTERVAL, changes.changed()).await;
                 let next = self.shared.table.load().endpoints.clone();
                 self.pool.clean(&next, &endpoints);
                 self.shared.auth_cache.clean();

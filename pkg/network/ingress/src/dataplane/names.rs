@@ -11,7 +11,7 @@ use svcnet_runtime::resolve::Scoped;
 
 use crate::routing::blocked_addresses::is_blocked;
 
-/// The address of an ExternalName may change after this time.
+/// Maximum time for which the address of an ExternalName is cached.
 const TTL_MAX: Duration = Duration::from_secs(30);
 /// As in pods: search domains are tried first for names with fewer dots.
 const NDOTS: usize = 5;
@@ -46,7 +46,7 @@ impl Names {
         })
     }
 
-    /// The addresses of a host, without those that manifests may not use.
+    /// Resolves a host, and filters out the addresses that manifests may not use.
     pub(super) async fn lookup(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let literal = host.trim_matches(['[', ']']).parse::<IpAddr>();
         let found: Vec<IpAddr> = match (literal, &self.resolver) {

@@ -13,7 +13,7 @@ pub(super) fn socket(to: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpSo
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     if let Some(source) = source {
-        // The source address is on no link. For IPv4, its local route is sufficient.
+        // The source address is not assigned to any interface. For IPv4, its local route is sufficient.
         if source.is_ipv6() {
             SockRef::from(&socket).set_freebind_v6(true)?;
         }

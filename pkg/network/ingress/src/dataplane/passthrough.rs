@@ -21,10 +21,10 @@ use crate::routing::table::{Backend, Endpoints};
 
 /// A ClientHello is at most one record of 16 kB with its header.
 const HELLO_MAX: usize = (16 << 10) + 5;
-/// The pause before an incomplete ClientHello is read again. It doubles each time.
-const PAUSE: Duration = Duration::from_millis(2);
-/// After this, the TLS server waits for the rest.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The initial delay before an incomplete ClientHello is read again. It doubles each time.
+const PEEK_DELAY: Duration = Duration::from_millis(2);
+/// The maximum delay. After it, the TLS server waits for the rest of the ClientHello.
+const PEEK_DELAY_MAX: Duration = Duration::from_secs(2);
 
 impl Worker {
     /// Relays the connection if it should be passed through. Otherwise returns it untouched.
@@ -57,11 +57,11 @@ impl Worker {
         let backend = backend.map_err(io::Error::other)?;
         let (backend, endpoint) = self.dial(backend, table.defaults.connect_timeout).await?;
         let denied = self.shared.denied(endpoint);
-        upgrade::relay(client, backend, upgrade::SILENCE_MAX, denied).await?;
+        upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?;
         Ok(None)
     }
 
-    /// Relays what a terminated connection carries, if a TLSRoute has its server name. Otherwise returns it untouched.
+    /// Relays the decrypted stream if a TLSRoute matches the server name. Otherwise returns it untouched.
     pub(super) async fn relay_terminated(
         &self,
         client: TlsStream<TcpStream>,
@@ -83,9 +83,9 @@ impl Worker {
         {
             Some((config, name)) => {
                 let backend = timeout(within, TlsConnector::from(config).connect(name, backend)).await??;
-                upgrade::relay(client, backend, upgrade::SILENCE_MAX, denied).await?;
+                upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?;
             }
-            None => upgrade::relay(client, backend, upgrade::SILENCE_MAX, denied).await?,
+            None => upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?,
         }
         Ok(None)
     }
@@ -100,7 +100,7 @@ impl Worker {
             Endpoints::Addresses(addresses) => addresses.clone(),
             Endpoints::Name { host, port } => self.shared.names.lookup(host, *port).await?,
         };
-        let order = Order::Turn(backend.turn.fetch_add(1, Ordering::Relaxed));
+        let order = Order::RoundRobin(backend.turn.fetch_add(1, Ordering::Relaxed));
         let (mut tried, mut last) = (Vec::new(), io::Error::other("NetworkPolicies deny all endpoints"));
         while let Some(address) = balance::next(&addresses, &tried, order) {
             tried.push(address);
@@ -121,14 +121,14 @@ impl Worker {
     }
 }
 
-/// The server name in the ClientHello, which stays in the socket. `None` for other data.
+/// Peeks at the server name in the ClientHello without consuming it. Returns `None` for other data.
 async fn server_name(stream: &TcpStream) -> io::Result<Option<String>> {
     let mut buffer = vec![0; HELLO_MAX];
-    let (mut seen, mut pause) = (0, PAUSE);
+    let (mut seen, mut pause) = (0, PEEK_DELAY);
     loop {
         let length = stream.peek(&mut buffer).await?;
         if length == seen {
-            if length == 0 || length == HELLO_MAX || pause > PAUSE_MAX {
+            if length == 0 || length == HELLO_MAX || pause > PEEK_DELAY_MAX {
                 return Ok(None);
             }
             sleep(pause).await;

@@ -14,8 +14,9 @@ use tokio::sync::Semaphore;
 use crate::routing::request::credentials;
 use crate::routing::secret::Users;
 
-/// Hashing is slow by design: more at once would use up the CPU.
-const HASHED_AT_ONCE: usize = 2;
+/// Maximum number of concurrent hash computations. Password hashing is slow by design and could exhaust the
+/// CPU.
+const CONCURRENT_HASHES_MAX: usize = 2;
 /// The maximum number of cached passwords.
 const VERIFIED_MAX: usize = 1000;
 
@@ -32,12 +33,12 @@ impl Passwords {
         let key: [u8; 32] = rand::random();
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, &key),
-            hashing: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
+            hashing: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
             verified: Mutex::default(),
         }
     }
 
-    /// Whether the request names a user with the right password.
+    /// Whether the request has a valid user name and password.
     pub(super) async fn verify(&self, headers: &HeaderMap, users: &Users) -> bool {
         let Some((user, password)) = credentials(headers) else {
             return false;
@@ -73,7 +74,7 @@ impl Passwords {
     }
 }
 
-/// The formats that nginx supports: those of htpasswd and crypt(5), and LDAP's.
+/// Verifies a password. Supports the same hash formats as nginx: htpasswd, crypt(5) and LDAP.
 fn matches(password: &str, hash: &str) -> bool {
     let sha1 = |salt: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password.as_bytes(), salt].concat());
     let computed = if let Some(plain) = hash.strip_prefix("{PLAIN}") {
@@ -101,7 +102,7 @@ fn equal(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
 }
 
-/// crypt's MD5, which htpasswd uses under its own name. `rest` is salt and hash.
+/// MD5-crypt, which htpasswd uses with a different magic string. `rest` holds the salt and the hash.
 fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
     let salt = rest.split('$').next().unwrap_or_default();
     let salt = salt.get(..8).unwrap_or(salt);
@@ -117,7 +118,7 @@ fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
     }
     let mut length = password.len();
     while length > 0 {
-        // A bug in the first implementation that all others reproduce: a zero, or the first letter.
+        // All implementations reproduce this bug of the original: it hashes a zero byte or the first byte.
         first.update(if length & 1 == 1 { &[0] } else { &password[..1] });
         length >>= 1;
     }
@@ -195,7 +196,7 @@ mod tests {
             let pair = format!("Basic {}", STANDARD.encode("u:wrong"));
             let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, pair.parse().unwrap())]);
 
-            for _ in 0..HASHED_AT_ONCE {
+            for _ in 0..CONCURRENT_HASHES_MAX {
                 assert_eq!(
                     futures::FutureExt::now_or_never(passwords.verify(&headers, &users)),
                     None

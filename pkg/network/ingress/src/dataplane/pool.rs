@@ -18,8 +18,8 @@ use super::http1::{Backend, Connection, HEAD_MAX, Stream};
 use super::{outbound, tls};
 use crate::routing::backend_tls::BackendTls;
 
-/// As nginx's `upstream-keepalive-timeout`.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The idle timeout, like nginx's `upstream-keepalive-timeout`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of idle connections to one endpoint.
 const IDLE_CONNECTIONS_MAX: usize = 320;
 
@@ -31,7 +31,7 @@ pub(super) struct Peer {
     pub(super) source: Option<IpAddr>,
     pub(super) http2: bool,
     pub(super) tls: Option<ServerName<'static>>,
-    /// Only with `proxy-ssl-secret`.
+    /// Set only with `proxy-ssl-secret`.
     pub(super) backend_tls: Option<BackendTls>,
 }
 
@@ -62,12 +62,13 @@ pub(super) struct PoolReturn {
 }
 
 impl Pool {
-    /// An open connection. For requests that must not be sent twice, `surely` also checks the kernel's state.
-    pub(super) fn take(&self, peer: &Peer, surely: bool) -> Option<Sender> {
+    /// Takes an open connection from the pool. For requests that must not be sent twice, `check_socket` also checks
+    /// the socket's state in the kernel.
+    pub(super) fn take(&self, peer: &Peer, check_socket: bool) -> Option<Sender> {
         let mut peers = self.peers();
         let idle = peers.get_mut(peer)?;
         while let Some(IdleConnection { mut sender, .. }) = idle.pop() {
-            if sender.is_open(surely) {
+            if sender.is_open(check_socket) {
                 if let Sender::Http2(shared) = &sender {
                     idle.push(IdleConnection::new(Sender::Http2(shared.clone())));
                 }
@@ -92,8 +93,10 @@ impl Pool {
     pub(super) fn clean(&self, endpoints: &HashSet<SocketAddr>, before: &HashSet<SocketAddr>) {
         self.peers().retain(|peer, idle| {
             let gone = before.contains(&peer.address) && !endpoints.contains(&peer.address);
-            idle.retain_mut(|idle| !gone && idle.since.elapsed() < IDLE_MAX && idle.sender.is_open(false));
-            idle.iter_mut().for_each(|idle| idle.sender.rest());
+            idle.retain_mut(|idle| {
+                !gone && idle.since.elapsed() < IDLE_TIMEOUT && idle.sender.is_open(false)
+            });
+            idle.iter_mut().for_each(|idle| idle.sender.release_buffers());
             !idle.is_empty()
         });
     }
@@ -160,15 +163,15 @@ impl Peer {
 }
 
 impl Sender {
-    fn rest(&mut self) {
+    fn release_buffers(&mut self) {
         if let Self::Http1(backend) = self {
-            backend.rest();
+            backend.release_buffers();
         }
     }
 
-    fn is_open(&mut self, surely: bool) -> bool {
+    fn is_open(&mut self, check_socket: bool) -> bool {
         match self {
-            Self::Http1(backend) => backend.is_open(surely),
+            Self::Http1(backend) => backend.is_open(check_socket),
             Self::Http2(sender) => sender.is_ready(),
         }
     }

@@ -9,10 +9,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The longest line of version 1.
 const LINE_MAX: usize = 107;
-/// More than the additional fields of any load balancer.
+/// Maximum length of a version 2 header. It exceeds the TLVs that any load balancer sends.
 const HEADER_MAX: usize = 4 << 10;
 
-/// What a load balancer says about a connection.
+/// The client information that a load balancer sends.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Client {
     pub(super) address: IpAddr,
@@ -35,14 +35,14 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
         }
         line.push(stream.read_u8().await?);
     }
-    let line = std::str::from_utf8(&line).map_err(|_| invalid("a PROXY line that is not ASCII"))?;
+    let line = std::str::from_utf8(&line).map_err(|_| invalid("the PROXY line is not ASCII"))?;
     match line.split_ascii_whitespace().collect::<Vec<_>>()[..] {
         ["PROXY", "TCP4" | "TCP6", client, _, _, port] => match (client.parse(), port.parse()) {
             (Ok(address), Ok(port)) => Ok(Some(Client { address, port })),
-            _ => Err(invalid("a PROXY line without the client's address or port")),
+            _ => Err(invalid("the PROXY line lacks the client address or port")),
         },
         ["PROXY", "UNKNOWN", ..] => Ok(None),
-        _ => Err(invalid("a malformed PROXY line")),
+        _ => Err(invalid("malformed PROXY line")),
     }
 }
 
@@ -50,7 +50,7 @@ async fn version_2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<C
     let (command, family) = (stream.read_u8().await?, stream.read_u8().await?);
     let length = usize::from(stream.read_u16().await?);
     if length > HEADER_MAX {
-        return Err(invalid("a PROXY header that is too long"));
+        return Err(invalid("the PROXY header is too long"));
     }
     let mut rest = vec![0; length];
     stream.read_exact(&mut rest).await?;
@@ -64,7 +64,7 @@ async fn version_2(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<C
             address: Ipv6Addr::from(*client).into(),
             port: u16::from_be_bytes([rest[34], rest[35]]),
         })),
-        _ => Err(invalid("a malformed PROXY header")),
+        _ => Err(invalid("malformed PROXY header")),
     }
 }
 

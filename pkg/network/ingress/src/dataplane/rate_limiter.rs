@@ -1,4 +1,4 @@
-//! `limit-rate`: sends a response no faster than this.
+//! `limit-rate`: limits the bandwidth of a response.
 
 use std::io;
 use std::pin::Pin;
@@ -11,16 +11,16 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::routing::settings::Rate;
 
-/// How often a paced response continues.
+/// The interval between writes of a rate-limited response.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct RateLimiter {
     bytes_per_second: u64,
-    /// Bytes at full speed, at the beginning.
+    /// The number of initial bytes that are sent at full speed.
     after: u64,
     started: Instant,
     sent: u64,
-    /// Received from the backend, and not sent yet.
+    /// Data received from the backend but not yet sent.
     held: Bytes,
     pause: Pin<Box<Sleep>>,
 }

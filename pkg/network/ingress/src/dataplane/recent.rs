@@ -1,7 +1,7 @@
-//! The end of the access log, in memory, for `kubectl logs` of the ingress's Pod.
+//! An in-memory tail of the access log, for `kubectl logs` of the ingress Pod.
 //!
-//! Every request passes here, and most lines are never read. So a request only copies its texts into one allocation, and readers
-//! format the lines.
+//! Every request is recorded, but most lines are never read. A request therefore only copies its strings into
+//! one allocation, and readers format the lines.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -17,9 +17,9 @@ use crate::routing::log_format::{Entry, local_time};
 use crate::routing::request::{Request, credentials};
 use crate::routing::table::Backend;
 
-/// The memory for all lines: about 3,000 typical ones.
+/// The memory limit for all lines, about 3,000 typical lines.
 const BYTES_MAX: usize = 1 << 20;
-/// Longer texts of a request are truncated, so that a few requests cannot displace all others.
+/// Longer fields are truncated, so that a few requests cannot evict all others.
 const FIELD_MAX: usize = 2048;
 /// The number of lines that a reader copies while it holds the lock, for which workers wait.
 const BATCH_MAX: usize = 64;
@@ -41,7 +41,7 @@ struct Ring {
 #[derive(Clone)]
 pub(super) enum Stored {
     Compact(Compact),
-    /// With `log-format-upstream`.
+    /// A line formatted with `log-format-upstream`.
     Formatted(String),
 }
 
@@ -50,7 +50,7 @@ pub(super) enum Stored {
 pub(super) struct Compact {
     /// Method, URI, referer, user agent, request ID, user and backend.
     texts: String,
-    /// Where each of the first six ends.
+    /// The end offsets of the first six fields in `texts`.
     ends: [u16; 6],
     client: IpAddr,
     version: Version,
@@ -85,7 +85,7 @@ impl Compact {
         ]
         .map(truncated);
 
-        // With two dashes and a port number.
+        // Reserve space for two dashes and a port number.
         let of_backend = backend.map_or(0, |backend| {
             backend.service.namespace.len() + backend.service.name.len() + 7
         });
@@ -179,8 +179,8 @@ impl RecentLines {
         ring.lines.push_back((now, line));
     }
 
-    /// Batches of lines with their times: the last `tail`, or all. With `follow`, the stream continues with new ones. A line
-    /// tells a reader that falls behind how many it has missed.
+    /// Streams batches of timestamped lines: the last `tail` lines, or all. With `follow`, the stream
+    /// continues with new lines. A reader that falls behind receives a line with the number of dropped lines.
     pub fn read(
         &self,
         tail: Option<u64>,

@@ -40,7 +40,7 @@ pub(super) struct Window {
 
 #[derive(Clone, Copy, Default)]
 struct Slot {
-    /// Counted from the epoch.
+    /// The slot number, counted from the epoch.
     number: u64,
     by_latency: [u32; LATENCY_BOUNDS_MS.len() + 1],
 }

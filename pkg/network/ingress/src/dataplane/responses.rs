@@ -1,6 +1,7 @@
-//! The recent responses of a node's ingress, by route: what `svcnet why`, `status` and the dashboard query.
+//! The recent responses of a node's ingress, by route. `svcnet why`, `status` and the dashboard query them.
 //!
-//! Workers count responses in time slots (`response_window.rs`); these types are the agent's answer at [`RESPONSES`].
+//! Workers count responses in time slots (`response_window.rs`). The agent returns the types in this module
+//! at [`RESPONSES`].
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub const RESPONSES: &str = "/inspect/responses";
 pub const LATENCY_BOUNDS_MS: [f64; 14] = [
     0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1e3, 2.5e3, 5e3, 1e4,
 ];
-/// Bounds the size of the answer.
+/// Bounds the size of the agent's response.
 const ROUTES_MAX: usize = 2000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,9 +24,9 @@ const ROUTES_MAX: usize = 2000;
 pub struct RecentResponses {
     /// The period that the counts cover: 50 to 60 seconds, or less after a start.
     pub window_ms: u64,
-    /// Only routes with a response in that period; those with server errors first.
+    /// The routes with a response in that period. Routes with server errors come first.
     pub routes: Vec<RouteResponses>,
-    /// Routes that exceeded the size limit of the answer.
+    /// The number of routes omitted because of the size limit.
     pub omitted: usize,
     /// Requests that matched no route.
     pub unmatched: u64,
@@ -39,9 +40,9 @@ pub struct RouteId {
     pub kind: String,
     pub namespace: String,
     pub name: String,
-    /// As in the rule: empty for any host, or with a wildcard.
+    /// The rule's host, which may be a wildcard. Empty for any host.
     pub host: String,
-    /// As in the rule; `/` for a default backend.
+    /// The rule's path; `/` for a default backend.
     pub path: String,
     /// `NAMESPACE/NAME`. `None` if a Gateway API rule failed before it had chosen a valid backend.
     pub service: Option<String>,
@@ -54,7 +55,7 @@ pub struct RouteResponses {
     pub route: RouteId,
     /// Sorted by status and origin.
     pub outcomes: Vec<Outcome>,
-    /// From the request's head to the response's head, so that downloads and streams do not distort it.
+    /// The time from the request head to the response head, so that downloads and streams do not distort it.
     pub latency: Latency,
 }
 
@@ -64,16 +65,16 @@ pub struct RouteResponses {
 pub struct Outcome {
     pub status: u16,
     pub origin: Origin,
-    /// Within the window.
+    /// The number of responses within the window.
     pub count: u64,
-    /// Time since the latest of them.
+    /// The time since the latest response.
     pub age_ms: u64,
-    /// Why the ingress generated the latest of them, if the status is 500 or above.
+    /// Why the ingress generated the latest response, if the status is 500 or above.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// Who generated a response: the backend, or the ingress for one of these reasons.
+/// The origin of a response: the backend, or the ingress for one of these reasons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -82,7 +83,7 @@ pub enum Origin {
     NoService,
     NoPort,
     NoEndpoint,
-    /// NetworkPolicies deny the ingress all endpoints.
+    /// NetworkPolicies deny connections from the ingress to all endpoints.
     PolicyDenied,
     /// The Service points to an address that the ingress must not connect to.
     ForbiddenAddress,
@@ -156,7 +157,7 @@ impl RouteResponses {
         failures.min_by_key(|outcome| outcome.age_ms)
     }
 
-    /// Adds the responses of `other`, whatever its route is.
+    /// Adds the responses of `other`, regardless of its route.
     pub fn add(&mut self, other: &Self) {
         for (sum, count) in self.latency.0.iter_mut().zip(other.latency.0) {
             *sum = sum.saturating_add(count);
@@ -177,7 +178,8 @@ fn count<'a>(outcomes: impl Iterator<Item = &'a Outcome>) -> u64 {
 }
 
 impl Outcome {
-    /// Whether the ingress generated a server error because it could not serve the route. The 503 of a rate limit is none.
+    /// Whether the ingress generated a server error because it could not serve the route. A 503 from a rate
+    /// limit does not count.
     pub fn is_failure(&self) -> bool {
         self.status >= 500 && !matches!(self.origin, Origin::Backend | Origin::Configured)
     }

@@ -12,7 +12,7 @@ pub(super) struct Target {
     pub(super) authority: Authority,
     /// Path and query.
     pub(super) uri: String,
-    /// The host itself, unless the URL refers to a Service.
+    /// The endpoints of the Service that the URL refers to, or else the host itself.
     pub(super) endpoints: Endpoints,
     pub(super) settings: Settings,
 }

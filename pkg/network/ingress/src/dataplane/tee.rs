@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::body::Source;
 
 /// The number of bytes that a reader may lag behind.
-const BEHIND_MAX: usize = 1 << 20;
+const LAG_BYTES_MAX: usize = 1 << 20;
 
 /// The original body, which fills the copies as it is read.
 pub(super) struct Tee {
@@ -21,15 +21,15 @@ pub(super) struct Tee {
     copies: Vec<Writer>,
 }
 
-/// Fills a copy. Dropping it before the end breaks the copy.
+/// The writing end of a copy. Dropping it early makes the copy fail.
 pub(super) struct Writer(Arc<BodyCopy>);
 
-/// A copy as a body.
+/// The reading end of a copy, which acts as a body.
 pub(super) struct Reader {
     copied: Arc<BodyCopy>,
     length: SizeHint,
-    /// The space for the part that is being sent.
-    room: Option<OwnedSemaphorePermit>,
+    /// The buffer quota for the chunk that is being sent.
+    quota: Option<OwnedSemaphorePermit>,
 }
 
 struct BodyCopy {
@@ -41,12 +41,12 @@ struct BodyCopy {
 #[derive(Default)]
 struct State {
     data: BytesMut,
-    room: Option<OwnedSemaphorePermit>,
+    quota: Option<OwnedSemaphorePermit>,
     end: Option<Result<(), io::ErrorKind>>,
     reader: Option<Waker>,
 }
 
-/// A copy of a body of this length, with space from `free`.
+/// Creates a copy for a body of this length, with buffer quota from `free`.
 pub(super) fn copy(length: SizeHint, free: &Arc<Semaphore>) -> (Writer, Reader) {
     let copied = Arc::new(BodyCopy {
         free: free.clone(),
@@ -55,7 +55,7 @@ pub(super) fn copy(length: SizeHint, free: &Arc<Semaphore>) -> (Writer, Reader) 
     let reader = Reader {
         copied: copied.clone(),
         length,
-        room: None,
+        quota: None,
     };
     (Writer(copied), reader)
 }
@@ -103,16 +103,16 @@ impl Writer {
         if state.end.is_some() {
             return;
         }
-        let fits = state.data.len() + data.len() <= BEHIND_MAX;
+        let fits = state.data.len() + data.len() <= LAG_BYTES_MAX;
         let length = u32::try_from(data.len()).ok().filter(|_| fits);
-        let room = length.and_then(|length| self.0.free.clone().try_acquire_many_owned(length).ok());
-        let Some(room) = room else {
+        let quota = length.and_then(|length| self.0.free.clone().try_acquire_many_owned(length).ok());
+        let Some(quota) = quota else {
             drop(state);
             return self.0.end(Err(io::ErrorKind::OutOfMemory));
         };
-        match &mut state.room {
-            Some(held) => held.merge(room),
-            None => state.room = Some(room),
+        match &mut state.quota {
+            Some(held) => held.merge(quota),
+            None => state.quota = Some(quota),
         }
         state.data.extend_from_slice(data);
         let reader = state.reader.take();
@@ -132,7 +132,7 @@ impl BodyCopy {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first end counts.
+    /// Finishes the copy. Only the first call has an effect.
     fn end(&self, end: Result<(), io::ErrorKind>) {
         let mut state = self.lock();
         if state.end.is_some() {
@@ -140,7 +140,7 @@ impl BodyCopy {
         }
         state.end = Some(end);
         if end.is_err() {
-            (state.data, state.room) = (BytesMut::new(), None);
+            (state.data, state.quota) = (BytesMut::new(), None);
         }
         let reader = state.reader.take();
         drop(state);
@@ -158,7 +158,7 @@ impl HttpBody for Reader {
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let copied = self.copied.clone();
         let mut state = copied.lock();
-        self.room = state.room.take();
+        self.quota = state.quota.take();
         if !state.data.is_empty() {
             let data = std::mem::take(&mut state.data).freeze();
             return Poll::Ready(Some(Ok(Frame::data(data))));
@@ -214,8 +214,8 @@ mod tests {
             copied(&[b"ab", b"cd"], true, 3).await,
             (Err(io::ErrorKind::OutOfMemory), 3)
         );
-        let long = vec![0; BEHIND_MAX / 2 + 1];
-        let behind = copied(&[&long, &long], true, 4 * BEHIND_MAX).await;
-        assert_eq!(behind, (Err(io::ErrorKind::OutOfMemory), 4 * BEHIND_MAX));
+        let long = vec![0; LAG_BYTES_MAX / 2 + 1];
+        let behind = copied(&[&long, &long], true, 4 * LAG_BYTES_MAX).await;
+        assert_eq!(behind, (Err(io::ErrorKind::OutOfMemory), 4 * LAG_BYTES_MAX));
     }
 }

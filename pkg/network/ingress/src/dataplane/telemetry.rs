@@ -47,10 +47,10 @@ pub(super) struct Series {
     sent_bytes: Histogram,
 }
 
-/// The series of one worker, because finding a series by its labels is slower than counting.
+/// A per-worker cache of series, because looking up a series by its labels is slower than updating it.
 pub(super) struct Metrics {
     controller_pod: String,
-    /// By the hash of the values that determine the labels, and of the response's origin.
+    /// Keyed by the hash of the label values and the response's origin.
     series: Mutex<HashMap<u64, Box<Counters>, RandomState>>,
     hashes: RandomState,
     epoch: Instant,
@@ -66,11 +66,11 @@ pub(super) struct Responded<'a> {
     pub(super) status: StatusCode,
     /// Why the ingress generated it, if it did.
     pub(super) reason: Option<&'a Reason>,
-    /// Since the request's head.
+    /// The time since the request head arrived.
     pub(super) after: Duration,
 }
 
-/// An open connection of a client, counted until this is dropped.
+/// An open client connection, counted until this is dropped.
 pub(super) struct OpenConnection(Gauge);
 
 /// A request in flight. Dropping it records the request.
@@ -83,16 +83,16 @@ pub(super) struct Record {
     pub(super) connected: Option<ConnectTime>,
     pub(super) series: Arc<Series>,
     pub(super) line: Option<Line>,
-    /// Counts for `limit-connections` until the response ends.
+    /// Counts towards `limit-connections` until the response completes.
     pub(super) _permit: Option<Permit>,
 }
 
-/// A line of the access log, before the request has ended.
+/// The access log line of a request in flight.
 pub(super) struct Line {
     log: AccessLog,
-    /// For the recent lines, unless the log has a custom format.
+    /// The entry for the in-memory tail, unless the log has a custom format.
     compact: Option<Compact>,
-    /// Only for subscribers and custom formats: it takes many allocations.
+    /// The full entry. It needs many allocations, so it is built only for subscribers and custom formats.
     entry: Option<Box<Entry>>,
     format: Option<PartialLine>,
 }
@@ -105,7 +105,7 @@ pub(super) struct Trace<'t> {
     pub(super) backend: Option<&'t Arc<Backend>>,
     pub(super) is_canary: bool,
     pub(super) endpoint: Option<SocketAddr>,
-    /// Of a new connection to the backend.
+    /// The connect time, if a new backend connection was opened.
     pub(super) connected: Option<ConnectTime>,
     pub(super) permit: Option<Permit>,
 }
@@ -151,7 +151,7 @@ impl AccessLog {
         &self.0.recent
     }
 
-    /// The line for a request, if the options include it.
+    /// Starts the log line for a request, unless the options exclude the request.
     pub(super) fn line(
         &self,
         options: &AccessLogOptions,
@@ -231,7 +231,7 @@ impl Line {
     }
 }
 
-/// As ingress-nginx calls its upstreams.
+/// The upstream name of a backend, in the format of ingress-nginx.
 fn name(backend: &Backend) -> String {
     format!(
         "{}-{}-{}",
@@ -248,7 +248,7 @@ fn controller(pod: &str) -> [(&'static str, String); 3] {
     ]
 }
 
-/// The number of open connections of clients. nginx has more states, but dashboards add them up.
+/// The number of open client connections. nginx distinguishes more states, but dashboards sum them.
 pub(super) fn open_connections(controller_pod: &str) -> Gauge {
     let [class, namespace, pod] = controller(controller_pod);
     let labels = [class, namespace, pod, ("state", "active".to_string())];
@@ -258,7 +258,7 @@ pub(super) fn open_connections(controller_pod: &str) -> Gauge {
 /// Counts a new table, as ingress-nginx counts a successful reload.
 pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
     let labels = controller(controller_pod);
-    // Dashboards read the names of controllers from it.
+    // Dashboards read the controller names from this metric.
     let hash = balance::hash(format!("{defaults:?}").as_bytes()) >> 32;
     metrics::gauge!("nginx_ingress_controller_config_hash", &labels).set(hash as f64);
     metrics::gauge!("nginx_ingress_controller_config_last_reload_successful", &labels).set(1.0);
@@ -271,7 +271,7 @@ pub(super) fn reloaded(controller_pod: &str, defaults: &Defaults) {
     .set(now);
 }
 
-/// Names the version, and measures the process as ingress-nginx measures nginx.
+/// Exports the build version, and the process metrics that ingress-nginx exports for nginx.
 pub(super) fn measure_process(controller_pod: &str) {
     let labels = controller(controller_pod);
     let [class, namespace, pod] = labels.clone();
@@ -309,18 +309,18 @@ struct ProcessUsage {
 }
 
 impl ProcessUsage {
-    /// From `/proc/self/stat` (proc_pid_stat(5)).
+    /// Reads `/proc/self/stat` (proc_pid_stat(5)).
     fn read() -> Option<Self> {
         const TICKS_PER_SECOND: f64 = 100.0;
         const PAGE: f64 = 4096.0;
         let text = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // The name before may contain spaces.
+        // The process name may contain spaces.
         let (_, fields) = text.rsplit_once(')')?;
         let fields: Vec<f64> = fields
             .split_whitespace()
             .map(|field| field.parse().unwrap_or_default())
             .collect();
-        // The first one is field 3.
+        // `fields` starts at field 3.
         let field = |number: usize| fields.get(number - 3).copied();
         Some(Self {
             cpu_seconds: (field(14)? + field(15)?) / TICKS_PER_SECOND,
@@ -367,7 +367,7 @@ impl Metrics {
         responded: &Responded<'_>,
     ) -> Arc<Series> {
         let (status, origin) = (responded.status, Origin::of(responded.reason));
-        // Text from clients must not become a label: it could exhaust the memory.
+        // Client input must not become a label value: unbounded cardinality could exhaust memory.
         let method = match *method {
             Method::GET
             | Method::HEAD

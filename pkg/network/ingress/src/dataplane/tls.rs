@@ -25,7 +25,7 @@ use crate::routing::handshake::Handshake;
 const DEFAULT_NAME: &str = "ingress.local";
 /// Browsers and curl show it when they reject the certificate.
 const DEFAULT_SUBJECT: &str = "svcnet ingress default certificate";
-static ONLY_LATEST: &[&SupportedProtocolVersion] = &[&TLS13];
+static TLS13_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// A self-signed certificate for hosts without one.
 pub fn self_signed() -> Result<Certificate, rcgen::Error> {
@@ -39,12 +39,12 @@ pub fn self_signed() -> Result<Certificate, rcgen::Error> {
         .map_err(|_| rcgen::Error::CouldNotParseCertificate)
 }
 
-/// The configurations for clients. Each handshake adds the certificate for its server name from the current table, so that a new one
-/// applies to the next handshake.
+/// The TLS configurations for client connections. Each handshake takes the certificate for its server name
+/// from the current table, so a new certificate applies to the next handshake.
 pub(super) struct Configs {
-    /// Without and with a request for the client's certificate.
+    /// The default configurations, without and with a client certificate request.
     usual: [Arc<ServerConfig>; 2],
-    /// Without TLS 1.2.
+    /// The configurations for TLS 1.3 only.
     latest: [Arc<ServerConfig>; 2],
     /// See [`Server::set_unavailable_certificates`].
     unavailable: ArcSwap<HashSet<String>>,
@@ -59,7 +59,7 @@ impl Configs {
         };
         Ok(Self {
             usual: [config(ALL_VERSIONS, false)?, config(ALL_VERSIONS, true)?],
-            latest: [config(ONLY_LATEST, false)?, config(ONLY_LATEST, true)?],
+            latest: [config(TLS13_ONLY, false)?, config(TLS13_ONLY, true)?],
             unavailable: ArcSwap::default(),
         })
     }
@@ -72,14 +72,15 @@ impl Configs {
 }
 
 impl Server {
-    /// Sets the hosts whose certificate may exist, but is not available on this node. Their connections are closed, because the
-    /// default certificate would look like an attack to clients. The empty name stands for all hosts without a certificate.
+    /// Sets the hosts whose certificate may exist but is not available on this node. Their connections are
+    /// closed, because the default certificate would look like an attack to clients. The empty name matches
+    /// all hosts without a certificate.
     pub(crate) fn set_unavailable_certificates(&self, hosts: HashSet<String>) {
         self.shared.tls.unavailable.store(Arc::new(hosts));
     }
 }
 
-/// Refuses the handshake.
+/// A certificate resolver that rejects the handshake.
 #[derive(Debug)]
 struct NoCertificate;
 
@@ -127,7 +128,7 @@ impl Worker {
         };
         if let Some(auth) = choice.client_auth {
             let versions = if options.only_latest {
-                ONLY_LATEST
+                TLS13_ONLY
             } else {
                 ALL_VERSIONS
             };
@@ -153,7 +154,7 @@ pub(super) fn requested_name(hello: &ClientHello<'_>) -> Option<String> {
     Some(hello.server_name()?.trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// With a verifier, clients are asked for a certificate.
+/// Builds a server configuration. With a verifier, it requests a client certificate.
 fn server_config(
     versions: &[&'static SupportedProtocolVersion],
     verifier: Option<Arc<dyn ClientCertVerifier>>,

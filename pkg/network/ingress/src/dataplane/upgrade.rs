@@ -17,19 +17,19 @@ use super::Shared;
 use super::http1::Connection;
 
 /// The idle timeout of upgraded connections, unless `proxy-read-timeout` is set.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3600);
+pub(super) const UPGRADE_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A client's request to switch to another protocol.
 pub(super) struct Upgrade {
     protocol: HeaderValue,
 }
 
-/// The other end of an upgraded connection.
+/// The backend side of an upgraded connection.
 pub(super) struct UpgradedBackend {
     pub(super) backend: Box<Connection>,
     pub(super) endpoint: SocketAddr,
     /// The idle timeout.
-    pub(super) silence_max: Duration,
+    pub(super) idle_timeout: Duration,
 }
 
 impl Upgrade {
@@ -46,7 +46,7 @@ impl Upgrade {
         (asked && possible).then_some(Self { protocol })
     }
 
-    /// The hop-by-hop headers for the request and the response.
+    /// Adds the hop-by-hop upgrade headers to a request or response.
     pub(super) fn add_headers(&self, headers: &mut HeaderMap) {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, self.protocol.clone());
@@ -72,7 +72,7 @@ impl Shared {
 pub(super) async fn relay<C, B>(
     client: C,
     backend: B,
-    silence_max: Duration,
+    idle_timeout: Duration,
     denied: impl Future<Output = ()>,
 ) -> io::Result<()>
 where
@@ -93,7 +93,7 @@ where
     };
     let silence = async {
         loop {
-            let deadline = started + Duration::from_millis(last.load(Ordering::Relaxed)) + silence_max;
+            let deadline = started + Duration::from_millis(last.load(Ordering::Relaxed)) + idle_timeout;
             if deadline <= Instant::now() {
                 return;
             }
@@ -111,7 +111,7 @@ where
 struct LastRead<S> {
     stream: S,
     started: Instant,
-    /// Milliseconds from `started`.
+    /// The time of the last read, in milliseconds since `started`.
     last: Arc<AtomicU64>,
 }
 

@@ -1,4 +1,4 @@
-//! Determines who may use the paths of an Ingress, and why they are closed.
+//! Determines who may access the paths of an Ingress, and when the paths fail closed (return 503).
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl Builder<'_> {
             .get(&ObjectKey::new(&key.namespace, &auth.secret));
         let users = match (secret, auth.format) {
             (None, _) => Err("it does not exist"),
-            (Some(secret), AuthFormat::File) => secret.htpasswd.clone().ok_or("it has no key auth"),
+            (Some(secret), AuthFormat::File) => secret.htpasswd.clone().ok_or("it has no key named auth"),
             (Some(secret), AuthFormat::Map) => Ok(secret.users.clone()),
         };
         match users {
@@ -58,7 +58,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Closes the paths if the Secret cannot be used: requests must not go to a backend that is not verified.
+    /// Closes the paths if the Secret cannot be used, so that no request goes to an unverified backend.
     pub(super) fn backend_tls(
         &mut self,
         key: &ObjectKey,

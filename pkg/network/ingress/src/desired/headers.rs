@@ -18,7 +18,8 @@ type Data = BTreeMap<String, String>;
 type Changes = Result<Vec<HeaderChange>, String>;
 
 impl Builder<'_> {
-    /// The settings of an Ingress with these headers. As in ingress-nginx, a ConfigMap that cannot be used closes the paths.
+    /// Adds these headers to the settings of an Ingress. As in ingress-nginx, an unusable ConfigMap closes
+    /// the paths.
     pub(super) fn with_headers(
         &mut self,
         key: &ObjectKey,
@@ -32,7 +33,7 @@ impl Builder<'_> {
         }
         let mut settings = Settings::clone(settings);
         let allowed = &self.view.defaults.allowed_response_headers;
-        // `None` stands for a ConfigMap that the Ingress refers to, but that has not arrived yet.
+        // `None` means that the Ingress refers to a ConfigMap that has not been loaded yet.
         let mut read = |name: Option<&ObjectKey>, read: &dyn Fn(Option<&Data>) -> Changes| {
             let Some(name) = name else { return Vec::new() };
             let changes = match self.view.config_maps.get(name) {
@@ -48,21 +49,21 @@ impl Builder<'_> {
                 Vec::new()
             })
         };
-        // Those of snippets come last, and take precedence.
+        // Changes from snippets come last, and take precedence.
         let changes = read(for_responses, &|data| {
             data.map_or(Ok(Vec::new()), |data| response_headers(data, allowed))
         });
         settings.response_headers.splice(..0, changes);
         // Without these headers, the service could admit clients that it would otherwise reject.
         let changes = read(for_requests, &|data| {
-            request_headers(data.ok_or("it has not arrived yet")?)
+            request_headers(data.ok_or("it has not been loaded yet")?)
         });
         settings.external_auth.request_headers.splice(..0, changes);
         Arc::new(settings)
     }
 }
 
-/// The ConfigMap's options, with the headers that `add-headers` and `proxy-set-headers` name.
+/// The ConfigMap's options, including the headers that `add-headers` and `proxy-set-headers` refer to.
 pub(super) fn with_headers_for_all(view: &View) -> Defaults {
     let mut defaults = view.defaults.clone();
     let read = |name: &Option<ObjectKey>| {
@@ -76,7 +77,7 @@ pub(super) fn with_headers_for_all(view: &View) -> Defaults {
     defaults
 }
 
-/// Headers for all requests or responses that are missing, because their ConfigMap or their value is.
+/// Reports global request and response headers whose ConfigMap is missing or whose value is invalid.
 pub(crate) fn missing_headers(view: &View) -> Vec<Finding> {
     let headers = &view.defaults.headers;
     let named = [
@@ -105,7 +106,7 @@ fn valid_headers(data: &Data) -> Vec<HeaderChange> {
     data.iter().flat_map(one).collect()
 }
 
-/// `$` has no special meaning in them.
+/// Parses response headers. `$` has no special meaning in their values.
 fn response_headers(data: &Data, allowed: &[HeaderName]) -> Changes {
     let change = |(name, value): (&String, &String)| {
         let name = header_name(name)?;

@@ -29,25 +29,25 @@ pub use update::Changes;
 #[derive(Debug, Default)]
 pub struct Desired {
     pub table: Arc<Table>,
-    /// By Ingress, for all that svcnet serves.
+    /// The problems of each Ingress that svcnet serves.
     pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
     /// The number of [`Desired::update`] calls since everything was last computed.
     updates: usize,
 }
 
-/// A path that only one Ingress can have.
+/// A host, path type and path, which only one Ingress can claim.
 type Claim = (String, PathType, String);
 
 struct Builder<'v> {
     view: &'v View,
     backends: Backends<'v>,
     hosts: HashMap<String, Host>,
-    /// The index of the route that has each claim.
+    /// The index of the route that holds each claim.
     claims: HashMap<Claim, usize>,
     names: HashMap<String, Name>,
     table: Table,
     problems: BTreeMap<ObjectKey, Vec<Problem>>,
-    /// Of Ingresses without rules of their own.
+    /// The access rules for Ingresses that have none of their own.
     default_access: Access,
 }
 
@@ -66,7 +66,7 @@ pub fn desired(view: &View) -> Desired {
 
 type Listed<'v> = (&'v ObjectKey, &'v Ingress);
 
-/// Those that svcnet serves, the oldest first.
+/// Returns the Ingresses that svcnet serves, oldest first.
 fn served<'v>(view: &View, ingresses: impl Iterator<Item = Listed<'v>>) -> Vec<Listed<'v>> {
     let mut served: Vec<_> = ingresses
         .filter(|(_, ingress)| view.serves(&ingress.class))
@@ -107,7 +107,7 @@ impl<'v> Builder<'v> {
         }
     }
 
-    /// Adds Ingresses, the oldest first.
+    /// Adds Ingresses, which must be sorted oldest first.
     fn add_all(&mut self, ingresses: &[Listed<'v>]) {
         for (key, ingress) in ingresses {
             let snippets = self.view.defaults.snippets;
@@ -299,14 +299,14 @@ impl<'v> Builder<'v> {
         // The backend would also get requests to the paths of other Ingresses.
         let mut others = routes.into_iter().flatten().map(|route| &route.ingress);
         if let Some(other) = others.find(|other| other.namespace != key.namespace) {
-            return Err(format!("Ingress {other} of another namespace has the host too"));
+            return Err(format!("Ingress {other} in another namespace also uses the host"));
         }
         let root = rule.paths.iter().find(|path| path.path == "/");
         let root = root.ok_or("the Ingress has no rule for the path /")?;
         Ok(self.backends.get(&key.namespace, &root.backend))
     }
 
-    /// By the hosts of `tls` entries first, then by the names in the certificates themselves.
+    /// Assigns certificates by the hosts of `tls` entries first, then by the names in the certificates.
     fn add_certificates(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
         let mut others = Vec::new();
         for (key, ingress) in ingresses {
@@ -388,8 +388,8 @@ impl<'v> Builder<'v> {
     }
 }
 
-/// Whether the path of a rule is one of these, or below it. This depends only on the rule: if it depended on the request, a client
-/// could bypass authentication.
+/// Whether a rule's path equals or is below one of `parents`. This depends only on the rule: if it depended
+/// on the request, a client could bypass authentication.
 fn is_below(path: &str, parents: &[String]) -> bool {
     parents.iter().any(|parent| {
         let rest = path.strip_prefix(parent.as_str());
@@ -397,7 +397,7 @@ fn is_below(path: &str, parents: &[String]) -> bool {
     })
 }
 
-/// `a.test` for `www.a.test`, and the other way round.
+/// Maps `www.a.test` to `a.test`, and vice versa.
 fn www_counterpart(host: &str) -> String {
     let without = host.strip_prefix("www.");
     without.map_or_else(|| format!("www.{host}"), str::to_string)
@@ -422,7 +422,7 @@ impl Tls {
 }
 
 impl Route {
-    /// Exact paths first, then the longest, regexes included.
+    /// The sort key: exact paths first, then longer paths and regexes before shorter ones.
     fn precedence(&self) -> impl Ord {
         let kind = match self.matcher {
             PathMatch::Exact(_) => 0,

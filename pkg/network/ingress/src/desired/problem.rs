@@ -28,9 +28,9 @@ pub enum Problem {
     Certificate { secret: String, reason: String },
     /// The paths are closed, because a Secret with the certificates that protect them is invalid.
     ClosingSecret { secret: String, reason: String },
-    /// The paths are closed.
+    /// The paths are closed, because a ConfigMap cannot be used.
     ConfigMap { config_map: ObjectKey, reason: String },
-    /// The paths are closed.
+    /// The paths are closed, because the Secret with the passwords cannot be used.
     Passwords { secret: String, reason: &'static str },
 }
 
@@ -51,7 +51,7 @@ impl Problem {
     }
 }
 
-/// `w.test/path`, for an empty host `*/path`.
+/// Formats a host and path as `w.test/path`, or `*/path` for an empty host.
 pub(crate) fn shown(host: &str, path: &str) -> String {
     format!("{}{path}", if host.is_empty() { "*" } else { host })
 }
@@ -66,13 +66,13 @@ impl fmt::Display for Problem {
             Self::Path { path, reason } => write!(f, "{path} is not served: {reason}"),
             Self::AliasTaken(alias) => write!(
                 f,
-                "server-alias {alias} is not served: another rule has this host"
+                "server-alias {alias} is not served: another rule already uses this host"
             ),
             Self::NoMainIngress { host, path } => {
                 let shown = shown(host, path);
                 write!(
                     f,
-                    "no request reaches this canary: no other Ingress of its namespace serves {shown}"
+                    "this canary receives no requests: no other Ingress in its namespace serves {shown}"
                 )
             }
             Self::NoPassthrough { host, reason } => {
@@ -82,13 +82,13 @@ impl fmt::Display for Problem {
                 write!(f, "the default certificate is used: Secret {secret}: {reason}")
             }
             Self::ClosingSecret { secret, reason } => {
-                write!(f, "the paths are closed: Secret {secret}: {reason}")
+                write!(f, "the paths return 503: Secret {secret}: {reason}")
             }
             Self::ConfigMap { config_map, reason } => {
-                write!(f, "the paths are closed: ConfigMap {config_map}: {reason}")
+                write!(f, "the paths return 503: ConfigMap {config_map}: {reason}")
             }
             Self::Passwords { secret, reason } => {
-                write!(f, "the paths are closed: Secret {secret}: {reason}")
+                write!(f, "the paths return 503: Secret {secret}: {reason}")
             }
         }
     }

@@ -14,23 +14,24 @@ use crate::routing::table::{Endpoints, Name};
 use crate::view::backends::service_of;
 use crate::view::{Ingress, View};
 
-/// With more changes at once, everything is recomputed.
+/// More changes than this trigger a full rebuild.
 const CHANGES_MAX: usize = 64;
-/// After so many updates, everything is recomputed: only this removes endpoints of deleted Ingresses.
+/// The number of incremental updates between full rebuilds. Only a rebuild removes the endpoints of deleted
+/// Ingresses.
 const UPDATES_MAX: usize = 1000;
 
-/// What has changed in a view.
+/// The changes to a view since the last update.
 #[derive(Debug, Default)]
 pub struct Changes {
     ingresses: Vec<Update<Ingress>>,
-    /// Their ports or endpoints have changed.
+    /// Services whose ports or endpoints have changed.
     services: HashSet<ObjectKey>,
     secrets: HashSet<ObjectKey>,
     /// Something has changed that any Ingress may depend on, such as a class.
     all: bool,
 }
 
-/// Hosts, and all Ingresses that have one of them.
+/// The affected hosts, and all Ingresses that use one of them.
 struct AffectedHosts<'v> {
     names: HashSet<String>,
     ingresses: Vec<Listed<'v>>,
@@ -79,8 +80,8 @@ impl Changes {
         }
     }
 
-    /// Whether other Secrets and ConfigMaps may be needed now.
-    pub(crate) fn may_name_objects(&self) -> bool {
+    /// Whether the set of referenced Secrets and ConfigMaps may have changed.
+    pub(crate) fn may_change_references(&self) -> bool {
         self.all || !self.ingresses.is_empty()
     }
 
@@ -115,14 +116,14 @@ impl Changes {
             .map(Cow::into_owned)
             .collect();
         if !self.services.is_empty() || !self.secrets.is_empty() {
-            let concerned = view.ingresses.iter().filter(|listed| self.concern(view, listed));
+            let concerned = view.ingresses.iter().filter(|listed| self.affect(view, listed));
             names.extend(
                 concerned
                     .flat_map(|(_, ingress)| ingress.names())
                     .map(Cow::into_owned),
             );
         }
-        // An Ingress may depend on all that share a host with it, directly or through others.
+        // An Ingress may depend on every Ingress that shares a host with it, directly or transitively.
         let (mut ingresses, mut others) = (Vec::new(), Vec::from_iter(view.ingresses.iter()));
         loop {
             let (known, found) = (names.len(), ingresses.len());
@@ -142,7 +143,7 @@ impl Changes {
     }
 
     /// Whether the routes of an Ingress depend on a changed Service or Secret.
-    fn concern(&self, view: &View, (key, ingress): &Listed<'_>) -> bool {
+    fn affect(&self, view: &View, (key, ingress): &Listed<'_>) -> bool {
         let settings = &ingress.annotations.settings;
         let lists = |changed: &HashSet<ObjectKey>, name: &str| {
             let mut changed = changed.iter();
@@ -162,8 +163,8 @@ impl Changes {
             || ingress.secrets().any(|secret| lists(&self.secrets, secret))
     }
 
-    /// Whether hosts may have other certificates now.
-    fn concern_certificates(&self, view: &View) -> bool {
+    /// Whether the certificates of hosts may have changed.
+    fn affect_certificates(&self, view: &View) -> bool {
         fn tls(ingress: Option<&Ingress>) -> impl PartialEq {
             let ingress = ingress.filter(|ingress| !ingress.tls.is_empty())?;
             let is_canary = ingress.annotations.settings.canary.enabled;
@@ -176,7 +177,7 @@ impl Changes {
 }
 
 impl Desired {
-    /// The result equals that of [`desired`] for the changed view.
+    /// Applies changes incrementally. The result equals that of [`desired`] for the changed view.
     pub fn update(&mut self, view: &View, changes: &Changes) {
         match changes.affected(view).filter(|_| self.updates < UPDATES_MAX) {
             Some(affected) => self.replace(view, changes, affected),
@@ -214,7 +215,7 @@ impl Desired {
             used.for_each(|endpoint| _ = gone.remove(endpoint));
             endpoints.retain(|endpoint| !gone.contains(endpoint));
         }
-        if changes.concern_certificates(view) {
+        if changes.affect_certificates(view) {
             let mut all = Builder::new(view);
             let mut with_tls = served(
                 view,
@@ -235,7 +236,7 @@ impl Desired {
 }
 
 impl Ingress {
-    /// The names on whose requests the Ingress has an effect; the empty one stands for all others.
+    /// The host names that the Ingress affects. The empty name matches all other hosts.
     fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
         let settings = &self.annotations.settings;
         let hosts = self.rules.iter().map(|rule| rule.host.as_str());
@@ -251,7 +252,7 @@ impl Ingress {
 }
 
 impl Name {
-    /// Of all that its paths lead to.
+    /// The endpoints of all backends of the host's paths.
     fn endpoints(&self) -> impl Iterator<Item = &SocketAddr> {
         let routes = match self {
             Self::Serves(host) => &host.routes[..],

@@ -15,7 +15,7 @@ use crate::view::gateway::{Gateway, Listener, Object, Parent, Protocol, Route, R
 
 #[derive(Debug)]
 pub struct Attachments<'v> {
-    /// Of svcnet's Gateways.
+    /// The listeners of svcnet's Gateways.
     pub listeners: Vec<GatewayListener<'v>>,
     pub parents: Vec<Attempt<'v>>,
 }
@@ -38,7 +38,7 @@ pub struct GatewayListener<'v> {
 /// Which clients an HTTPS listener accepts: `spec.tls.frontend` of its Gateway.
 #[derive(Debug, Default)]
 pub struct Clients {
-    /// `None` if they need no certificate, or if no authority is valid.
+    /// `None` if clients need no certificate, or if no CA is valid.
     pub auth: Option<Arc<ClientAuth>>,
     pub unusable: Option<Unresolved>,
 }
@@ -50,24 +50,24 @@ pub struct Certificates {
     pub unusable: Option<Unresolved>,
 }
 
-/// A route at one of its parents.
+/// An attempt to attach a route to one of its parents.
 #[derive(Debug)]
 pub struct Attempt<'v> {
     pub kind: RouteKind,
     pub key: &'v ObjectKey,
     pub route: &'v Object<Route>,
     pub parent: &'v Parent,
-    /// The parent, or the Gateway of that ListenerSet.
+    /// The parent Gateway, or the Gateway of the parent ListenerSet.
     pub gateway: &'v ObjectKey,
     pub outcome: Result<Vec<Binding>, Rejection>,
 }
 
-/// A route at a listener.
+/// The attachment of a route to a listener.
 #[derive(Debug)]
 pub struct Binding {
-    /// The place in [`Attachments::listeners`].
+    /// The index into [`Attachments::listeners`].
     pub listener: usize,
-    /// The hosts that both have; empty text for any.
+    /// The hostnames that match both the route and the listener. An empty string matches any host.
     pub hostnames: Vec<String>,
 }
 
@@ -77,14 +77,15 @@ pub enum Unaccepted {
     #[error("only the protocols HTTP, HTTPS, TLS, TCP and UDP are supported")]
     UnsupportedProtocol,
     #[error(
-        "the Gateway shares the address of the ingress, which has the ports 80 for HTTP, and 443 for HTTPS and TLS"
+        "the Gateway shares the address of the ingress, which only offers port 80 for HTTP and port 443 \
+         for HTTPS and TLS"
     )]
     PortUnavailable,
-    #[error("another listener of the Gateway has the same port, with another protocol")]
+    #[error("another listener of the Gateway uses the same port with a different protocol")]
     ProtocolConflict,
     #[error("another listener of the Gateway has the same port and hostname")]
     HostnameConflict,
-    #[error("spec.tls.frontend names no valid authority for the certificates of clients")]
+    #[error("spec.tls.frontend has no valid CA for client certificates")]
     NoValidAuthority,
     /// The Gateway itself is not accepted.
     #[error("{0}")]
@@ -113,11 +114,11 @@ pub enum Unresolved {
 /// Why a route is not attached to a Gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    #[error("the parent has no listener of this name and port")]
+    #[error("the parent has no listener with this name and port")]
     NoMatchingParent,
     #[error("the listener does not allow routes of this kind or from this namespace")]
     NotAllowedByListeners,
-    #[error("the listener is for other hostnames")]
+    #[error("no hostname of the route matches the listener")]
     NoMatchingListenerHostname,
 }
 
@@ -163,7 +164,7 @@ fn own_gateway<'v>(view: &'v View, parent: &'v Parent) -> Option<&'v ObjectKey> 
     view.serves(&view.gateways.get(key)?.spec.class).then_some(key)
 }
 
-/// Of two listeners in conflict, the first one is served.
+/// Collects the listeners of a Gateway. If two listeners conflict, the first one is served.
 fn listeners_of<'v>(
     all: &'v view::View,
     key: &'v ObjectKey,
@@ -206,14 +207,14 @@ impl<'v> Attachments<'v> {
 }
 
 impl GatewayListener<'_> {
-    /// Whether it receives requests.
+    /// Whether the listener receives requests.
     pub fn is_programmed(&self) -> bool {
         let certificates = &self.certificates;
         let has_certificates = certificates.unusable.is_none() || !certificates.usable.is_empty();
         self.accepted.is_ok() && has_certificates && !self.listener.route_kinds().is_empty()
     }
 
-    /// Why it receives no requests, or not all of them.
+    /// Why the listener receives no requests, or only some.
     pub fn problem(&self) -> Option<String> {
         let accepted = self.accepted.as_ref().err().map(ToString::to_string);
         accepted.or_else(|| self.unresolved().map(ToString::to_string))
@@ -228,8 +229,8 @@ impl GatewayListener<'_> {
         self.kinds.as_ref().err().or(unusable)
     }
 
-    /// Whether its port and hostname are its own. It keeps them while a reference is invalid, so that no other listener gets
-    /// its clients.
+    /// Whether the listener holds its port and hostname. It keeps them while a reference is invalid, so that
+    /// no other listener receives its clients.
     pub fn has_port(&self) -> bool {
         matches!(
             self.accepted,
@@ -263,7 +264,7 @@ impl Listener {
         }
     }
 
-    /// `shares` the address of the ingress.
+    /// Validates the listener. `shares` is true if its Gateway shares the address of the ingress.
     fn check(&self, shares: bool) -> Result<(), Unaccepted> {
         if self.protocol == Protocol::Unsupported {
             Err(Unaccepted::UnsupportedProtocol)
@@ -344,7 +345,8 @@ fn bind(
     Ok(bindings)
 }
 
-/// The narrower one of each pair that overlaps. Empty text stands for any host.
+/// Intersects hostnames: returns the more specific one of each overlapping pair. An empty string matches any
+/// host.
 fn common_hostnames(listener: &str, route: &[String]) -> Vec<String> {
     if route.is_empty() {
         return vec![listener.to_string()];

@@ -11,7 +11,7 @@ use crate::view::View;
 /// The Ingresses of each host.
 pub(super) struct Claims<'v>(HashMap<&'v str, Vec<Holder<'v>>>);
 
-/// An Ingress and when it was created.
+/// An Ingress and its creation time.
 type Holder<'v> = (Option<Timestamp>, &'v ObjectKey);
 
 impl<'v> Claims<'v> {
@@ -30,7 +30,7 @@ impl<'v> Claims<'v> {
         Self(claims)
     }
 
-    /// An older Ingress of another namespace that has the host.
+    /// Returns an older Ingress in another namespace that uses the host.
     pub(super) fn holder(&self, host: &str, attempt: &Attempt<'_>) -> Option<&'v ObjectKey> {
         let mut holders = self.0.get(host)?.iter();
         let found = holders.find(|(created, key)| {

@@ -40,7 +40,7 @@ pub enum Unusable {
     },
     #[error("the Service {0} does not exist, or lacks the port")]
     BackendNotFound(ObjectKey),
-    /// Its owner could direct requests to Services that no ReferenceGrant allows.
+    /// An ExternalName Service. Its owner could direct requests to Services that no ReferenceGrant allows.
     #[error("the Service {0} has the type ExternalName, which routes must not refer to")]
     ExternalName(ObjectKey),
 }
@@ -92,7 +92,7 @@ pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
         }
     }
     for routes in ports.values_mut().flat_map(|port| port.routes.0.values_mut()) {
-        // Stable: equal ones keep the order of their age, and of the rules.
+        // The sort is stable, so ties stay ordered by age and then by rule.
         routes.sort_by_key(precedence);
     }
     let mut shared = ports.remove(&EntryPoint::Ingress).unwrap_or_default();
@@ -149,7 +149,7 @@ fn add_route(
             return add_connections(view, attempt, hostnames, backends, &mut port.passthrough);
         }
         Protocol::Tls => return add_connections(view, attempt, hostnames, backends, &mut port.terminated),
-        // These go to the pods directly.
+        // The kernel forwards TCP and UDP directly to the pods.
         Protocol::Tcp | Protocol::Udp | Protocol::Unsupported => return,
     };
     for rule in &attempt.route.spec.rules {
@@ -241,7 +241,7 @@ fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backen
     Action::Forward(weighted.collect())
 }
 
-/// Those of a rule, with the protocol that the port of a Service names.
+/// The settings of a rule, with the protocol that the Service port specifies.
 fn settings(view: &View, rule: &Rule, backend: &Backend) -> Arc<Settings> {
     if !speaks_h2c(view, backend) {
         return rule.settings.clone();
@@ -252,7 +252,7 @@ fn settings(view: &View, rule: &Rule, backend: &Backend) -> Arc<Settings> {
     })
 }
 
-/// Invalid references are left out, and reported by the condition `ResolvedRefs`.
+/// Resolves the mirrors. Invalid references are skipped, and reported in the `ResolvedRefs` condition.
 fn mirrors(
     view: &View,
     attempt: &Attempt<'_>,
@@ -325,7 +325,7 @@ pub(super) fn check<'r>(
     }
 }
 
-/// Exact paths, then the longest path, then matches of method, headers and query.
+/// The sort key: exact paths, then the longest path, then method, header and query matches.
 fn precedence(route: &Route) -> impl Ord + use<> {
     let (method, headers, query) = route.gateway.as_ref().map_or((false, 0, 0), |entry| {
         let Match {

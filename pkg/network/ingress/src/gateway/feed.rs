@@ -1,4 +1,4 @@
-//! Feeds the view from the watches.
+//! Updates the Gateway API view from watches.
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::DynamicObject;
@@ -11,7 +11,7 @@ use crate::view::gateway::{
 
 /// Watches the kinds of the Gateway API.
 pub(crate) struct Feed {
-    /// For a process that writes statuses.
+    /// Whether to keep the objects' status. Only the process that writes statuses needs it.
     keep_status: bool,
     classes: Receiver<Change<DynamicObject>>,
     gateways: Receiver<Change<DynamicObject>>,
@@ -50,8 +50,8 @@ impl Feed {
         }
     }
 
-    /// Applies the next change to the view, and returns whether it is relevant. `None` after the watches have
-    /// ended.
+    /// Applies the next change to the view, and returns whether it is relevant. Returns `None` once the
+    /// watches have stopped.
     pub(crate) async fn next(&mut self, view: &mut View) -> Option<bool> {
         let keep = self.keep_status;
         let (kind, change) = tokio::select! {

@@ -1,7 +1,8 @@
-//! TCP and UDP ports that lead to pods: TCPRoutes, UDPRoutes, and ingress-nginx's `tcp-services` and `udp-services`.
+//! TCP and UDP ports that are forwarded to pods: TCPRoutes, UDPRoutes, and ingress-nginx's `tcp-services` and
+//! `udp-services`.
 //!
-//! The kernel's proxy carries them. A port of the Service behind the Gateway, or of the ingress's Service, has the endpoints of the
-//! backends, in EndpointSlices of its own.
+//! The Service proxy forwards them in the kernel. Each is a port of the Gateway's Service or the ingress
+//! Service, with separate EndpointSlices that list the endpoints of the backends.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -22,14 +23,15 @@ use super::services::{Kind, MANAGER, Objects};
 use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::{PortRef, View};
 
-/// The ConfigMaps in the namespace of the ingress: those of ingress-nginx's documentation, and of its chart.
+/// The ConfigMaps in the ingress namespace, named as in the ingress-nginx documentation and in its Helm
+/// chart.
 pub const CONFIG_MAPS: [(&str, Protocol); 4] = [
     ("tcp-services", Protocol::Tcp),
     ("ingress-nginx-tcp", Protocol::Tcp),
     ("udp-services", Protocol::Udp),
     ("ingress-nginx-udp", Protocol::Udp),
 ];
-/// Endpoints share new connections in proportion to numbers up to this one.
+/// The maximum weight of an endpoint. New connections are distributed in proportion to the weights.
 const SHARE_MAX: u64 = 65_535;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +49,8 @@ pub struct Backend {
     pub weight: u32,
 }
 
-/// The ports of a Gateway's TCP and UDP listeners. The oldest route of a port has it; without one, the port refuses clients.
+/// The ports of a Gateway's TCP and UDP listeners. The oldest route of a port wins; a port without a route
+/// refuses connections.
 pub(crate) fn of_gateway(view: &View, attached: &Attachments<'_>, gateway: &ObjectKey) -> Vec<Forward> {
     let listeners = attached.listeners.iter().enumerate();
     let forwarded = listeners.filter(|(_, bound)| {
@@ -84,7 +87,7 @@ fn backends_of(view: &View, attempt: &Attempt<'_>) -> Vec<Backend> {
         .collect()
 }
 
-/// The ports that the ConfigMaps name, and what is wrong with others.
+/// Returns the valid ports in the ConfigMaps, and an error for each invalid entry.
 pub fn of_config_maps(view: &View) -> (Vec<Forward>, Vec<String>) {
     let (mut forwards, mut problems) = (Vec::<Forward>::new(), Vec::new());
     for (name, protocol) in CONFIG_MAPS {
@@ -102,14 +105,14 @@ pub fn of_config_maps(view: &View) -> (Vec<Forward>, Vec<String>) {
                 .iter()
                 .filter_map(|backend| view.services.get(&backend.service));
             if protocol == Protocol::Tcp && SHARED.contains(&forward.port.into()) {
-                report("the ingress needs this port");
+                report("the port is reserved for the ingress");
             } else if forwards
                 .iter()
                 .any(|other| (other.protocol, other.port) == (protocol, forward.port))
             {
-                report("another entry has this port");
+                report("another entry already uses this port");
             } else if services.any(|service| service.external_name.is_some()) {
-                report("the kernel forwards to endpoints, and a Service of type ExternalName has none");
+                report("ExternalName Services are not supported, because they have no endpoints");
             } else {
                 forwards.push(forward);
             }
@@ -118,7 +121,7 @@ pub fn of_config_maps(view: &View) -> (Vec<Forward>, Vec<String>) {
     (forwards, problems)
 }
 
-/// The ports that a Service gets in addition to its own. No Pod has ports of these names: the endpoints come from [`slices`].
+/// The additional ports of a Service. No Pod has ports with these names: the endpoints come from [`slices`].
 pub fn service_ports(forwards: &[Forward]) -> Vec<Value> {
     let port = |forward: &Forward| {
         let name = forward.port_name();
@@ -130,7 +133,7 @@ pub fn service_ports(forwards: &[Forward]) -> Vec<Value> {
     forwards.iter().map(port).collect()
 }
 
-/// The EndpointSlices of these ports. `pods` are those of the backends.
+/// Builds the EndpointSlices for these ports. `pods` holds the endpoints of the backends.
 pub fn slices(
     view: &View,
     service: &ObjectKey,
@@ -148,7 +151,7 @@ pub fn slices(
                 backend.service.namespace,
                 source.metadata.name.as_deref().unwrap_or_default()
             );
-            // A route may name several ports of one Service.
+            // A route may refer to several ports of one Service.
             if objects.contains_key(&(Kind::EndpointSlice, ObjectKey::new(&service.namespace, &name))) {
                 name = format!("{name}-{number}");
             }
@@ -240,7 +243,7 @@ impl Forward {
         let (service, number) = match parts.as_slice() {
             [service, number] | [service, number, ""] | [service, number, "", ""] => (service, number),
             [_, _, ..] => {
-                return Err("the kernel forwards connections without the PROXY protocol".to_string());
+                return Err("the PROXY protocol is not supported for TCP and UDP services".to_string());
             }
             _ => return Err(format!("{target:?} is not NAMESPACE/SERVICE:PORT")),
         };
@@ -263,7 +266,7 @@ impl Forward {
         format!("{}-{}", self.protocol.as_str().to_ascii_lowercase(), self.port)
     }
 
-    /// The EndpointSlices of the backends, with the number of the port there.
+    /// The EndpointSlices of the backends, each with its target port.
     fn sources<'a>(
         &'a self,
         view: &'a View,
@@ -321,9 +324,9 @@ mod tests {
         assert_eq!(
             problems,
             [
-                "ConfigMap tcp-services: 23: the kernel forwards connections without the PROXY protocol",
+                "ConfigMap tcp-services: 23: the PROXY protocol is not supported for TCP and UDP services",
                 "ConfigMap tcp-services: 24: \"git\" is not NAMESPACE/SERVICE:PORT",
-                "ConfigMap tcp-services: 443: the ingress needs this port",
+                "ConfigMap tcp-services: 443: the port is reserved for the ingress",
             ]
         );
     }

@@ -1,7 +1,9 @@
-//! The Gateway API as a second source of the [`Table`](crate::routing::table::Table), next to Ingresses.
+//! The Gateway API as a second source for the [`Table`](crate::routing::table::Table), in addition to
+//! Ingresses.
 //!
-//! [`attach`] determines which routes attach to which listeners, and why others do not. From this, [`desired`]
-//! builds the [entries of the table](crate::routing::table::routes), and [`status`] the conditions of the objects.
+//! [`attach`] determines which routes attach to which listeners, and why others do not. From the result,
+//! [`desired`] builds the [table entries](crate::routing::table::routes), and [`status`] builds the
+//! conditions of the objects.
 
 pub mod attach;
 mod claims;

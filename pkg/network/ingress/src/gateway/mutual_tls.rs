@@ -23,7 +23,8 @@ pub(super) fn authorities(view: &View, config_map: &ObjectKey) -> Option<Vec<Cer
     (!found.is_empty()).then_some(found)
 }
 
-/// An invalid authority does not affect the clients of the others.
+/// Builds the client certificate validation of a port. An invalid CA does not affect the clients of the other
+/// CAs.
 pub(super) fn client_auth(view: &View, gateway: &ObjectKey, validation: &ClientValidation) -> Clients {
     let (mut trusted, mut unusable) = (Vec::new(), None);
     for reference in &validation.authorities {
@@ -45,7 +46,7 @@ pub(super) fn client_auth(view: &View, gateway: &ObjectKey, validation: &ClientV
     }
 }
 
-/// The certificate that a Gateway shows to backends with a BackendTLSPolicy.
+/// The client certificate that a Gateway presents to backends with a BackendTLSPolicy.
 pub(super) fn backend_certificate(
     view: &View,
     gateway: &ObjectKey,

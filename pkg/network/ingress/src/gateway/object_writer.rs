@@ -1,6 +1,7 @@
-//! Keeps the Services and EndpointSlices behind Gateways in their desired state.
+//! Reconciles the Services and EndpointSlices of Gateways.
 //!
-//! This loop runs beside the one that writes statuses, so that many, slow or failing writes here do not delay those.
+//! This loop is separate from the one that writes statuses, so that many, slow or failing writes do not delay
+//! status updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +25,13 @@ use super::services::{Kind, MANAGER, Objects};
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct DesiredObjects {
     pub(crate) objects: Objects,
-    /// The Services among them that do not exist.
+    /// The desired Services that do not exist yet.
     pub(crate) missing: BTreeSet<ObjectKey>,
     /// Services of Gateways that no longer need one.
     pub(crate) obsolete: Vec<ObjectKey>,
 }
 
-/// By Service: why the API refuses it.
+/// Why the API server rejected each Service.
 pub(crate) type Refusals = BTreeMap<ObjectKey, String>;
 
 /// Controls an [`ObjectWriter`].
@@ -46,12 +47,13 @@ pub(crate) struct ObjectWriter {
     changes: Receiver<Change<EndpointSlice>>,
     /// The slices that svcnet manages for Gateways.
     slices: Index<EndpointSlice>,
-    /// The objects as last written; `null` for one that has changed since. `None` until this process becomes the writer.
+    /// The objects as last written, with `null` for one that has changed since. `None` until this process
+    /// becomes the leader.
     written: Option<Objects>,
 }
 
 impl WriterHandle {
-    /// `None` while another process is the writer.
+    /// Sets the desired objects; `None` while another process is the leader.
     pub(crate) fn set(&self, desired: Option<DesiredObjects>) {
         self.desired.send_if_modified(|current| {
             let differs = current.as_deref() != desired.as_ref();
@@ -83,7 +85,7 @@ impl ObjectWriter {
         (writer, handle)
     }
 
-    /// Applies a change of slices, and returns whether one must be written again.
+    /// Applies a change to an EndpointSlice, and returns whether a slice must be rewritten.
     fn observe(&mut self, change: Change<EndpointSlice>) -> bool {
         let was_synced = self.slices.is_synced();
         let updates = self.slices.take(change, |slice| {
@@ -126,7 +128,7 @@ impl Reconciler for ObjectWriter {
             self.written = None;
             return Ok(());
         };
-        // The previous writer may have left slices that are outdated or no longer needed.
+        // The previous leader may have left slices that are outdated or no longer needed.
         let written = self.written.get_or_insert_with(|| {
             let keys = self
                 .slices
@@ -135,18 +137,18 @@ impl Reconciler for ObjectWriter {
             keys.map(|key| (key, Value::Null)).collect()
         });
 
-        // An error of the API concerns one object, and must not hold up the others.
+        // An API error concerns one object, and must not block the others.
         let mut result = Ok(());
         let mut refusals = Refusals::new();
         for (id, object) in plan(&desired, written) {
             let (kind, key) = &id;
-            tracing::debug!(object.name = %key, deletes = object.is_none(), "writing an object of a Gateway");
+            tracing::debug!(object.name = %key, deletes = object.is_none(), "writing a resource for a Gateway");
             match (write(&self.client, *kind, key, object).await, object) {
                 (Ok(()), Some(object)) => _ = written.insert(id, object.clone()),
                 (Ok(()), None) => _ = written.remove(&id),
-                // For example an invalid label, or a terminating namespace. The next sync tries again.
+                // For example an invalid label, or a terminating namespace. The next sync retries.
                 (Err(kube::Error::Api(status)), Some(_)) if matches!(status.code, 400 | 403 | 404 | 422) => {
-                    tracing::debug!(object.name = %key, reason = status.message, "an object of a Gateway is refused");
+                    tracing::debug!(object.name = %key, reason = status.message, "the API server rejected a resource for a Gateway");
                     if *kind == Kind::Service {
                         refusals.insert(key.clone(), status.message);
                     }
@@ -166,8 +168,8 @@ impl Reconciler for ObjectWriter {
     }
 }
 
-/// The objects to write in this order; `None` deletes one. Deleted Services free their addresses first, and obsolete slices
-/// serve until their replacements exist.
+/// Plans the writes in order; `None` deletes an object. Services are deleted first to free their addresses,
+/// and obsolete slices keep serving until their replacements exist.
 fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<((Kind, ObjectKey), Option<&'d Value>)> {
     let unneeded = written.keys().filter(|id| !desired.objects.contains_key(id));
     let obsolete = desired.obsolete.iter().map(|key| (Kind::Service, key.clone()));

@@ -1,9 +1,10 @@
-//! Determines the ports of the nodes at which each Gateway is reached.
+//! Determines the ports on the nodes at which each Gateway is reachable.
 //!
-//! Behind each Gateway stands a Service of type LoadBalancer. It leads to a port of the nodes that only this Gateway has, so that no
-//! route answers at the address of another one. While the Service gets no address, the nodes' own ports serve the Gateway that
-//! asked for them first. Gateways without a Service share the address and the ports of the ingress: those of earlier releases, and
-//! those that ask for its address.
+//! Each Gateway has a LoadBalancer Service. The Service routes to a port on the nodes that is dedicated to
+//! this Gateway, so that a route is never reachable at another Gateway's address. While the Service has no
+//! address, the listener's port on the nodes serves the Gateway that claimed it first. Gateways without a
+//! Service share the address and the ports of the ingress. These are Gateways created under earlier releases,
+//! and Gateways that request the address of the ingress.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
@@ -19,28 +20,28 @@ use crate::view::gateway::{Gateway, Listener, Object, Protocol, SERVICE_PREFIX};
 use crate::view::{PortRef, Service, View};
 use crate::{CONTROLLER, NAMESPACE};
 
-/// Ports of the nodes for Gateways.
+/// The range from which Gateways get their dedicated ports on the nodes.
 pub const PORTS: Range<u16> = 11_000..12_000;
 /// The ports of the ingress.
 pub const SHARED: [i64; 2] = [80, 443];
-/// Those to which the Service of the ingress leads.
-const BEHIND_SHARED: [u16; 2] = [10_080, 10_443];
+/// The target ports of the ingress Service.
+const INGRESS_TARGET_PORTS: [u16; 2] = [10_080, 10_443];
 /// The default of `--service-node-port-range`.
 const NODE_PORTS: Range<u16> = 30_000..32_768;
 const NAME_MAX: usize = 63;
 
 #[derive(Debug, Default)]
 pub struct GatewayPorts<'v> {
-    /// By Gateway: the ports of its listeners.
+    /// The entry points of each listener port, by Gateway.
     reached: BTreeMap<&'v ObjectKey, Vec<(i64, Vec<EntryPoint>)>>,
-    /// By Gateway: the first port that it does not get on the nodes.
+    /// The first port that each Gateway could not claim on the nodes, with its holder.
     taken: BTreeMap<&'v ObjectKey, (u16, Holder<'v>)>,
     of_nodes: HashMap<(Transport, u16), Holder<'v>>,
-    /// Ports of the nodes that the kernel is to forward.
+    /// The ports on the nodes that the kernel must forward.
     pub forwarded: Vec<ForwardedPort>,
 }
 
-/// Who has a port of the nodes.
+/// The holder of a port on the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holder<'v> {
     Gateway(&'v ObjectKey),
@@ -48,7 +49,7 @@ pub enum Holder<'v> {
     NodePorts,
 }
 
-/// The name of the Service behind a Gateway.
+/// The name of a Gateway's Service.
 pub fn service_name(gateway: &str) -> String {
     let name = format!("{SERVICE_PREFIX}{gateway}");
     if name.len() <= NAME_MAX && !name.contains('.') {
@@ -58,7 +59,7 @@ pub fn service_name(gateway: &str) -> String {
     }
 }
 
-/// The value of the label that names a Gateway, whose name may be too long for that.
+/// The label value that identifies a Gateway. The Gateway's name may be too long for a label.
 pub fn label_value(gateway: &str) -> String {
     if gateway.len() <= NAME_MAX {
         gateway.to_string()
@@ -68,7 +69,7 @@ pub fn label_value(gateway: &str) -> String {
 }
 
 fn shortened(name: &str, gateway: &str) -> String {
-    // FNV-1a, which distinguishes names that are cut or differ by dots only.
+    // An FNV-1a hash distinguishes names that are truncated or differ only in dots.
     let hash = gateway.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
     });
@@ -76,19 +77,19 @@ fn shortened(name: &str, gateway: &str) -> String {
     format!("{}-{hash:08x}", start.trim_end_matches('-'))
 }
 
-/// The Service behind a Gateway, if it exists.
+/// The Service of a Gateway, if it exists.
 pub fn service<'v>(view: &'v View, gateway: &ObjectKey) -> Option<&'v Service> {
     let name = service_name(&gateway.name);
     let service = view.services.get(&ObjectKey::new(&gateway.namespace, &name))?;
     (service.gateway.as_ref() == Some(&label_value(&gateway.name))).then_some(service)
 }
 
-/// Whether a Gateway has the address of the ingress.
+/// Whether a Gateway shares the address of the ingress.
 pub fn shares_address(view: &View, key: &ObjectKey, gateway: &Object<Gateway>) -> bool {
     gateway.spec.has_address && service(view, key).is_none()
 }
 
-/// Whether clients reach the Gateway of a Service at the nodes themselves, because no address is coming.
+/// Whether clients reach a Gateway at the node addresses, because its Service will not get an address.
 pub fn uses_nodes(view: &View, service: &Service) -> bool {
     let exists_elsewhere = || view.services.iter().any(|(_, other)| !other.external.is_empty());
     service.external.is_empty() && (service.is_refused || !exists_elsewhere())
@@ -166,17 +167,17 @@ impl<'v> GatewayPorts<'v> {
         found.map_or(&[], |(_, reached)| reached.as_slice())
     }
 
-    /// Why a Gateway is not reached at the nodes.
+    /// The port that a Gateway could not claim on the nodes, and its holder.
     pub fn holder(&self, gateway: &ObjectKey) -> Option<(u16, Holder<'v>)> {
         self.taken.get(gateway).copied()
     }
 
-    /// Whether the nodes' own port of a listener is its Gateway's.
+    /// Whether the listener's Gateway holds the listener's port on the nodes.
     pub(super) fn is_at_nodes(&self, bound: &GatewayListener<'_>) -> bool {
         self.of_nodes.get(&bound.listener.socket()) == Some(&Holder::Gateway(bound.gateway))
     }
 
-    /// `tcp-services` and `udp-services`
+    /// Claims the ports of `tcp-services` and `udp-services`.
     fn add_config_maps(&mut self, view: &View) {
         let (forwards, key) = (of_config_maps(view).0, ObjectKey::new(NAMESPACE, CONTROLLER));
         let service = view.services.get(&key).filter(|_| !forwards.is_empty());
@@ -196,7 +197,7 @@ impl<'v> GatewayPorts<'v> {
         }
     }
 
-    /// Gives a Gateway the nodes' port of a listener, unless that is taken.
+    /// Claims a listener's port on the nodes for its Gateway, unless the port is taken.
     fn claim(&mut self, gateway: &'v ObjectKey, listener: &Listener) -> bool {
         let (protocol, port) = listener.socket();
         let holder = reserved(protocol, port).filter(|_| !listener.fits_ingress());
@@ -211,7 +212,7 @@ impl<'v> GatewayPorts<'v> {
 
 fn reserved(protocol: Transport, port: u16) -> Option<Holder<'static>> {
     let is_of_ingress =
-        SHARED.contains(&port.into()) || BEHIND_SHARED.contains(&port) || PORTS.contains(&port);
+        SHARED.contains(&port.into()) || INGRESS_TARGET_PORTS.contains(&port) || PORTS.contains(&port);
     if NODE_PORTS.contains(&port) {
         Some(Holder::NodePorts)
     } else {
@@ -222,8 +223,8 @@ fn reserved(protocol: Transport, port: u16) -> Option<Holder<'static>> {
 impl fmt::Display for Holder<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Gateway(gateway) => write!(f, "{gateway} asked for it first"),
-            Self::Ingress => f.write_str("the ingress needs it"),
+            Self::Gateway(gateway) => write!(f, "{gateway} claimed it first"),
+            Self::Ingress => f.write_str("it is reserved for the ingress"),
             Self::NodePorts => f.write_str("it is reserved for node ports"),
         }
     }
@@ -236,7 +237,7 @@ impl Listener {
         (if is_udp { Transport::Udp } else { Transport::Tcp }, port)
     }
 
-    /// Whether the ingress serves its protocol at its port.
+    /// Whether the ingress serves the listener's protocol at the listener's port.
     pub(super) fn fits_ingress(&self) -> bool {
         matches!(
             (self.protocol, self.port),
@@ -244,7 +245,7 @@ impl Listener {
         )
     }
 
-    /// Whether svcnet accepts the connections; those of TCP and UDP routes go to the pods directly.
+    /// Whether svcnet accepts the listener's connections. TCP and UDP traffic goes directly to the pods.
     pub fn is_served_here(&self) -> bool {
         matches!(
             self.protocol,
@@ -254,7 +255,7 @@ impl Listener {
 }
 
 impl Service {
-    /// The port of the nodes that a port of a Gateway's Service leads to.
+    /// The port on the nodes that a port of a Gateway's Service routes to.
     pub fn target(&self, port: i64) -> Option<u16> {
         let mut ports = self.ports.iter().filter(|one| one.protocol == Transport::Tcp);
         let found = ports.find(|one| i64::from(one.number) == port)?;

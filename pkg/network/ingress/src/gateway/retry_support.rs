@@ -1,7 +1,8 @@
-//! Detects whether the API server stores `retry` of HTTPRoutes. The CustomResourceDefinitions of the standard channel drop it.
+//! Detects whether the API server stores the `retry` field of HTTPRoutes. The CustomResourceDefinitions of
+//! the standard channel drop it.
 //!
-//! The source is the OpenAPI document, which every authenticated client may read. Its URL contains a hash, so the document
-//! itself is only fetched after a change.
+//! The source is the OpenAPI document, which every authenticated client may read. Its URL contains a hash, so
+//! the document itself is only fetched after a change.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 const GROUP_VERSION: &str = "apis/gateway.networking.k8s.io/v1";
 const ROUTE_SCHEMA: &str = "io.k8s.networking.gateway.v1.HTTPRoute";
-/// Shorter than the interval of syncs without events, so that each of those checks.
+/// This is shorter than the periodic sync interval, so that every periodic sync checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,7 +44,7 @@ struct Schema {
 }
 
 impl RetrySupport {
-    /// `None` while unknown.
+    /// Whether the field is supported; `None` while unknown.
     pub(crate) fn get(&self) -> Option<bool> {
         self.known.as_ref().map(|(_, has_retry)| *has_retry)
     }

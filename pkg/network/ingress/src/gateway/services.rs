@@ -1,4 +1,4 @@
-//! The Services behind Gateways, with their endpoints: the nodes that serve the Gateway.
+//! Builds the Services of Gateways. Their endpoints are the nodes that serve the Gateway.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use super::ports::{self, GatewayPorts, PORTS, label_value, service, service_name
 use crate::view::View;
 use crate::view::gateway::{Gateway, LABEL_GATEWAY, Object};
 
-/// Also the name under which svcnet applies them.
+/// The value of the managed-by label, and the field manager for these objects.
 pub const MANAGER: &str = "svcnet-gateway";
 /// MetalLB's annotation for specific addresses.
 const ANNOTATION_ADDRESSES: &str = "metallb.io/loadBalancerIPs";
@@ -40,7 +40,7 @@ pub struct ServingNode {
     pub name: String,
     pub addresses: Vec<IpAddr>,
     pub ports: Vec<u16>,
-    /// Those that its kernel forwards.
+    /// The ports that the node's kernel forwards.
     pub forwarded: Vec<ForwardedPort>,
 }
 
@@ -48,11 +48,11 @@ pub struct ServingNode {
 #[derive(Debug, Default)]
 pub struct Reach {
     pub addresses: Vec<String>,
-    /// Why a port is not reached there.
+    /// Why a port is unreachable at these addresses.
     pub obstacle: Option<String>,
 }
 
-/// Whether a Gateway keeps the address of the ingress, or asks for it: then it needs no Service.
+/// Whether a Gateway already has the address of the ingress, or requests it. Such a Gateway needs no Service.
 pub fn keeps_shared_address(
     view: &View,
     key: &ObjectKey,
@@ -64,7 +64,7 @@ pub fn keeps_shared_address(
     }
     let wanted = &gateway.spec.addresses;
     let current = gateway.spec.current_addresses();
-    // While no node serves, an earlier release's address cannot be recognised.
+    // While no node is serving, an address assigned by an earlier release cannot be recognised.
     let had = !current.is_empty() && (shared.is_empty() || current.iter().any(|one| shared.contains(one)));
     had || !wanted.is_empty() && wanted.iter().all(|address| shared.contains(address))
 }
@@ -184,7 +184,7 @@ fn service_of(key: &ObjectKey, gateway: &Object<Gateway>, targets: &BTreeMap<i64
         },
         "spec": {
             "type": "LoadBalancer",
-            // The client's address stays visible.
+            // Preserves the client's address.
             "externalTrafficPolicy": "Local",
             "ipFamilyPolicy": "PreferDualStack",
             "ports": targets.iter().map(port).collect::<Vec<_>>(),
@@ -271,7 +271,7 @@ pub(super) fn reach(
         let bound = programmed.find(|bound| !nodes.iter().any(|node| node.serves(bound)))?;
         Some((
             bound.listener.socket().1,
-            "no node has opened it, perhaps because another program uses it".to_string(),
+            "no node listens on it, possibly because another program uses it".to_string(),
         ))
     };
     Reach {

@@ -10,7 +10,7 @@ use crate::view::gateway::Object;
 use crate::view::gateway::tls_policy::TlsPolicy;
 use crate::view::{PortRef, View};
 
-/// Why a policy has no effect, or closes its backends.
+/// Why a policy has no effect, or makes its backends unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
     #[error("{0}")]
@@ -19,11 +19,11 @@ pub enum PolicyError {
     InvalidKind(String),
     #[error("caCertificateRefs: ConfigMap {0} has no certificate in the key ca.crt")]
     InvalidAuthority(ObjectKey),
-    #[error("the older BackendTLSPolicy {0} has the same Service and port")]
+    #[error("the older BackendTLSPolicy {0} targets the same Service and port")]
     Conflicted(ObjectKey),
 }
 
-/// The policy of a port of a Service. The one that names the port comes first, then the oldest.
+/// The policy for a Service port. A policy that targets the port takes precedence, then the oldest.
 fn policy<'v>(
     view: &'v View,
     service: &ObjectKey,
@@ -92,7 +92,7 @@ fn connection(
     let verifier =
         PolicyVerifier::new(trusted, &policy.names).ok_or_else(|| PolicyError::InvalidAuthority(first()))?;
     BackendTls::verified(verifier, &policy.hostname, own)
-        .ok_or(PolicyError::Unsupported("hostname: it is not the name of a host"))
+        .ok_or(PolicyError::Unsupported("hostname: not a valid host name"))
 }
 
 /// Whether a policy is in effect, for its status.

@@ -15,7 +15,7 @@ use crate::inspect::report::Objects;
 use crate::view::{self, gateway};
 
 impl Objects {
-    /// Adds the Ingresses, and the settings that apply to them.
+    /// Reads the Ingresses, and the settings that apply to them.
     pub async fn read_ingresses(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
         let all = ListParams::default();
         for class in Api::<IngressClass>::all(client.clone())
@@ -37,7 +37,8 @@ impl Objects {
         Ok(())
     }
 
-    /// Adds what requests may lead to: Services, routes of the Gateway API, and the Secrets and ConfigMaps that are referred to.
+    /// Reads what requests may be routed to: Services, Gateway API routes, and the referenced Secrets and
+    /// ConfigMaps.
     pub async fn read_backends(&mut self, client: &kube::Client) -> Result<(), kube::Error> {
         let all = ListParams::default();
         for service in Api::<Service>::all(client.clone()).list_leniently(&all).await? {

@@ -22,23 +22,23 @@ use crate::{CONTROLLER, NAMESPACE};
 
 /// The kinds that a report reads.
 const KINDS: [&str; 3] = ["Ingress", "IngressClass", "ConfigMap"];
-/// Starts the problem of an Ingress that no controller serves.
+/// The prefix of the problem of an Ingress that no controller serves.
 const NOT_SERVED: &str = "not served: ";
 
 #[derive(Debug, Default)]
 pub struct Report {
     pub ingresses: BTreeMap<ObjectKey, Item>,
-    /// Ingresses of other controllers.
+    /// The number of Ingresses that belong to other controllers.
     pub others: usize,
     /// Options of the ConfigMap that are not served.
     pub config: Vec<Finding>,
-    /// Those of them that restrict access.
+    /// The unsupported options that restrict access.
     pub refused: Vec<Finding>,
     /// Objects that could not be read.
     pub unread: Vec<String>,
 }
 
-/// An Ingress.
+/// The report for one Ingress.
 #[derive(Debug, Default)]
 pub struct Item {
     pub findings: Vec<Finding>,
@@ -52,9 +52,10 @@ pub struct Item {
 pub struct Objects {
     pub view: View,
     unread: Vec<String>,
-    /// Those that the user may not read.
+    /// The Secrets that the user may not read.
     pub(crate) forbidden_secrets: Vec<ObjectKey>,
-    /// Whether the IngressClasses are those of a cluster. Manifests usually rely on classes that they do not contain.
+    /// Whether the IngressClasses were read from a cluster. Manifests usually rely on classes that they do
+    /// not contain.
     pub(crate) has_all_classes: bool,
 }
 
@@ -103,7 +104,7 @@ impl Objects {
         Ok(())
     }
 
-    /// Notes a file that could not be read, which makes the report incomplete.
+    /// Records a file that could not be read, which makes the report incomplete.
     pub fn add_unread(&mut self, error: String) {
         self.unread.push(error);
     }
@@ -196,12 +197,12 @@ impl Objects {
     }
 }
 
-/// Why an Ingress has no IngressClass, with the remedy. The annotation needs none.
+/// Why an Ingress has no IngressClass, with the remedy. The class annotation needs no IngressClass.
 pub(crate) fn missing_class(view: &View, class: &ClassName) -> Option<String> {
     match class {
         ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
             let remedy = if name == INGRESS_CLASS {
-                "svcnet's server creates it, and elsewhere `svcnet manifest` has it"
+                "the svcnet server creates it; in other clusters, `svcnet manifest` includes it"
             } else {
                 "set spec.ingressClassName to one that `kubectl get ingressclass` lists"
             };
@@ -230,7 +231,8 @@ fn intended_kind(api_version: &str, kind: &str) -> Option<&'static str> {
     KINDS.into_iter().find(|known| distance(known) <= 2)
 }
 
-/// A report reads no Secrets and ConfigMaps, and annotations have findings.
+/// Whether a problem is relevant to a report. A report reads no Secrets or ConfigMaps, and lists annotations
+/// separately.
 fn concerns_manifest(problem: &Problem) -> bool {
     match problem {
         Problem::Annotation(_)
@@ -295,12 +297,13 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
             ClassName::Annotation(_) | ClassName::Default => None,
         };
         if class.is_some_and(|class| class.controller == SECOND_CONTROLLER) {
-            let text = "is reached at the addresses of all Ingresses; in ingress-nginx, at those of a second controller";
+            let text = "is reachable at the same addresses as all other Ingresses; in ingress-nginx, at those of \
+                 a second controller";
             found.push((key.clone(), text.to_string()));
         }
         let canary = &ingress.annotations.settings.canary;
         if let Some(total) = canary.weight_total.filter(|total| canary.enabled && *total < 100) {
-            let text = format!("canary-weight counts out of {total}; in ingress-nginx, out of 100");
+            let text = format!("canary-weight is relative to {total}; in ingress-nginx, to 100");
             found.push((key.clone(), text));
         }
     }
@@ -384,7 +387,7 @@ impl fmt::Display for Report {
             (partly, "in part"),
             (closed, "closed"),
             (without_class, "not served"),
-            (self.others, "left to other controllers"),
+            (self.others, "handled by other controllers"),
         ] {
             if count > 0 {
                 write!(f, ", {count} {text}")?;
@@ -445,11 +448,11 @@ default/old
   served: rewrite-target
 default/shop
   served: proxy-body-size
-  auth-type: refused, and the paths are closed: digest authentication is not supported
-  proxy-buffering: without effect: bodies are streamed and never stored
+  auth-type: refused, so the paths return 503: digest authentication is not supported
+  proxy-buffering: no effect: bodies are streamed and never buffered
   differs: shop.test/api/ is matched by its pathType; in ingress-nginx, it is a regular expression because of default/old
 ConfigMap ingress-nginx/ingress-nginx-controller
-  worker-processes: without effect: --ingress-threads sets the number of threads
+  worker-processes: no effect: --ingress-threads sets the number of threads
 not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is served
 1 of 2 Ingresses are served in full, 1 closed
 "
@@ -483,17 +486,17 @@ not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is se
         };
         assert_eq!(
             report(false).to_string(),
-            "default/a\n1 of 1 Ingresses are served in full, 2 left to other controllers\n"
+            "default/a\n1 of 1 Ingresses are served in full, 2 handled by other controllers\n"
         );
         assert!(!report(true).is_complete());
         assert_eq!(
             report(true).to_string(),
             "\
 default/a
-  not served: its class nginx does not exist: svcnet's server creates it, and elsewhere `svcnet manifest` has it
+  not served: its class nginx does not exist: the svcnet server creates it; in other clusters, `svcnet manifest` includes it
 default/c
   not served: its class ngnix does not exist: set spec.ingressClassName to one that `kubectl get ingressclass` lists
-0 of 2 Ingresses are served in full, 2 not served, 1 left to other controllers
+0 of 2 Ingresses are served in full, 2 not served, 1 handled by other controllers
 "
         );
     }

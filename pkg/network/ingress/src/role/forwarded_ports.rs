@@ -1,6 +1,6 @@
-//! Decides which ports of this node its kernel forwards to Services: those that no program listens on.
+//! Decides which ports of this node the kernel forwards to Services: the ports that no program listens on.
 //!
-//! No socket reserves them, so a program may start to listen later. It gets its port at the next check.
+//! No socket reserves them, so a program may start listening later. The next check releases the port to it.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,7 +9,7 @@ use std::time::Instant;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 
-use crate::role::ports::LEFT_FREE;
+use crate::role::ports::PORT_REUSE_DELAY;
 
 #[derive(Default)]
 pub(crate) struct ForwardedPorts(BTreeMap<ForwardedPort, State>);
@@ -17,9 +17,9 @@ pub(crate) struct ForwardedPorts(BTreeMap<ForwardedPort, State>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Forwarded,
-    /// This process listens on it: another role, or a relay that the proxy restored after a restart.
+    /// This process listens on the port: another role, or a relay that the proxy restored after a restart.
     OwnUse,
-    /// Another program listens on it, or did until this time, and may be restarting.
+    /// Another program listens on the port, or did until this time and may be restarting.
     OtherUse(Option<Instant>),
 }
 
@@ -35,7 +35,8 @@ impl ForwardedPorts {
                 .first()
                 .filter(|_| new != State::Forwarded && old != Some(new))
             {
-                tracing::warn!(%port, %program, "a port of this node is in use and is not forwarded: choose another port, or add an address pool");
+                tracing::warn!(%port, %program, "a port is already in use on this node and is not forwarded: choose another port, or \
+                     add an address pool");
             }
             self.0.insert(port, new);
         }
@@ -56,11 +57,13 @@ impl State {
             return Self::OtherUse(None);
         }
         match old {
-            // A proxy in the mode `userspace` listens itself.
+            // In `userspace` mode, the proxy itself listens on the port.
             Some(Self::Forwarded) => Self::Forwarded,
             _ if !listeners.is_empty() => Self::OwnUse,
             Some(Self::OtherUse(None)) => Self::OtherUse(Some(now)),
-            Some(Self::OtherUse(Some(since))) if now - since < LEFT_FREE => Self::OtherUse(Some(since)),
+            Some(Self::OtherUse(Some(since))) if now - since < PORT_REUSE_DELAY => {
+                Self::OtherUse(Some(since))
+            }
             _ => Self::Forwarded,
         }
     }
@@ -87,7 +90,10 @@ mod tests {
         let taken = State::next(Some(State::Forwarded), &other, now);
         let left = State::next(Some(taken), &[], now);
         assert_eq!((taken, left), (State::OtherUse(None), State::OtherUse(Some(now))));
-        assert_eq!(State::next(Some(left), &[], now + LEFT_FREE / 2), left);
-        assert_eq!(State::next(Some(left), &[], now + LEFT_FREE), State::Forwarded);
+        assert_eq!(State::next(Some(left), &[], now + PORT_REUSE_DELAY / 2), left);
+        assert_eq!(
+            State::next(Some(left), &[], now + PORT_REUSE_DELAY),
+            State::Forwarded
+        );
     }
 }

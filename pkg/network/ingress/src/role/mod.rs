@@ -1,4 +1,5 @@
-//! The ingress of a node: follows the cluster, serves requests, and maintains the Pod that represents it.
+//! The ingress role of a node: watches the cluster, serves requests, and maintains the Pod that represents
+//! it.
 
 mod forwarded_ports;
 mod ports;
@@ -26,7 +27,7 @@ use crate::gateway::attach::attach;
 use crate::gateway::ports::gateway_ports;
 use crate::role::forwarded_ports::ForwardedPorts;
 use crate::role::ports::Ports;
-use crate::role::restart::{LEAVE_AFTER, LEAVE_WITHIN, Restart};
+use crate::role::restart::{Restart, WITHDRAW_DELAY, WITHDRAW_TIMEOUT};
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 use crate::status::built_in::lacks_namespace;
@@ -50,11 +51,11 @@ pub struct Config {
     pub node_ips: Vec<IpAddr>,
     /// Evaluates NetworkPolicies for connections from the ingress to endpoints.
     pub policy: Option<Arc<dyn ConnectionPolicy>>,
-    /// A Secret; by default, a certificate that svcnet signs.
+    /// The Secret with the default certificate. If `None`, a self-signed certificate is used.
     pub default_certificate: Option<ObjectKey>,
     /// The Service for requests that no Ingress matches, and for error pages.
     pub default_service: Option<ObjectKey>,
-    /// Whether a Service of another Kubernetes leads to the first ports of the ingress.
+    /// Whether a Service in another Kubernetes targets the default ports of the ingress.
     pub has_service: bool,
     /// A file for the access log.
     pub access_log: Option<PathBuf>,
@@ -68,19 +69,19 @@ pub struct IngressRole {
     feed: Feed,
     desired: Desired,
     server: Server,
-    /// For hosts without a certificate, unless a Secret is configured and valid.
+    /// The certificate for hosts that have none, unless a valid default Secret is configured.
     self_signed: Certificate,
-    /// Why that Secret is not used, as last reported.
+    /// Why the default certificate's Secret is not used, as last reported.
     certificate_fault: Option<String>,
     ports: Ports,
     forwarded: ForwardedPorts,
     has_service: bool,
     host_ports: bool,
-    /// An Ingress is served.
+    /// Whether any Ingress is served.
     is_used: bool,
     has_published: bool,
     registration: Option<Registration>,
-    /// Only where NetworkPolicies are enforced.
+    /// Set only if NetworkPolicies are enforced.
     sources: Option<(Arc<SourceAddresses>, NodeCondition)>,
     component: Component,
     shutdown: CancellationToken,
@@ -102,7 +103,7 @@ impl IngressRole {
         let policies_listed = config.policy.as_ref().map(|policy| policy.changes());
         let sources = config.policy.map(SourceAddresses::new).transpose()?.map(Arc::new);
         let self_signed = self_signed().context("cannot create the default certificate")?;
-        let wire_config = wire::Config {
+        let dataplane_config = dataplane::Config {
             threads: config.threads,
             names,
             default_certificate: self_signed.clone(),
@@ -115,7 +116,7 @@ impl IngressRole {
                 .clone()
                 .map(|sources| sources as Arc<dyn ConnectionPolicy>),
         };
-        let server = Server::start_with(wire_config, restart.handover.clone()).context(START)?;
+        let server = Server::start_with(dataplane_config, restart.handover.clone()).context(START)?;
         if let Some(path) = config.access_log {
             let file = std::fs::File::options().create(true).append(true).open(&path);
             let file = file.with_context(|| format!("cannot write the access log {}", path.display()))?;
@@ -149,17 +150,17 @@ impl IngressRole {
         })
     }
 
-    /// For the agent's handler [`RESPONSES`](crate::dataplane::responses::RESPONSES).
-    pub fn responses(&self) -> wire::ResponseReader {
+    /// The reader for the agent's [`RESPONSES`](crate::dataplane::responses::RESPONSES) handler.
+    pub fn responses(&self) -> dataplane::ResponseReader {
         self.server.responses()
     }
 
     /// The log of the Pod that represents this ingress.
-    pub fn recent_lines(&self) -> wire::RecentLines {
+    pub fn recent_lines(&self) -> dataplane::RecentLines {
         self.server.access_log().recent().clone()
     }
 
-    /// Serves until shutdown. Then the keeper continues, or the role completes the requests in flight.
+    /// Serves until shutdown. Then either the keeper takes over, or the role drains the requests in flight.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
         let serving_log = access_log::serve(self.server.access_log().clone(), self.log_socket.clone());
@@ -194,19 +195,20 @@ impl IngressRole {
         self.server.inherit(inherited.unwrap_or_default());
     }
 
-    /// Whether the previous process should continue, because this one would deny all connections.
+    /// Whether the previous process should keep serving, because this one has no NetworkPolicies yet and
+    /// would deny all connections.
     fn awaits_policies(&mut self) -> bool {
         self.policies_listed.take_if(|version| *version.borrow() != 0);
         self.policies_listed.is_some() && self.restart.handover.has_predecessor()
     }
 
-    /// Directs new clients to other nodes, if there is anything to serve, and completes open requests.
+    /// Directs new clients to other nodes, if there is anything to serve, and drains open requests.
     async fn leave(&mut self) {
         if let Some(registration) = self.registration.as_mut().filter(|_| self.is_used) {
             // The server may stop at the same time.
-            match timeout(LEAVE_WITHIN, registration.leave()).await {
-                Ok(Ok(())) => tokio::time::sleep(LEAVE_AFTER).await,
-                failed => tracing::debug!(?failed, "cannot report that the ingress stops"),
+            match timeout(WITHDRAW_TIMEOUT, registration.leave()).await {
+                Ok(Ok(())) => tokio::time::sleep(WITHDRAW_DELAY).await,
+                failed => tracing::debug!(?failed, "cannot report that the ingress is stopping"),
             }
         }
         self.server.shutdown();
@@ -256,7 +258,7 @@ impl Reconciler for IngressRole {
 
     async fn sync(&mut self) -> Result<(), SyncError> {
         self.feed.watch_named();
-        // Only at startup: later, a missing object must not delay the routes of others.
+        // Wait only at startup: later, a missing object must not delay other routes.
         if let Some(name) = self.feed.named.awaited().filter(|_| !self.has_published) {
             return Err(SyncError::Waiting(format!("waiting for {name}")));
         }
@@ -273,7 +275,7 @@ impl Reconciler for IngressRole {
         let uses_shared_ports = served > 0 || table.has_gateways;
         self.is_used = uses_shared_ports || !table.ports.is_empty();
         if let Some((_, condition)) = &mut self.sources {
-            // Must be true before the first request, which other nodes would drop otherwise.
+            // The condition must be true before the first request, or other nodes would drop the connection.
             condition.keep(self.is_used).await;
         }
         self.server.publish(table.clone());
@@ -309,8 +311,8 @@ impl Reconciler for IngressRole {
             return opened;
         };
         let ports = ports.into_iter().map(|(name, port)| (name.to_string(), port));
-        // A node that lacks certificates which others have leaves clients to them. Under another API server, all
-        // agents have the same permissions.
+        // A node that lacks certificates which other nodes have reports that it is not ready. Under another
+        // API server, all agents have the same permissions.
         let ready = unknown.is_none() && (is_foreign || !self.feed.named.is_node_excluded());
         let of_gateways = self.ports.of_gateways().into_iter().map(|port| port.to_string());
         let of_gateways = of_gateways.chain(self.forwarded.open().map(ToString::to_string));
@@ -325,7 +327,7 @@ impl Reconciler for IngressRole {
             Err(error @ kube::Error::Api(_)) => Err(error.into()),
             // The server is down. Routes do not depend on it, and the next check retries.
             Err(error) => {
-                tracing::debug!(%error, "cannot write the Pod of the ingress");
+                tracing::debug!(%error, "cannot update the ingress Pod");
                 opened
             }
             Ok(()) => opened,
@@ -351,6 +353,6 @@ fn record_expiry(table: &Table) {
 
 fn waiting_for(name: &Name) -> SyncError {
     SyncError::Waiting(format!(
-        "waiting for {name}: this node has no copy, and the API server is not available"
+        "waiting for {name}: it is not cached on this node, and the API server is unavailable"
     ))
 }

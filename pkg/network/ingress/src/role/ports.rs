@@ -14,12 +14,12 @@ use crate::routing::entry_point::EntryPoint;
 use crate::routing::request::Scheme;
 use crate::routing::table::gateway_port::GatewayPort;
 
-/// Ports of the Pod, to which the Service is translated; the next ones if another program uses them.
+/// The Pod's ports, which the Service targets. If another program uses them, the next free ports are used.
 const HTTP: u16 = 10080;
 const HTTPS: u16 = 10443;
 const CHOICES: u16 = 100;
-/// A port of another program must be free for this long before the ingress uses it.
-pub(crate) const LEFT_FREE: Duration = Duration::from_secs(60);
+/// How long a port that another program used must be free before the ingress takes it.
+pub(crate) const PORT_REUSE_DELAY: Duration = Duration::from_secs(60);
 
 /// Open listeners.
 #[derive(Default)]
@@ -28,14 +28,14 @@ pub(crate) struct Ports {
     https: Option<Listener>,
     /// Ports 80 and 443 of the node.
     host: Vec<Listener>,
-    /// Of Gateways with an address of their own.
+    /// The listeners of Gateways with a dedicated address.
     gateways: HashMap<u16, Listener>,
-    /// Ports that other programs have used, and since when they are free.
+    /// Ports that other programs have used, with the time at which they became free.
     others: HashMap<u16, Option<Instant>>,
 }
 
 impl Ports {
-    /// Opens the ports of the Pod. With `fixed`, a Service leads clients to the first ones, whatever other ports are open.
+    /// Opens the Pod's ports. With `fixed`, a Service targets the default ports, so no others can be used.
     pub(crate) fn open(&mut self, server: &Server, fixed: bool) -> Result<(), SyncError> {
         for (listener, first, scheme) in [
             (&mut self.http, HTTP, Scheme::Http),
@@ -56,7 +56,8 @@ impl Ports {
                 let others = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, first)));
                 let others: Vec<String> = others.iter().map(ToString::to_string).collect();
                 return Err(SyncError::NotYet(format!(
-                    "port {first}, to which the Service of the ingress leads, is in use by {}: stop that program",
+                    "port {first}, the target port of the ingress Service, is in use by {}: stop that \
+                     program",
                     others.join(", ")
                 )));
             }
@@ -81,7 +82,7 @@ impl Ports {
                         *free_since = None;
                         continue;
                     }
-                    if free_since.get_or_insert_with(Instant::now).elapsed() < LEFT_FREE {
+                    if free_since.get_or_insert_with(Instant::now).elapsed() < PORT_REUSE_DELAY {
                         continue;
                     }
                 }
@@ -100,7 +101,8 @@ impl Ports {
         }
     }
 
-    /// Opens the ports of Gateways, and closes others. A port that another program uses is tried again at the next change.
+    /// Opens the ports of Gateways, and closes unused ones. A port that another program uses is retried at
+    /// the next change.
     pub(crate) fn use_gateway_ports(&mut self, server: &Server, wanted: &HashMap<u16, GatewayPort>) {
         self.gateways.retain(|port, listener| {
             wanted
@@ -144,7 +146,7 @@ impl Ports {
     }
 }
 
-/// On all addresses of the node, of both families if it has IPv6.
+/// Listens on all addresses of the node, including IPv6 if it is available.
 fn listen(server: &Server, port: u16, scheme: Scheme, entrance: EntryPoint) -> Result<Listener, ListenError> {
     match server.listen_for(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), scheme, entrance) {
         Err(error) if !error.is_taken() => {

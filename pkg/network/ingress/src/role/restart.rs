@@ -1,4 +1,5 @@
-//! The ingress between two processes: it serves its last routes until the next process takes the listeners, and then drains.
+//! Handover between two processes: the ingress serves its last routes until the next process takes the
+//! listeners, and then drains.
 
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -13,8 +14,8 @@ use crate::role::ports::Ports;
 use crate::status::registration::Withdrawal;
 
 /// The time that load balancers and other nodes need to notice that the Pod is not ready.
-pub(crate) const LEAVE_AFTER: Duration = Duration::from_secs(1);
-pub(crate) const LEAVE_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const WITHDRAW_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How the ingress survives a restart of its process.
 pub struct Restart {
@@ -64,9 +65,9 @@ impl Restart {
             let written = withdrawal.write(client.map_err(|error| reason(&error))?).await;
             written.map_err(|error| reason(&error))
         };
-        match timeout(LEAVE_WITHIN, written).await {
-            Ok(Ok(())) => sleep(LEAVE_AFTER).await,
-            failed => tracing::debug!(?failed, "cannot report that the ingress stops"),
+        match timeout(WITHDRAW_TIMEOUT, written).await {
+            Ok(Ok(())) => sleep(WITHDRAW_DELAY).await,
+            failed => tracing::debug!(?failed, "cannot report that the ingress is stopping"),
         }
     }
 }

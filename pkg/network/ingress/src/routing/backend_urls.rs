@@ -1,4 +1,5 @@
-//! Rewrites what a backend says about its own address: `proxy-redirect-*`, `proxy-cookie-domain` and `proxy-cookie-path`.
+//! Rewrites a backend's own address in its responses: `proxy-redirect-*`, `proxy-cookie-domain` and
+//! `proxy-cookie-path`.
 
 use http::{HeaderMap, HeaderValue, header};
 

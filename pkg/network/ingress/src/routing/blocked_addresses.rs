@@ -1,9 +1,10 @@
-//! Addresses to which svcnet never sends requests for a manifest, because they belong to the node or to the
+//! Addresses that a manifest cannot make svcnet send requests to, because they belong to the node or to the
 //! cloud's metadata service.
 
 use std::net::IpAddr;
 
-/// Loopback, link-local, unspecified and multicast addresses, also as IPv4 inside IPv6.
+/// Whether an address is loopback, link-local, unspecified or multicast. IPv4 addresses embedded in IPv6
+/// count too.
 pub(crate) fn is_blocked(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => {

@@ -13,9 +13,9 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 #[derive(Clone)]
 pub struct Certificate {
     pub key: Arc<CertifiedKey>,
-    /// In lower case, as in `a.test` or `*.a.test`.
+    /// The lowercase DNS names, such as `a.test` or `*.a.test`.
     pub names: Vec<String>,
-    /// Seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub expires: i64,
 }
 
@@ -56,7 +56,7 @@ impl Certificate {
     }
 }
 
-/// `*.b.c` for `a.b.c`: a wildcard stands for one label.
+/// Returns `*.b.c` for `a.b.c`: a wildcard matches one label.
 pub fn wildcard(host: &str) -> Option<String> {
     host.split_once('.').map(|(_, parent)| format!("*.{parent}"))
 }

@@ -1,6 +1,6 @@
-//! Client certificates (`auth-tls-secret`, and `spec.tls.frontend` of Gateways). At the ports of the ingress, the TLS handshake
-//! accepts every certificate for which the client has the key. If the route does not trust it, the request is rejected with a
-//! readable response.
+//! Client certificate authentication (`auth-tls-secret`, and `spec.tls.frontend` of Gateways). At the ports
+//! of the ingress, the TLS handshake accepts any certificate for which the client has the key. If the route
+//! does not trust it, the request is rejected with an HTTP error.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -46,7 +46,7 @@ impl ClientAuth {
         auth.ok_or_else(|| "ca.crt contains no CA certificate".to_string())
     }
 
-    /// For `spec.tls.frontend`. `None` without a valid authority.
+    /// Creates the validation for `spec.tls.frontend`. Returns `None` if no CA is valid.
     pub(crate) fn of_gateway(authorities: &[CertificateDer<'static>], is_optional: bool) -> Option<Self> {
         let settings = ClientAuthSettings {
             mode: if is_optional {
@@ -59,7 +59,7 @@ impl ClientAuth {
         Self::trusting(authorities, authorities, settings)
     }
 
-    /// `identity` changes whenever the authorities do.
+    /// `identity` must change whenever the CAs change.
     fn trusting(
         authorities: &[CertificateDer<'static>],
         identity: impl Hash,
@@ -82,7 +82,7 @@ impl ClientAuth {
         self.settings.mode == ClientCertificates::Required
     }
 
-    /// For a handshake that rejects other clients itself.
+    /// The verifier for a handshake that itself rejects untrusted clients.
     pub(crate) fn verifier(&self) -> Arc<dyn ClientCertVerifier> {
         self.verifier.clone()
     }
@@ -110,7 +110,7 @@ impl ClientAuth {
                 return Some(AuthRejection {
                     status: StatusCode::MISDIRECTED_REQUEST,
                     location: None,
-                    reason: "the connection is for another host",
+                    reason: "the connection was established for another host",
                 });
             }
             if mode == ClientCertificates::Required {
@@ -127,7 +127,7 @@ impl ClientAuth {
         unexpected.then_some(AuthRejection {
             status: StatusCode::FORBIDDEN,
             location: None,
-            reason: "the certificate is for another client",
+            reason: "the certificate subject does not match",
         })
     }
 

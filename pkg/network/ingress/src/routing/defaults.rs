@@ -20,7 +20,7 @@ pub struct Defaults {
     /// Takes the client's address from the header `forwarded_for` of `trusted` proxies.
     pub enable_real_ip: bool,
     pub forwarded_for: HeaderName,
-    /// `None` for all.
+    /// The networks of trusted proxies; `None` trusts all.
     pub trusted: Option<Vec<IpNet>>,
     pub use_proxy_protocol: bool,
     /// Accepts headers with `_` in their names.
@@ -28,7 +28,7 @@ pub struct Defaults {
     pub ssl_redirect: bool,
     pub force_ssl_redirect: bool,
     pub hsts: Hsts,
-    /// In bytes; 0 is no limit.
+    /// The maximum request body size in bytes; 0 means unlimited.
     pub body_max: u64,
     pub connect_timeout: Duration,
     pub send_timeout: Duration,
@@ -36,22 +36,22 @@ pub struct Defaults {
     pub limit_status: StatusCode,
     /// Responses that the default backend replaces.
     pub custom_errors: Vec<StatusCode>,
-    /// `ssl-passthrough` has an effect. A flag of ingress-nginx, and off there too.
+    /// Whether `ssl-passthrough` is enabled. In ingress-nginx this is a flag, which is also off by default.
     pub ssl_passthrough: bool,
     /// The headers that `custom-headers` may set.
     pub allowed_response_headers: Vec<HeaderName>,
-    /// For Ingresses without an `auth-url`.
+    /// The authentication service for Ingresses without an `auth-url`.
     pub global_auth: ExternalAuth,
     /// Why `global_auth` cannot be served. The paths that need it are closed.
     pub global_auth_error: Option<String>,
     pub restrictions: Restrictions,
     pub headers: Headers,
     pub redirect_status: StatusCode,
-    /// Beginnings of paths without authentication, and without redirects to HTTPS.
+    /// Path prefixes that are exempt from authentication, and from HTTPS redirects.
     pub no_auth: Vec<String>,
     pub no_https_redirect: Vec<String>,
     pub limit_connections_status: StatusCode,
-    /// Annotations may have snippets.
+    /// Whether snippet annotations are allowed.
     pub snippets: bool,
     pub retries: Retries,
     pub rate: Rate,
@@ -70,12 +70,12 @@ pub struct Headers {
     /// ConfigMaps with headers for responses and for requests to backends.
     pub response_from: Option<ObjectKey>,
     pub request_from: Option<ObjectKey>,
-    /// Their contents.
+    /// The contents of these ConfigMaps.
     pub response: Arc<[HeaderChange]>,
     pub request: Arc<[HeaderChange]>,
-    /// Removed from responses of backends.
+    /// Headers to remove from backend responses.
     pub hidden: Vec<HeaderName>,
-    /// The header `Server` of backends is passed on.
+    /// Whether the backend's `Server` header is passed on.
     pub keeps_server: bool,
     /// `X-Forwarded-For` starts with the addresses that the client sent.
     pub appends_forwarded_for: bool,
@@ -92,26 +92,26 @@ pub struct Compression {
     pub level: u32,
     /// Shorter responses are not compressed.
     pub min_length: u64,
-    /// Besides `text/html`; `*` for all.
+    /// The content types to compress in addition to `text/html`; `*` for all.
     pub types: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// Not TLS 1.2.
+    /// Whether only TLS 1.3 is accepted.
     pub only_latest: bool,
     pub http2: bool,
-    /// Clients that ask for an unknown host get no certificate.
+    /// Whether handshakes for unknown hosts are rejected.
     pub refuses_unknown: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientTimeouts {
-    /// For the head of a request.
+    /// The timeout for the request head.
     pub head: Duration,
-    /// Between two reads of a body.
+    /// The timeout between two reads of a body.
     pub body: Duration,
-    /// Between two requests. Zero closes connections after one.
+    /// The idle timeout between requests. Zero disables keep-alive.
     pub idle: Duration,
 }
 
@@ -120,7 +120,7 @@ pub struct AccessLogOptions {
     pub disabled: bool,
     /// URIs that are not logged.
     pub skipped: Vec<Pattern>,
-    /// `None` for the format of ingress-nginx.
+    /// A custom format; `None` for the default of ingress-nginx.
     pub format: Option<Arc<LogFormat>>,
 }
 
@@ -138,7 +138,7 @@ const COMPRESSED_TYPES: &str = "application/atom+xml application/javascript appl
     application/xhtml+xml application/xml font/opentype image/svg+xml image/x-icon text/css text/javascript text/plain \
     text/x-component";
 
-/// Certificate authorities request these over HTTP and without a password.
+/// The path of ACME challenges, which certificate authorities fetch over HTTP and without a password.
 const ACME: &str = "/.well-known/acme-challenge";
 
 impl Default for Defaults {

@@ -1,11 +1,11 @@
-//! Where connections of clients arrive.
+//! The ports at which client connections arrive.
 
 /// The port of a node at which a connection arrives. It determines which routes apply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum EntryPoint {
-    /// Those of the ingress, for Ingresses and the Gateways that share its address.
+    /// The ports of the ingress, for Ingresses and the Gateways that share its address.
     #[default]
     Ingress,
-    /// A port for one Gateway.
+    /// The dedicated port of one Gateway.
     Gateway(u16),
 }

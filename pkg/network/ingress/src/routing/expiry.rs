@@ -1,20 +1,24 @@
-//! Certificates that have expired. The ingress still serves them, as ingress-nginx does, and clients refuse them.
+//! Detects expired certificates. The ingress still serves them, as ingress-nginx does, and clients reject
+//! them.
 
 use jiff::Timestamp;
 
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 
-/// Cause and remedy, if the certificate has expired.
+/// Returns the cause and the remedy if the certificate has expired.
 pub(crate) fn expired(certificate: &Certificate, now: Timestamp) -> Option<String> {
     let end = Timestamp::from_second(certificate.expires).ok()?;
     (end < now).then(|| {
         let names = certificate.names.join(", ");
-        format!("the certificate for {names} expired at {end}, so clients refuse the connection: renew it in its Secret")
+        format!(
+            "the certificate for {names} expired at {end}, so clients reject the connection: renew it in \
+             its Secret"
+        )
     })
 }
 
-/// The same for all certificates in use, sorted.
+/// Applies [`expired`] to all certificates in use, and sorts the result.
 pub(crate) fn all_expired(table: &Table, now: Timestamp) -> Vec<String> {
     let certificates = table.certificates.values();
     let mut all: Vec<String> = certificates

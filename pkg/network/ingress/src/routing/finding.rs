@@ -5,7 +5,7 @@ use std::fmt;
 /// How svcnet treats an annotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Without its prefix.
+    /// The name without its prefix.
     pub name: String,
     pub effect: Effect,
 }
@@ -13,11 +13,11 @@ pub struct Finding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     Served,
-    /// Not needed; the reason.
+    /// The annotation is not needed, for this reason.
     WithoutEffect(String),
     Refused {
         reason: String,
-        /// The annotation restricts access, so that the paths of the Ingress get 503.
+        /// Whether the annotation restricts access, so that the paths of the Ingress return 503.
         closes: bool,
     },
 }
@@ -36,13 +36,13 @@ impl fmt::Display for Finding {
         let name = &self.name;
         match &self.effect {
             Effect::Served => write!(f, "{name}: served"),
-            Effect::WithoutEffect(reason) => write!(f, "{name}: without effect: {reason}"),
+            Effect::WithoutEffect(reason) => write!(f, "{name}: no effect: {reason}"),
             Effect::Refused {
                 reason,
                 closes: false,
             } => write!(f, "{name}: refused: {reason}"),
             Effect::Refused { reason, closes: true } => {
-                write!(f, "{name}: refused, and the paths are closed: {reason}")
+                write!(f, "{name}: refused, so the paths return 503: {reason}")
             }
         }
     }

@@ -8,7 +8,7 @@ use rustls_pki_types::CertificateDer;
 #[derive(Debug)]
 pub struct Handshake {
     pub(crate) server_name: Option<String>,
-    /// Its certificate first; empty without one.
+    /// The client's certificate chain, leaf first. Empty if it sent none.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The cached result of verifying the certificate, with the id of the [`ClientAuth`](crate::routing::client_auth::ClientAuth)
     /// that it applies to. Verification is slow.

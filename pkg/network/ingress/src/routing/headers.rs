@@ -10,7 +10,7 @@ use crate::routing::request::{Request, Scheme, append_forwarded_for, forwarded_c
 use crate::routing::settings::{Cors, HeaderAction, HeaderChange};
 use crate::routing::table::Table;
 
-/// Headers of one connection only, apart from those that `Connection` names.
+/// The hop-by-hop headers, in addition to those that `Connection` lists.
 static HOP_BY_HOP: [HeaderName; 6] = [
     header::CONNECTION,
     header::PROXY_AUTHENTICATE,
@@ -42,7 +42,7 @@ pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
             // CGI programs and some libraries would use it as the proxy for their own requests ("httpoxy").
             && *name != PROXY
             && !listed.contains(name)
-            // Of all its values, only this one may be forwarded.
+            // `trailers` is the only value of `TE` that may be forwarded.
             && (*name != header::TE || value == "trailers")
             // Backends may treat `Remote_User` as `Remote-User`.
             && (defaults.underscores || !name.as_str().contains('_'))
@@ -56,7 +56,7 @@ pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
     headers
 }
 
-/// Removes hop-by-hop headers. Must run before svcnet adds its own, which `Connection` could name.
+/// Removes hop-by-hop headers. Must run before svcnet adds its own headers, which `Connection` could list.
 pub fn strip_connection(headers: &mut HeaderMap) {
     for name in listed_by_connection(headers) {
         headers.remove(name);
@@ -67,7 +67,7 @@ pub fn strip_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// Without `Keep-Alive`, which is the usual one, and hop-by-hop anyway.
+/// The headers that `Connection` lists, except the common `Keep-Alive`, which is always hop-by-hop.
 fn listed_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let values = headers.get_all(header::CONNECTION).iter();
     let names = values
@@ -79,7 +79,7 @@ fn listed_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     names.filter_map(|name| name.parse().ok()).collect()
 }
 
-/// For a request that is forwarded without its body.
+/// Removes the body's headers from a request that is forwarded without its body.
 pub fn strip_body(headers: &mut HeaderMap) {
     for name in [header::CONTENT_LENGTH, header::EXPECT, header::TE] {
         headers.remove(name);
@@ -103,8 +103,9 @@ fn keep_originals(headers: &mut HeaderMap) {
     insert(headers, ORIGINAL_FORWARDED_FOR, original);
 }
 
-/// `X-Forwarded-For` under `compute-full-forwarded-for`, which in ingress-nginx has an effect only with `use-forwarded-headers`.
-/// `peer` is the other end of the connection, or the client that the PROXY protocol reports.
+/// The `X-Forwarded-For` value for `compute-full-forwarded-for`, which in ingress-nginx requires
+/// `use-forwarded-headers`. `peer` is the remote end of the connection, or the client that the PROXY protocol
+/// reports.
 pub(crate) fn full_forwarded_for(request: &Request<'_>, peer: IpAddr, defaults: &Defaults) -> Option<String> {
     (defaults.headers.appends_forwarded_for && defaults.use_forwarded_headers)
         .then(|| append_forwarded_for(request.headers, peer))
@@ -126,7 +127,7 @@ pub(crate) fn to_backend_via(
     keep_originals(&mut headers);
     let forwarded_for = full_forwarded_for(request, peer, defaults).and_then(|chain| chain.try_into().ok());
 
-    // Most values are constant or already in the request: sharing them is faster than creating text.
+    // Most values are constant or already in the request. Sharing them is faster than allocating strings.
     let (scheme, port) = match request.scheme {
         Scheme::Http => ("http", "80"),
         Scheme::Https => ("https", "443"),
@@ -190,7 +191,7 @@ pub(crate) fn to_backend_via(
     headers
 }
 
-/// Completes the headers of a response, including svcnet's own responses.
+/// Adds the configured headers to a response, including responses that svcnet generates.
 pub fn to_client(
     headers: &mut HeaderMap,
     found: &RouteMatch<'_>,
@@ -246,8 +247,8 @@ pub(crate) fn is_success(status: StatusCode) -> bool {
     )
 }
 
-/// A value that is not allowed in headers, such as one with a line break, removes the header: the client's value must
-/// not replace it.
+/// Sets a header. An invalid value, such as one with a line break, removes the header, so that the client's
+/// value cannot take its place.
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     insert(headers, name, HeaderValue::from_str(value).ok());
 }

@@ -12,7 +12,7 @@ use crate::routing::template::{Token, Variable, Variables, tokens};
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Entry {
     pub client: IpAddr,
-    /// The name that the client gave for basic authentication.
+    /// The user name from basic authentication.
     #[serde(default)]
     pub user: String,
     pub time: String,
@@ -30,10 +30,10 @@ pub struct Entry {
     /// `NAMESPACE-SERVICE-PORT`
     pub backend: String,
     pub endpoint: Option<SocketAddr>,
-    /// Why svcnet itself responded.
+    /// Why svcnet generated the response, if it did.
     pub reason: Option<String>,
     pub request_id: String,
-    /// In the format of `log-format-upstream`, if it is set.
+    /// The line in the format of `log-format-upstream`, if that is set.
     #[serde(skip)]
     pub formatted: Option<String>,
 }
@@ -70,16 +70,16 @@ pub struct LogFormat {
     parts: Vec<LogSegment>,
 }
 
-/// How values appear in the log, so that none can end its line or its quotes.
+/// How values are escaped in the log, so that they cannot terminate a line or a quoted field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Escaping {
-    /// As `\x22`; an empty value as a dash.
+    /// Escapes as `\x22`, and writes a dash for an empty value.
     Default,
     Json,
     None,
 }
 
-/// A value that is known when the response has ended.
+/// A value that is known only once the response is complete.
 type Field = fn(&Entry) -> String;
 
 #[derive(Debug, Clone)]
@@ -89,7 +89,7 @@ enum LogSegment {
     Request(Variable),
 }
 
-/// A line with the values of the request, before the response has ended.
+/// A line with the request's values filled in, before the response is complete.
 #[derive(Debug)]
 pub(crate) struct PartialLine {
     escaping: Escaping,
@@ -134,12 +134,12 @@ static FIELDS: &[(&str, Field)] = &[
     }),
 ];
 
-/// As nginx's `$time_local`.
+/// Formats a time like nginx's `$time_local`.
 pub(crate) fn local_time(time: Timestamp) -> String {
     time.strftime("%d/%b/%Y:%H:%M:%S +0000").to_string()
 }
 
-/// Empty if svcnet itself responded.
+/// Returns `value`, or an empty string if svcnet generated the response.
 fn of_backend(entry: &Entry, value: String) -> String {
     entry.endpoint.map_or_else(String::new, |_| value)
 }
@@ -215,7 +215,7 @@ impl Escaping {
                     }
                 }
             }
-            // A line must stay one.
+            // An entry must remain a single line.
             Self::None => escaped.extend(value.chars().filter(|character| *character != '\n')),
         }
         escaped
@@ -240,7 +240,7 @@ impl fmt::Display for Entry {
             seconds,
             ..
         } = self;
-        // Clients choose these, and must not be able to forge lines or fields.
+        // Clients control these values, and must not be able to forge lines or fields.
         let [user, uri, referer, user_agent] =
             [user, uri, referer, user_agent].map(|text| Escaping::Default.apply(text));
         write!(

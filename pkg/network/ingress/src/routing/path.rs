@@ -24,9 +24,9 @@ const ESCAPED: &AsciiSet = &CONTROLS
 #[derive(Debug, Clone, PartialEq)]
 pub enum PathMatch {
     Exact(String),
-    /// Whole path elements; without the trailing slash, so that it is empty for `/`.
+    /// Matches whole path elements. It has no trailing slash, so it is empty for `/`.
     Prefix(String),
-    /// Any text with this prefix.
+    /// Matches any path with this string prefix.
     Text(String),
     Regex(Regex),
     /// A default backend, for requests that no other rule matches.
@@ -38,14 +38,14 @@ pub enum PathMatch {
 pub enum BadPath {
     #[error("the path does not start with a slash")]
     Relative,
-    #[error("the path leaves the root directory")]
+    #[error("the path escapes the root directory")]
     OutsideRoot,
     #[error("the path contains a NUL byte")]
     Nul,
 }
 
 impl PathMatch {
-    /// The groups of the match; only a regex has any.
+    /// Matches a path, and returns the capture groups. Only a regex has any.
     pub fn matches(&self, path: &str) -> Option<Captures> {
         let matched = match self {
             Self::Exact(exact) => path == exact,

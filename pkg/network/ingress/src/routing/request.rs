@@ -38,19 +38,19 @@ impl Scheme {
 pub struct Request<'a> {
     pub scheme: Scheme,
     pub method: &'a Method,
-    /// With the port, if the client named one.
+    /// The host, including the port if the client sent one.
     pub host: &'a str,
     /// Path and query as received.
     pub uri: &'a str,
     pub headers: &'a HeaderMap,
     pub client: IpAddr,
-    /// `X-Forwarded-Host` and `X-Forwarded-Port` come from a trusted proxy.
+    /// Whether `X-Forwarded-Host` and `X-Forwarded-Port` come from a trusted proxy.
     pub trusted: bool,
-    /// Of a TLS connection to svcnet itself.
+    /// The handshake, if svcnet terminated TLS.
     pub handshake: Option<&'a Handshake>,
     /// `X-Request-ID`; empty if the request has none.
     pub id: &'a str,
-    /// Where the connection arrived.
+    /// The port at which the connection arrived.
     pub entrance: EntryPoint,
 }
 
@@ -117,7 +117,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// All lines of `X-Forwarded-For` as one list. Lines with other than ASCII text are not addresses, and are left out.
+/// Joins all `X-Forwarded-For` lines into one list. Non-ASCII lines cannot be addresses, and are skipped.
 pub(crate) fn forwarded_chain(headers: &HeaderMap) -> String {
     let lines = headers
         .get_all("x-forwarded-for")

@@ -14,7 +14,7 @@ use crate::routing::settings::HeaderChange;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Restrictions {
-    /// For Ingresses without the annotation of the same name.
+    /// The source ranges for Ingresses that lack the corresponding annotation.
     pub allowed: Vec<IpNet>,
     pub denied: Vec<IpNet>,
     /// Blocked for all Ingresses: client addresses, and values of `User-Agent` and `Referer`.
@@ -26,7 +26,7 @@ pub struct Restrictions {
     pub http_rules: Vec<AccessRule>,
     pub server_rules: Arc<Rules>,
     pub path_rules: Arc<Rules>,
-    /// The changes to responses in the same snippets.
+    /// The response header changes of the same snippets.
     pub server_headers: Vec<HeaderChange>,
     pub path_headers: Vec<HeaderChange>,
     /// Options that restrict access and are not supported. Some of them close the paths of all Ingresses.

@@ -17,16 +17,16 @@ use crate::routing::template::Template;
 pub struct Rules {
     pub replies: Vec<Conditional>,
     pub access: Vec<AccessRule>,
-    /// Only of a server.
+    /// The locations, which only a server snippet can have.
     pub locations: Vec<Location>,
-    /// A restriction that is not supported: requests get 503.
+    /// An unsupported restriction, because of which requests get 503.
     pub closed: Option<String>,
 }
 
-/// A response instead of the backend's.
+/// A conditional response that replaces the backend's.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conditional {
-    /// `None` replies to every request.
+    /// `None` matches every request.
     pub condition: Option<Condition>,
     pub reply: Reply,
 }
@@ -41,7 +41,7 @@ pub struct Condition {
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Test {
-    /// Neither empty nor 0.
+    /// The value is neither empty nor 0.
     IsSet,
     Equals(Template),
     Matches(Regex),
@@ -59,7 +59,7 @@ pub struct Reply {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRule {
     pub allows: bool,
-    /// `None` for all.
+    /// The clients that the rule applies to; `None` for all.
     pub network: Option<IpNet>,
 }
 
@@ -73,7 +73,7 @@ pub struct Location {
 pub enum LocationMatch {
     /// `=`
     Exact(String),
-    /// Any text with this prefix. With `^~`, it precedes regular expressions.
+    /// A string prefix. With `^~`, it takes precedence over regular expressions.
     Prefix {
         text: String,
         is_final: bool,
@@ -85,7 +85,7 @@ pub enum LocationMatch {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Access(Arc<[AccessRule]>);
 
-/// The rules of snippets for a path, from those of its server to its own.
+/// The snippet rules that apply to a path, from the server level down to the path level.
 #[derive(Debug, Default, PartialEq)]
 pub struct Guards {
     pub server: Vec<Arc<Rules>>,
@@ -150,8 +150,8 @@ impl LocationMatch {
     }
 }
 
-/// The location that nginx would choose: an exact one, the longest prefix if it is final, the first regular expression, the
-/// longest prefix.
+/// Selects a location in nginx's order: an exact match, the longest prefix if it has `^~`, the first regular
+/// expression, the longest prefix.
 pub fn locate<'r>(rules: impl Iterator<Item = &'r Arc<Rules>>, path: &str) -> Option<&'r Location> {
     let matching = rules
         .flat_map(|rules| &rules.locations)
@@ -175,7 +175,7 @@ impl fmt::Display for LocationMatch {
 }
 
 impl fmt::Display for Access {
-    /// As in `only for clients in 10.0.0.0/8, but not in 10.1.0.0/16`.
+    /// Formats the rules as `only for clients in 10.0.0.0/8, but not in 10.1.0.0/16`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let networks = |allows: bool| {
             let rules = self.0.iter().filter(|rule| rule.allows == allows);

@@ -9,23 +9,23 @@ use rustls_pki_types::pem::PemObject as _;
 
 use crate::routing::certificate::{Certificate, CertificateError};
 
-/// A Secret that an Ingress names.
+/// A Secret that an Ingress refers to.
 #[derive(Debug, Clone)]
 pub struct Secret {
     pub(crate) version: Option<String>,
-    /// The key `ca.crt`: who signs the certificates of backends or clients.
+    /// The key `ca.crt`: the CAs that sign the certificates of backends or clients.
     pub authorities: Vec<CertificateDer<'static>>,
     pub certificate: Result<Certificate, CertificateError>,
     /// The key `auth`: an htpasswd file.
     pub htpasswd: Option<Arc<Users>>,
-    /// All keys, read as users.
+    /// All keys, interpreted as user names with their password hashes.
     pub users: Arc<Users>,
 }
 
 /// Password hashes by user.
 pub type Users = HashMap<String, String>;
 
-/// The contents are as unique as their version, and slow to compare.
+/// Compares resource versions, because comparing the contents is slow.
 impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
         self.version.is_some() && self.version == other.version

@@ -1,4 +1,4 @@
-//! The settings that annotations can make, as typed values.
+//! The typed settings that annotations configure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::routing::template::Template;
 /// The settings of an Ingress. `None` means the value of the ConfigMap, or its default.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Settings {
-    /// More names for the hosts of the Ingress.
+    /// Additional names for the hosts of the Ingress.
     pub aliases: Vec<String>,
     pub from_to_www_redirect: bool,
     pub use_regex: bool,
@@ -22,7 +22,7 @@ pub struct Settings {
 
     pub app_root: Option<Template>,
     pub permanent_redirect: Redirect,
-    /// Redirects to a path stay without scheme and host.
+    /// Whether redirects to a path omit the scheme and host.
     pub relative_redirects: bool,
     pub temporal_redirect: Redirect,
     pub ssl_redirect: Option<bool>,
@@ -33,10 +33,10 @@ pub struct Settings {
     /// Clients outside these networks get 403. If empty, the ConfigMap applies.
     pub allowed: Vec<IpNet>,
     pub denied: Vec<IpNet>,
-    /// Of the snippets for the server and for the paths.
+    /// The rules of the server snippet and of the path snippet.
     pub server_rules: Arc<Rules>,
     pub path_rules: Arc<Rules>,
-    /// One of these checks is enough: networks, password, authentication service.
+    /// Whether any one check is sufficient: source range, password or authentication service.
     pub satisfy_any: bool,
     pub basic_auth: BasicAuth,
     pub external_auth: ExternalAuth,
@@ -57,12 +57,12 @@ pub struct Settings {
     pub host_header: Option<Template>,
     pub request_headers: Vec<HeaderChange>,
     pub response_headers: Vec<HeaderChange>,
-    /// A ConfigMap with more of them.
+    /// A ConfigMap with additional response headers.
     pub response_headers_from: Option<ObjectKey>,
-    /// Of `server-snippet`: changes to the responses of all paths of the host.
+    /// The header changes of `server-snippet`, which apply to the responses of all paths of the host.
     pub server_headers: Vec<HeaderChange>,
     pub backend_urls: Option<Box<BackendUrls>>,
-    /// In bytes; 0 is no limit.
+    /// The maximum request body size in bytes; 0 means unlimited.
     pub body_max: Option<u64>,
     pub timeouts: Timeouts,
     pub retries: Retries,
@@ -72,7 +72,7 @@ pub struct Settings {
     pub default_backend: Option<String>,
     /// Errors that the default backend replaces. If empty, the ConfigMap applies.
     pub custom_errors: Vec<StatusCode>,
-    /// Errors of the backend itself are passed on.
+    /// Whether the backend's own error responses are passed on.
     pub keeps_errors: bool,
     /// `enable-modsecurity`, which only matters for its rules.
     pub waf: bool,
@@ -85,19 +85,19 @@ pub struct Settings {
 /// Replacements in the redirects and cookies of a backend.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct BackendUrls {
-    /// The beginning of a URL.
+    /// The URL prefix to replace.
     pub redirect_from: Option<Template>,
     pub redirect_to: Option<Template>,
-    /// Both from and to.
+    /// The old and the new value.
     pub cookie_domain: Option<(Template, Template)>,
     pub cookie_path: Option<(Template, Template)>,
 }
 
-/// Copies of requests for another server.
+/// A server that receives copies of requests.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Mirror {
     pub target: Option<Template>,
-    /// `Host` of the copy, by default that of the target.
+    /// The `Host` header of the copy; by default, the target's host.
     pub host: Option<Template>,
     pub without_body: bool,
 }
@@ -108,10 +108,10 @@ pub struct Redirect {
     pub code: Option<StatusCode>,
 }
 
-/// How fast a response is sent.
+/// The bandwidth limit of a response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rate {
-    /// Per second.
+    /// The limit in kilobytes per second.
     pub kilobytes: Option<u32>,
     /// Kilobytes that are sent at full speed.
     pub after: u64,
@@ -120,7 +120,7 @@ pub struct Rate {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cors {
     pub enabled: bool,
-    /// `None` for any, and empty for none.
+    /// The allowed origins: `None` allows any, and an empty list allows none.
     pub origins: Option<Vec<String>>,
     pub methods: HeaderValue,
     pub headers: HeaderValue,
@@ -145,13 +145,13 @@ impl Default for Cors {
     }
 }
 
-/// Per client, Ingress and node.
+/// Limits per client, Ingress and node.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Limits {
     pub per_second: Option<u32>,
     pub per_minute: Option<u32>,
     pub connections: Option<u32>,
-    /// Requests beyond the rate that may arrive at once, as a multiple of it.
+    /// The burst size, as a multiple of the rate.
     pub burst: Option<u32>,
     /// Clients without limits.
     pub exempt: Vec<IpNet>,
@@ -175,7 +175,7 @@ pub enum AuthFormat {
     Map,
 }
 
-/// Certificates of clients.
+/// Settings for client certificate authentication.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ClientAuthSettings {
     /// A Secret with the CA certificate, `ca.crt`. If empty, clients need no certificate.
@@ -185,7 +185,7 @@ pub struct ClientAuthSettings {
     pub match_subject: Option<Regex>,
     /// Where clients without a valid certificate are sent.
     pub error_page: Option<String>,
-    /// The backend gets the certificate.
+    /// Whether the certificate is passed to the backend.
     pub pass_certificate: bool,
 }
 
@@ -194,7 +194,7 @@ pub enum ClientCertificates {
     #[default]
     Required,
     Optional,
-    /// Any certificate is accepted; the backend learns whether it is valid.
+    /// Any certificate is accepted, and the backend is told whether it is valid.
     Unverified,
     Off,
 }
@@ -208,15 +208,16 @@ pub struct ExternalAuth {
     pub response_headers: Vec<HeaderName>,
     pub request_redirect: Option<Template>,
     pub request_headers: Vec<HeaderChange>,
-    /// A ConfigMap with more of them.
+    /// A ConfigMap with additional request headers.
     pub request_headers_from: Option<ObjectKey>,
     /// Responses are cached under this key, if set.
     pub cache_key: Option<Template>,
-    /// By status; `None` stands for any. The first match applies.
+    /// Cache durations by status; `None` matches any status. The first match applies.
     pub cache_durations: Option<Vec<(Option<StatusCode>, Duration)>>,
     /// Returns the cookies of the authentication service also with error responses.
     pub always_set_cookie: bool,
-    /// Headers for the backend, and those of the service's response that have their values (`auth_request_set` in a snippet).
+    /// Headers for the backend, each with the authentication response header that supplies its value
+    /// (`auth_request_set` in a snippet).
     pub copied_headers: Vec<(HeaderName, HeaderName)>,
 }
 
@@ -226,7 +227,7 @@ pub struct Canary {
     pub header: Option<HeaderName>,
     pub value: Option<String>,
     pub pattern: Option<Regex>,
-    /// Requests with the header go to the main backend, whatever their cookies say.
+    /// If set, requests with the header go to the main backend, regardless of their cookies.
     pub pattern_is_invalid: bool,
     pub cookie: Option<String>,
     pub weight: u32,
@@ -254,7 +255,7 @@ pub enum BackendProtocol {
     Https,
     Grpc,
     Grpcs,
-    /// The same as the client's connection.
+    /// Uses the same scheme as the client's connection.
     Auto,
 }
 
@@ -276,19 +277,20 @@ pub enum HeaderAction {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Timeouts {
     pub connect: Option<Duration>,
-    /// Between two writes.
+    /// The timeout between two writes.
     pub send: Option<Duration>,
-    /// Between two reads.
+    /// The timeout between two reads.
     pub read: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Retries {
-    /// Default: errors and timeouts.
+    /// The retry conditions; by default, errors and timeouts.
     pub on: Option<RetryOn>,
     pub tries: Option<u32>,
     pub timeout: Option<Duration>,
-    /// The pause between attempts. With it, an endpoint may be tried again, and `timeout` also ends an attempt.
+    /// The delay between attempts. If set, the same endpoint may be retried, and `timeout` also aborts an
+    /// attempt.
     pub backoff: Option<Duration>,
 }
 
@@ -301,7 +303,7 @@ pub struct RetryOn {
 }
 
 impl RetryOn {
-    /// Where neither an annotation nor the ConfigMap says otherwise.
+    /// The default conditions, unless an annotation or the ConfigMap overrides them.
     pub fn usual() -> Self {
         Self {
             error: true,

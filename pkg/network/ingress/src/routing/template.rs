@@ -19,7 +19,7 @@ enum TemplateSegment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Variable {
     Host,
-    /// With the port. In HTTP/2, it is not among the headers.
+    /// The host with the port. In HTTP/2, it is not among the headers.
     Authority,
     Scheme,
     /// Path and query as received.
@@ -34,17 +34,17 @@ pub enum Variable {
     ServerName,
     RequestMethod,
     RemoteAddr,
-    /// The name that the client gives for basic authentication.
+    /// The user name from basic authentication.
     RemoteUser,
     /// `X-Request-ID`
     RequestId,
-    /// The certificate of the client: its PEM text, escaped for a URL, its subject and its issuer.
+    /// The client certificate: its URL-escaped PEM text, its subject and its issuer.
     ClientCertificate,
     ClientSubject,
     ClientIssuer,
     /// The client's `X-Forwarded-For` with its own address appended.
     ForwardedFor,
-    /// Of the Ingress.
+    /// The namespace of the Ingress.
     Namespace,
     IngressName,
     ServiceName,
@@ -79,7 +79,7 @@ impl Template {
         Self::body(text)
     }
 
-    /// Text of several lines, for the body of a response.
+    /// Parses multi-line text for the body of a response.
     pub fn body(text: &str) -> Result<Self, TemplateError> {
         let part = |token: Token<'_>| match token {
             Token::Text(text) => Ok(TemplateSegment::Text(text.to_string())),
@@ -110,7 +110,8 @@ impl Template {
         text
     }
 
-    /// The values of the variables with their lengths, so that different values always give different texts.
+    /// Builds a key from the length-prefixed values of the variables, so that different values never give the
+    /// same key.
     pub fn identify(&self, variables: &impl Variables) -> String {
         let mut text = String::new();
         for part in &self.0 {
@@ -131,7 +132,7 @@ impl Template {
                 .any(|scheme| self.prefix().starts_with(scheme))
     }
 
-    /// The variable, if there is nothing else.
+    /// The variable, if the template consists of nothing else.
     pub(crate) fn variable(&self) -> Option<&Variable> {
         match self.0.as_slice() {
             [TemplateSegment::Variable(variable)] => Some(variable),

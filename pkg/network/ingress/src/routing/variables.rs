@@ -30,7 +30,7 @@ impl Variables for Matched<'_> {
             Variable::Scheme => request.scheme.to_string().into(),
             Variable::RequestUri => request.uri.into(),
             Variable::EscapedRequestUri => escape(request.uri).into(),
-            // Escaped again, so that a decoded line break cannot end a header.
+            // Re-escape the path, so that a decoded line break cannot terminate a header.
             Variable::Uri => path::escape(&path::normalise(request.path()).unwrap_or_default()).into(),
             Variable::Args => request.query().unwrap_or_default().into(),
             Variable::IsArgs => if request.query().is_some() { "?" } else { "" }.into(),

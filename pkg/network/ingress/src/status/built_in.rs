@@ -1,5 +1,5 @@
-//! Creates the objects that clients of ingress-nginx expect, and the GatewayClass, and creates them again after a deletion.
-//! Existing objects are never changed: they belong to the user.
+//! Creates the GatewayClass and the objects that clients of ingress-nginx expect, and recreates them after a
+//! deletion. Existing objects are never changed: they belong to the user.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use crate::{CONTROLLER, NAMESPACE};
 pub(crate) const INGRESS_CLASS: &str = "nginx";
 /// How long a deleted object stays absent, so that `kubectl replace --force` can create its replacement.
 const RECREATE_DELAY: Duration = Duration::from_secs(2);
-/// The pause after an attempt, while the namespace terminates or the new object is not in the view yet.
+/// The delay between attempts, while the namespace is terminating or the new object is not in the view yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The same if the API lacks the kind, or denies its creation.
+/// The delay between attempts if the API lacks the kind or denies its creation.
 const REFUSED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// In the order of creation.
+/// The built-in objects, in the order of creation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BuiltIn {
     Namespace,
@@ -39,7 +39,7 @@ pub(crate) enum BuiltIn {
 #[derive(Debug, Clone, Copy)]
 enum State {
     Exists,
-    /// Missing, and to be created at this time.
+    /// The object is missing, and will be created at this time.
     Due(Instant),
 }
 
@@ -70,7 +70,8 @@ impl BuiltInObjects {
         self.wake_at = None;
     }
 
-    /// Creates the objects that are due. `needs_service` is whether clients reach anything at the ingress's address.
+    /// Creates the objects that are due. `needs_service` is true if anything is served at the ingress's
+    /// address.
     pub(crate) async fn create_missing(
         &mut self,
         client: &kube::Client,
@@ -164,7 +165,8 @@ pub(crate) fn lacks_namespace(status: &Status) -> bool {
     status.code == 404 || causes.any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// Metadata that lets the usual release of ingress-nginx's chart adopt an object. Helm refuses to install over other objects.
+/// Metadata that lets a default installation of the ingress-nginx chart adopt an object. Helm refuses to
+/// install over objects without it.
 fn metadata(name: &str, namespace: Option<&str>) -> Value {
     let mut labels = Value::from_iter(LABELS);
     labels["app.kubernetes.io/managed-by"] = json!("Helm");

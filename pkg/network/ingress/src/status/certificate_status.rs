@@ -9,8 +9,8 @@ use crate::desired::problem::Problem;
 use crate::view::assumed_secrets::hosts;
 use crate::watch::feed::Feed;
 
-/// The hosts of Ingresses whose Secret may exist, but is not available on this node. The empty name stands for the hosts of
-/// `--default-ssl-certificate`.
+/// The hosts of Ingresses whose Secret may exist but is not available on this node. The empty name represents
+/// the hosts that use `--default-ssl-certificate`.
 pub(crate) fn unavailable_hosts(feed: &Feed) -> HashSet<String> {
     let mut unavailable = HashSet::new();
     for secret in feed.named.unavailable_secrets() {
@@ -42,7 +42,7 @@ pub(crate) fn certificate_problems(desired: &Desired, feed: &Feed) -> Vec<String
 
     for secret in feed.named.forbidden_secrets().collect::<BTreeSet<_>>() {
         let remedy = if feed.view.default_certificate.as_ref() == Some(secret) {
-            ". Give --default-ssl-certificate to the server too"
+            ". Also pass --default-ssl-certificate to the server"
         } else {
             ""
         };

@@ -1,4 +1,4 @@
-//! Maintains the Node's condition `IngressServing`, which makes other nodes accept connections of the ingress
+//! Maintains the Node condition `IngressServing`, which makes other nodes accept connections from the ingress
 //! ([`crate::status::source_addresses`]).
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
 /// The maximum time that new routes wait for the condition.
-const WRITE_WITHIN: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct NodeCondition {
     nodes: Api<Node>,
@@ -64,7 +64,7 @@ impl NodeCondition {
             (
                 "True",
                 "IngressesExist",
-                "the ingress connects to pods of other nodes from the last address of this node's pod network",
+                "the ingress connects to pods on other nodes from the last address of this node's pod CIDR",
             )
         } else {
             ("False", "NoIngress", "there is no Ingress to serve")
@@ -76,7 +76,7 @@ impl NodeCondition {
         let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
         let parameters = PatchParams::default();
         let written = timeout(
-            WRITE_WITHIN,
+            WRITE_TIMEOUT,
             self.nodes.patch_status(&self.name, &parameters, &patch),
         );
         let reason = match written.await {
@@ -88,7 +88,8 @@ impl NodeCondition {
         if let Some(reason) = reason.filter(|_| !self.reported_failure) {
             tracing::warn!(
                 reason,
-                "cannot write the Node's condition {CONDITION_INGRESS}: isolated pods of other nodes are out of reach"
+                "cannot update the Node condition {CONDITION_INGRESS}: isolated pods on other nodes are \
+                 unreachable"
             );
         }
         self.reported_failure = failed;

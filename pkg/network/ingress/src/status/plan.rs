@@ -27,7 +27,7 @@ pub(crate) enum Operation {
         reason: &'static str,
         message: String,
     },
-    /// About the controller's ConfigMap.
+    /// An Event about the controller's ConfigMap.
     ReportConfig {
         uid: String,
         message: String,
@@ -53,7 +53,7 @@ pub(crate) fn addresses(view: &View, service: &ObjectKey, nodes: &BTreeSet<IpAdd
     nodes.iter().map(ToString::to_string).collect()
 }
 
-/// `reported` are the messages that have an Event already.
+/// Plans the operations. `reported` holds the messages that already have an Event.
 pub(crate) fn plan(
     view: &View,
     problems: &BTreeMap<ObjectKey, Vec<Problem>>,
@@ -101,7 +101,8 @@ pub(crate) fn plan(
     ops
 }
 
-/// What to say about the options of the ConfigMap, and whether it is a warning. Those without a meaning share one Event.
+/// The Event messages for the options of the ConfigMap, and whether each is a warning. Options without effect
+/// share one Event.
 pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
     let (mut messages, mut needless) = (Vec::new(), Vec::new());
     let missing = missing_headers(view);
@@ -119,10 +120,7 @@ pub(crate) fn config_messages(view: &View) -> Vec<(String, bool)> {
     let (_, of_ports) = of_config_maps(view);
     messages.extend(of_ports.into_iter().map(|problem| (problem, true)));
     if !needless.is_empty() {
-        let text = format!(
-            "without effect, `svcnet ingress report` says why: {}",
-            needless.join(", ")
-        );
+        let text = format!("no effect (see `svcnet ingress report`): {}", needless.join(", "));
         messages.push((text, false));
     }
     messages

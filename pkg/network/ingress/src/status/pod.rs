@@ -24,19 +24,19 @@ pub(crate) const LABELS: [(&str, &str); 3] = [
 
 /// Not a valid image name, so no registry can have it.
 const IMAGE: &str = "(svcnet agent)";
-/// Of earlier releases.
+/// The image name that earlier releases used.
 const FORMER_IMAGE: &str = "svcnet/ingress";
 
-/// The fields of the Pod that matter.
+/// The relevant fields of the Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pod {
     pub(crate) node: String,
-    /// Of the node, the first one first.
+    /// The node's addresses, the primary one first.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Name and number.
+    /// The name and number of each port.
     pub(crate) ports: Vec<(String, u16)>,
     pub(crate) ready: bool,
-    /// Whether the Pod has the properties that prevent kubelets from starting it. Those of earlier releases
+    /// Whether the Pod has the properties that prevent kubelets from starting it. Pods of earlier releases
     /// lack them.
     pub(crate) not_for_kubelets: bool,
 }

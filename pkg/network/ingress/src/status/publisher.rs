@@ -1,6 +1,6 @@
-//! Writes the addresses and Events of Ingresses, and the objects that clients of ingress-nginx expect. It runs with the
-//! controllers; several may run at once, because all of them write the same. Under another API server it runs with the agents, of which
-//! one writes.
+//! Writes the addresses and Events of Ingresses, and the objects that clients of ingress-nginx expect. It
+//! runs with the controllers. Several instances may run at once, because all write the same values. Under
+//! another API server it runs with the agents, and only the leader writes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,16 +46,16 @@ pub struct Publisher {
     /// The Service whose addresses Ingresses get.
     service: ObjectKey,
     built_in: BuiltInObjects,
-    /// Only under another API server.
+    /// Set only under another API server.
     retry_support: Option<RetrySupport>,
-    /// Whether this agent writes, if one does it for all.
-    leads: Option<watch::Receiver<bool>>,
+    /// Whether this agent is the leader, if leader election is used.
+    is_leader: Option<watch::Receiver<bool>>,
     reported: BTreeSet<(ObjectKey, String)>,
     /// Writes the Services and endpoints of Gateways. Taken by [`Self::run`].
     writer: Option<ObjectWriter>,
     writer_handle: WriterHandle,
     pods: PodEndpoints,
-    /// Those that the Service of the ingress has got, as last written.
+    /// The additional ports of the ingress Service, as last written.
     ports: Option<Vec<Value>>,
     recorder: Recorder,
     notices: Option<Notices>,
@@ -64,14 +64,16 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// With `create`, also creates the missing namespace, class, ConfigMap and Service of ingress-nginx; without it, only the
-    /// GatewayClass. Ingresses get the addresses of `service`, by default of that Service.
+    /// Creates a publisher. With `create`, it also creates the missing namespace, class, ConfigMap and
+    /// Service of ingress-nginx; otherwise only the GatewayClass. Ingresses get the addresses of `service`,
+    /// by default those of the ingress Service.
     pub fn new(context: &Context, create: bool, service: Option<ObjectKey>) -> Self {
         let (recorder, notices) = Recorder::new(COMPONENT);
         let slices = context.informers.subscribe(Scope::default());
         let (writer, writer_handle) = ObjectWriter::new(context.client.clone(), slices);
 
-        // Under another API server, the manifest has the other objects. It cannot create this one together with its kind.
+        // Under another API server, the manifest contains the other objects. It cannot create the
+        // GatewayClass in the same step as its CRD.
         let mut built_in = vec![BuiltIn::GatewayClass];
         if create {
             built_in.extend([BuiltIn::Namespace, BuiltIn::IngressClass, BuiltIn::ConfigMap]);
@@ -87,7 +89,7 @@ impl Publisher {
             built_in: BuiltInObjects::new(built_in),
             retry_support: (!create).then(RetrySupport::default),
             service: service.unwrap_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER)),
-            leads: (!create).then(|| {
+            is_leader: (!create).then(|| {
                 let lease = ObjectKey::new(NAMESPACE_SYSTEM, LEASE_INGRESS);
                 leader::elect(context, lease, ("the ingress status controller", COMPONENT))
             }),
@@ -175,7 +177,7 @@ impl Publisher {
         let Some(observed) = self.feed.view.services.get(&self.service) else {
             return Ok(());
         };
-        // A Service that was created again lacks them.
+        // A recreated Service lacks the ports.
         let has_port = |port: &Value| observed.ports.iter().any(|one| port["name"] == one.name);
         if self.ports.as_ref() == Some(&ports) && ports.iter().all(has_port) {
             return Ok(());
@@ -196,7 +198,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// The Services whose pods get connections without the ingress.
+    /// The Services whose pods receive connections directly, bypassing the ingress.
     fn forwarded(&self) -> BTreeSet<ObjectKey> {
         let view = &self.feed.view;
         let attached = gateway::attach::attach(view);
@@ -289,7 +291,7 @@ impl Publisher {
     }
 }
 
-/// The first error response of a sync. It concerns one object, and must not hold up the others.
+/// The first error response of a sync. It concerns one object, and must not block the others.
 #[derive(Default)]
 struct Failure(Option<kube::Error>);
 
@@ -313,7 +315,7 @@ impl Reconciler for Publisher {
         let changed = tokio::select! {
             changed = self.feed.next() => changed?,
             changed = self.nodes.next() => changed,
-            Ok(()) = if_any(self.leads.as_mut().map(watch::Receiver::changed)) => true,
+            Ok(()) = if_any(self.is_leader.as_mut().map(watch::Receiver::changed)) => true,
             changed = self.pods.next() => changed,
             Ok(()) = self.writer_handle.refusals.changed() => true,
             () = self.built_in.until_due() => true,
@@ -336,7 +338,11 @@ impl Reconciler for Publisher {
         self.pods.keep(&self.client, forwarded).await?;
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
-        if self.leads.as_ref().is_some_and(|leads| !*leads.borrow()) {
+        if self
+            .is_leader
+            .as_ref()
+            .is_some_and(|is_leader| !*is_leader.borrow())
+        {
             self.writer_handle.set(None);
             return Ok(());
         }

@@ -1,9 +1,10 @@
 //! Registers the ingress of a node in the API.
 //!
-//! In svcnet's own API, this is a [`Pod`] object. Other API servers get none, because their kubelets would try to start it.
-//! There, the Pod that runs the agent is the only one. The Node's annotation `svcnet.io/ingress-ports` is the same in both.
+//! In svcnet's own API, the registration is a [`Pod`] object. Other API servers get no such object, because
+//! their kubelets would try to start it; there, the agent's Pod is the only one. The Node annotation
+//! `svcnet.io/ingress-ports` is the same in both cases.
 //!
-//! Permissions required from other API servers: `get` and `delete` for pods in the namespace `ingress-nginx`, to remove the
+//! Other API servers must grant `get` and `delete` for pods in the namespace `ingress-nginx`, to remove the
 //! object of an earlier release, and `patch` for `nodes/status`.
 
 use std::net::IpAddr;
@@ -24,14 +25,14 @@ use tokio::sync::{mpsc, watch};
 use crate::NAMESPACE;
 use crate::status::pod::{Pod, PodChange, name};
 
-/// The number of unread states of the Pod to queue.
-const SEEN_MAX: usize = 16;
+/// The capacity of the queue of observed Pod states.
+const QUEUE_LENGTH: usize = 16;
 
 pub(crate) struct Registration {
     pods: Api<types::Pod>,
     /// The desired Pod.
     pod: Pod,
-    /// More entries of the annotation.
+    /// Additional entries for the annotation.
     of_gateways: Vec<String>,
     seen: ObservedPod,
     news: mpsc::Receiver<ObservedPod>,
@@ -41,9 +42,9 @@ pub(crate) struct Registration {
 /// The observed state in the API.
 #[derive(Debug, PartialEq)]
 enum ObservedPod {
-    /// The server has not answered yet.
+    /// The server has not responded yet.
     Nothing,
-    /// Another API server.
+    /// The API server is not svcnet's.
     Foreign,
     Pod(Option<Pod>),
 }
@@ -52,7 +53,7 @@ impl Registration {
     /// Must be called before the informers start.
     pub(crate) fn new(context: &Context, addresses: Vec<IpAddr>) -> Self {
         let pods = Api::namespaced(context.client.clone(), NAMESPACE);
-        let (sender, news) = mpsc::channel(SEEN_MAX);
+        let (sender, news) = mpsc::channel(QUEUE_LENGTH);
         let (ports, desired) = watch::channel(None);
         let nodes = context.informers.subscribe(Scope::default());
         tokio::spawn(keep_annotation(
@@ -79,7 +80,7 @@ impl Registration {
         }
     }
 
-    /// Whether another API server than svcnet's answers.
+    /// Whether the API server is not svcnet's.
     pub(crate) fn is_foreign(&self) -> bool {
         self.seen == ObservedPod::Foreign
     }
@@ -105,13 +106,14 @@ impl Registration {
         self.publish().await
     }
 
-    /// Sends new clients to other nodes.
+    /// Withdraws the registration, so that new clients go to other nodes.
     pub(crate) async fn leave(&mut self) -> Result<(), kube::Error> {
         self.pod.ready = false;
         self.publish().await
     }
 
-    /// What the keeper needs to do the same as [`leave`](Self::leave), without the tasks and the client of this process.
+    /// Captures what the keeper needs to perform [`leave`](Self::leave) without the tasks and the client of
+    /// this process.
     pub(crate) fn withdrawal(&self) -> Withdrawal {
         Withdrawal {
             pod: Pod {
@@ -133,7 +135,7 @@ impl Registration {
         }
     }
 
-    /// Only in svcnet's own API.
+    /// Writes the Pod. This is used only with svcnet's own API.
     async fn write(&self, observed: Option<&Pod>) -> Result<(), kube::Error> {
         let name = name(&self.pod.node);
         let change = self.pod.change(observed);
@@ -160,7 +162,7 @@ impl Registration {
     }
 }
 
-/// Sends new clients to other nodes when no process has taken over the ingress.
+/// Withdraws the registration if no process has taken over the ingress.
 pub(crate) struct Withdrawal {
     pod: Pod,
     is_foreign: bool,
@@ -183,7 +185,7 @@ impl Withdrawal {
     }
 }
 
-/// Determines the type of the API server, and reports each state of the Pod in svcnet's own.
+/// Determines the type of the API server. If it is svcnet's, reports each state of the Pod.
 async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedPod>) {
     let resource = ApiResource::erase::<types::Pod>(&());
     let objects = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE, &resource);
@@ -219,7 +221,7 @@ async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedP
             Ok(watcher::Event::Apply(pod)) => read(pod),
             Ok(watcher::Event::Delete(_)) => None,
             Err(error) => {
-                tracing::debug!(%error, "cannot watch the Pod of the ingress");
+                tracing::debug!(%error, "cannot watch the ingress Pod");
                 continue;
             }
         };
@@ -351,7 +353,7 @@ mod tests {
     }
 
     fn registration(client: &kube::Client) -> Registration {
-        let (sender, news) = mpsc::channel(SEEN_MAX);
+        let (sender, news) = mpsc::channel(QUEUE_LENGTH);
         tokio::spawn(follow(client.clone(), name("n1"), sender));
         Registration {
             pods: Api::namespaced(client.clone(), NAMESPACE),

@@ -20,7 +20,8 @@ use crate::status::registration::annotated_ports;
 pub(crate) struct ServingNodes {
     nodes: Index<ServingNode>,
     changes: Receiver<Change<Node>>,
-    /// The Pods that represent the ingress in svcnet's own API, also of nodes that have an earlier release.
+    /// The Pods that represent the ingress in svcnet's own API, including those of nodes that run an earlier
+    /// release.
     pods: Option<(Index<Pod>, Receiver<Change<types::Pod>>)>,
 }
 
@@ -66,7 +67,7 @@ impl ServingNodes {
         self.nodes.is_synced() && self.pods.as_ref().is_none_or(|(pods, _)| pods.is_synced())
     }
 
-    /// Of the nodes that serve Ingresses at port 80.
+    /// The addresses of the nodes that serve Ingresses at port 80.
     pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
         match &self.pods {
             Some((pods, _)) => {

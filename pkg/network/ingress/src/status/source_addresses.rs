@@ -1,6 +1,6 @@
-//! The address from which the ingress connects to pods on other nodes: the last one of this node's pod CIDR, as for the
-//! proxy's relays. Other nodes accept it while this Node's condition `IngressServing` is true. It is added to this host
-//! with the first connection that needs it.
+//! The source address from which the ingress connects to pods on other nodes: the last address of this node's
+//! pod CIDR, as for the proxy's relays. Other nodes accept it while this Node's `IngressServing` condition is
+//! true. It is added to this host by the first connection that needs it.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ impl SourceAddresses {
         }
     }
 
-    /// `None` if the address cannot be added, which needs CAP_NET_ADMIN.
+    /// Adds an address to the host. Returns `None` if that fails; it requires `CAP_NET_ADMIN`.
     fn claim(&self, address: IpAddr) -> Option<IpAddr> {
         if self.local.load().contains(&address) {
             return Some(address);
@@ -51,7 +51,7 @@ impl SourceAddresses {
         // Still under the lock, so that no other thread's address is lost.
         let mut local = self.local.load().to_vec();
         if !local.contains(&address) {
-            tracing::info!(src.addr = %address, "the ingress connects from this address to pods of other nodes");
+            tracing::info!(src.addr = %address, "the ingress uses this source address for pods on other nodes");
             local.push(address);
             self.local.store(Arc::new(local));
         }
@@ -68,7 +68,7 @@ impl SourceAddresses {
         }
     }
 
-    /// Releases the addresses, including those of an earlier process. Their connections break.
+    /// Releases the addresses, including those of an earlier process. This breaks their connections.
     pub(crate) fn release(&self) {
         let mut rtnl = self.rtnl.lock().unwrap_or_else(PoisonError::into_inner);
         self.local.store(Arc::default());

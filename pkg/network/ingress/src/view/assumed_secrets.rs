@@ -1,4 +1,5 @@
-//! Stands in for Secrets that the user may not read, so that a request can be followed past them. Viewers may read none.
+//! Substitutes placeholders for Secrets that the user may not read, so that a request can still be traced.
+//! Viewers may not read any Secret.
 
 use std::sync::Arc;
 
@@ -8,7 +9,8 @@ use svcnet_api::types::ObjectKey;
 use crate::routing::certificate::Certificate;
 use crate::view::{Secret, View};
 
-/// The view in which each of these Secrets is valid for every use: as a certificate for its hosts, a CA and a list of users.
+/// Returns a view in which each of these Secrets is valid for every use: as a certificate for its hosts, a CA
+/// and a list of users.
 pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result<View> {
     let certificate = crate::dataplane::self_signed().context("cannot create a certificate")?;
     let mut assumed = view.clone();
@@ -28,7 +30,8 @@ pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result
     Ok(assumed)
 }
 
-/// The hosts for which Ingresses name the Secret. The listeners of Gateways use a certificate whatever its names are.
+/// The hosts for which Ingresses refer to the Secret. Gateway listeners use a certificate regardless of its
+/// names.
 pub(crate) fn hosts(view: &View, secret: &ObjectKey) -> Vec<String> {
     let mut hosts = Vec::new();
     for (_, ingress) in view

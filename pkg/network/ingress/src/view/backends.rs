@@ -59,7 +59,7 @@ impl<'v> Backends<'v> {
         self.get(&service.namespace, &backend)
     }
 
-    /// The Service that a URL names.
+    /// The Service that a URL refers to.
     pub(crate) fn named_by(&mut self, url: &str) -> Option<Arc<Backend>> {
         let (service, port) = service_of(url, &self.view.domain)?;
         self.view.services.get(&service)?;

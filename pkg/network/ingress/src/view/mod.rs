@@ -29,7 +29,7 @@ pub use crate::routing::table::PortRef;
 pub const CONTROLLERS: [&str; 3] = [crate::NGINX_CONTROLLER, "svcnet.io/ingress", SECOND_CONTROLLER];
 /// The usual name of a second controller, for hosts that are not public.
 pub const SECOND_CONTROLLER: &str = "k8s.io/internal-ingress-nginx";
-/// The class of Ingresses that name theirs in the older annotation.
+/// The class that is served when an Ingress uses the legacy class annotation.
 const ANNOTATED_CLASS: &str = "nginx";
 const ANNOTATION_CLASS: &str = "kubernetes.io/ingress.class";
 const ANNOTATION_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -41,7 +41,7 @@ pub struct View {
     pub services: Index<Service>,
     pub slices: Index<Slice>,
     pub secrets: Index<Secret>,
-    /// The data of the ConfigMaps that Ingresses name; `None` for one that does not exist.
+    /// The data of the ConfigMaps that Ingresses refer to; `None` for one that does not exist.
     pub config_maps: Index<Option<BTreeMap<String, String>>>,
     pub defaults: Defaults,
     /// `tcp-services` and `udp-services`, by the name of their ConfigMap.
@@ -49,7 +49,7 @@ pub struct View {
     /// `metadata.uid` of the ConfigMap with the defaults.
     pub config_uid: String,
     pub gateway: gateway::View,
-    /// Of the cluster's names; empty if unknown.
+    /// The cluster domain; empty if unknown.
     pub domain: String,
     /// The Secret of `--default-ssl-certificate`.
     pub default_certificate: Option<ObjectKey>,
@@ -83,7 +83,7 @@ pub enum ClassName {
 /// A host with its paths.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
-    /// In lower case; empty for any host.
+    /// The lowercase host; empty for any host.
     pub host: String,
     pub paths: Vec<Path>,
 }
@@ -93,7 +93,7 @@ pub struct Path {
     pub path: String,
     pub kind: PathType,
     pub backend: BackendRef,
-    /// Compiled once, as regexes take long.
+    /// The matcher is compiled once, because compiling a regex is slow.
     pub matcher: Result<PathMatch, String>,
 }
 
@@ -112,7 +112,7 @@ pub struct BackendRef {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// In lower case; empty for all hosts of the Ingress.
+    /// The lowercase hosts; empty for all hosts of the Ingress.
     pub hosts: Vec<String>,
     /// Empty for the default certificate.
     pub secret: String,
@@ -128,13 +128,13 @@ pub struct Class {
 pub struct Service {
     pub external_name: Option<String>,
     pub ports: Vec<ServicePort>,
-    /// Of the family that its clients use; a pod has an address of each.
+    /// Whether the Service's primary family is IPv6. A pod has an address of each family.
     pub v6: bool,
     /// `status.loadBalancer` and `spec.externalIPs`, IP addresses and host names.
     pub external: Vec<String>,
-    /// No pool has an address for it.
+    /// Whether no pool has an address for the Service.
     pub is_refused: bool,
-    /// The label with the name of the Gateway that it stands behind.
+    /// The label with the name of the Gateway that the Service belongs to.
     pub gateway: Option<String>,
 }
 
@@ -153,7 +153,7 @@ pub struct ServicePort {
 pub struct Slice {
     pub service: ObjectKey,
     pub v6: bool,
-    /// By the name of the Service's port.
+    /// The target ports, by the name of the Service port.
     pub ports: BTreeMap<String, u16>,
     pub endpoints: Vec<Endpoint>,
 }
@@ -162,7 +162,7 @@ pub struct Slice {
 pub struct Endpoint {
     pub address: IpAddr,
     pub ready: bool,
-    /// Whether it serves while none is ready.
+    /// Whether the endpoint is used while no endpoint is ready.
     pub fallback: bool,
 }
 
@@ -194,7 +194,7 @@ impl View {
             .chain(self.gateway.secrets_needed())
     }
 
-    /// The ConfigMaps with headers and authorities.
+    /// The ConfigMaps with headers and CAs.
     pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
         let ours = self
             .ingresses
@@ -215,7 +215,7 @@ impl View {
 }
 
 impl Ingress {
-    /// The Secrets of its namespace that it names.
+    /// The Secrets in its namespace that the Ingress refers to.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = &str> {
         let tls = self.tls.iter().map(|tls| tls.secret.as_str());
         let settings = &self.annotations.settings;
@@ -289,8 +289,8 @@ impl Rule {
     }
 }
 
-/// Exact and Prefix paths beside `use-regex` are regexes only if they look like one: manifests written before path types
-/// were checked.
+/// Compiles a path. With `use-regex`, Exact and Prefix paths are regexes only if they look like one, to
+/// support manifests written before path types were validated.
 fn matcher(path: &str, kind: PathType, regexes: bool) -> Result<PathMatch, String> {
     let special = path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
     Ok(match kind {
@@ -304,7 +304,7 @@ fn matcher(path: &str, kind: PathType, regexes: bool) -> Result<PathMatch, Strin
 }
 
 impl Path {
-    /// What no other Ingress can have with the same host and path type: `/a` and `/a/` are the same Prefix.
+    /// The path that this rule claims for its host and path type: `/a` and `/a/` are the same Prefix.
     pub fn claimed(&self) -> &str {
         match self.kind {
             PathType::Prefix => self.path.strip_suffix('/').unwrap_or(&self.path),
@@ -314,7 +314,7 @@ impl Path {
 }
 
 impl BackendRef {
-    /// `None` for a backend that is no Service.
+    /// Returns `None` for a backend that is not a Service.
     fn of(backend: networking::IngressBackend) -> Option<Self> {
         let service = backend.service?;
         let port = service.port.unwrap_or_default();

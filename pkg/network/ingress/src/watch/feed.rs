@@ -1,4 +1,4 @@
-//! Feeds the view from the watches.
+//! Updates the view from watches.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::{CONTROLLER, NAMESPACE};
 struct Config {
     uid: String,
     defaults: Defaults,
-    /// Of `tcp-services` and `udp-services`.
+    /// The entries of `tcp-services` and `udp-services`.
     ports: BTreeMap<String, String>,
 }
 
@@ -71,8 +71,8 @@ impl Feed {
         }
     }
 
-    /// Applies the next change to the view, and returns whether it is relevant. `None` after the watches have
-    /// ended.
+    /// Applies the next change to the view, and returns whether it is relevant. Returns `None` once the
+    /// watches have stopped.
     pub(crate) async fn next(&mut self) -> Option<bool> {
         let view = &mut self.view;
         let slices = async {
@@ -119,7 +119,7 @@ impl Feed {
                 shared(changed)
             }
             Some(changed) = self.gateway.next(&mut view.gateway) => shared(changed),
-            // Also if the object does not exist: routes may have been waiting for that result.
+            // A missing object counts as a change too: routes may have been waiting for that result.
             (name, object) = self.named.next() => {
                 let changes = match &name {
                     Name::Secret(key) => Changes::of_secret(key.clone()),
@@ -137,7 +137,7 @@ impl Feed {
 
     /// Watches the Secrets and ConfigMaps that Ingresses currently refer to.
     pub(crate) fn watch_named(&mut self) {
-        if self.changes.may_name_objects() {
+        if self.changes.may_change_references() {
             self.named.watch(&mut self.view);
         }
     }
@@ -177,7 +177,7 @@ impl Config {
 /// Logs unsupported options that restrict access, once.
 fn log_refused(refused: &[Finding], logged: &mut Vec<Finding>) {
     for finding in refused.iter().filter(|finding| !logged.contains(finding)) {
-        tracing::warn!(%finding, "an option of the ConfigMap {NAMESPACE}/{CONTROLLER} restricts access and is not served");
+        tracing::warn!(%finding, "an option in the ConfigMap {NAMESPACE}/{CONTROLLER} restricts access but is not supported");
     }
     *logged = refused.to_vec();
 }

@@ -1,4 +1,5 @@
-//! The EndpointSlices of a few Services, for ports that lead to pods. A cluster may have 100,000 of them, so that others are not kept.
+//! The EndpointSlices of the few Services that TCP and UDP ports are forwarded to. A cluster may have 100,000
+//! slices, so the others are not kept.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +42,8 @@ impl PodEndpoints {
         !self.slices.take(change, kept).is_empty()
     }
 
-    /// Keeps the slices of these Services. Those of a new one are listed once, because their changes were dropped.
+    /// Keeps the slices of these Services. The slices of a newly added Service are listed once, because their
+    /// earlier changes were dropped.
     pub(crate) async fn keep(
         &mut self,
         client: &kube::Client,

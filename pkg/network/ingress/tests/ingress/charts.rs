@@ -13,7 +13,7 @@ fn charts_are_served_in_full_or_with_the_line_that_differs() {
         objects.add_manifest(manifest).unwrap();
         let report = objects.report();
         let text = report.to_string();
-        let is_usual = |line: &&str| line.starts_with("served: ") || line.contains(": without effect: ");
+        let is_usual = |line: &&str| line.starts_with("served: ") || line.contains(": no effect: ");
         let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
         let found: Vec<&str> = lines.filter(|line| !is_usual(line)).collect();
         let wanted: Vec<&str> = manifest

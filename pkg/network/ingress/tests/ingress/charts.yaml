@@ -386,7 +386,7 @@ spec:
       - {path: "/", pathType: ImplementationSpecific, backend: {service: {name: quality, port: {number: 9000}}}}
 
 #= mattermost-team-edition (values), with a cache for files
-#> configuration-snippet: refused: only changes to headers and restrictions of access are supported, not `proxy_cache`
+#> configuration-snippet: refused: only header changes and access restrictions are supported, not `proxy_cache`
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

@@ -27,9 +27,9 @@ fn each_step_of_a_request_is_shown() {
     assert_eq!(
         shown(&cluster, "https://w.test/api/x?y", None),
         "\
-the default certificate: no Secret of a tls entry has one for this host
+the default certificate: no tls entry has a certificate for this host
 Ingress default/w: w.test/api/(.*)
-  server-snippet: refused: no semicolon after `x`
+  server-snippet: refused: missing semicolon after `x`
 only for clients in 10.0.0.0/8
 Service default/a:80: 10.244.0.1:8080
 forwarded as /x?y
@@ -43,13 +43,13 @@ arrives: true"
     for (url, step) in [
         (
             "http://wa.test/",
-            "no Ingress has the host wa.test; similar: w.test",
+            "no Ingress matches the host wa.test; similar: w.test",
         ),
-        ("http://else.example/", "no Ingress has the host else.example"),
+        ("http://else.example/", "no Ingress matches the host else.example"),
         ("http://w.test/x", "the host has only the paths /api/(.*)"),
         (
             "http://old.test/",
-            "Ingress default/old has the host, but its class traefik belongs to another controller",
+            "Ingress default/old matches the host, but its class traefik belongs to another controller",
         ),
     ] {
         let shown = shown(&cluster, url, None);
@@ -81,7 +81,7 @@ fn denied_endpoints_are_named() {
         explanation.steps[2..],
         [
             "10.244.0.1:8080: denied by NetworkPolicy default/p",
-            "responds 503 Service Unavailable: NetworkPolicies deny the ingress all endpoints"
+            "responds 503 Service Unavailable: NetworkPolicies deny connections from the ingress to all endpoints"
         ]
     );
     assert!(!explanation.arrives);

@@ -59,7 +59,7 @@ fn a_config_map_has_headers_for_the_authentication_service() {
         assert_eq!(status(w, "key"), 200);
         assert_eq!(status(w, "team/key"), 503, "it belongs to another namespace");
         assert_eq!(status(w, "other"), 503);
-        assert_eq!(status(w, "none"), 503, "it has not arrived yet");
+        assert_eq!(status(w, "none"), 503, "it has not been loaded yet");
     });
 }
 

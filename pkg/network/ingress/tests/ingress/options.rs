@@ -412,16 +412,16 @@ fn ssl_passthrough_needs_its_option() {
 #[test]
 fn options_that_are_served_in_part_are_named() {
     for (option, value, effect) in [
-        ("ssl-protocols", "TLSv1.2", "without effect: TLS 1.3"),
+        ("ssl-protocols", "TLSv1.2", "no effect: TLS 1.3"),
         (
             "location-snippet",
             "add_header A b; proxy_read_timeout 5s;",
-            "refused: headers of requests, timeouts",
+            "refused: request headers, timeouts",
         ),
         (
             "location-snippet",
             "add_header A b; proxy_set_header C d;",
-            "refused: headers of requests, timeouts",
+            "refused: request headers, timeouts",
         ),
     ] {
         let cluster = with(&[(option, value)], &[]);

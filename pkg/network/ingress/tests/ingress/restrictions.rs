@@ -225,7 +225,7 @@ fn the_config_map_restricts_all_ingresses() {
     assert_eq!(get(&cluster, &["/", "/o"]), "a 503");
     assert_eq!(
         cluster.problems("o"),
-        "whitelist-source-range: refused, and the paths are closed: annotation-value-word-blocklist of the controller's ConfigMap forbids \"2.7\""
+        "whitelist-source-range: refused, so the paths return 503: annotation-value-word-blocklist of the controller's ConfigMap forbids \"2.7\""
     );
 }
 
@@ -243,11 +243,11 @@ fn options_that_restrict_access_in_vain_are_named() {
     };
     assert_eq!(
         refused("enable-modsecurity", "true"),
-        "enable-modsecurity: refused: there is no web application firewall"
+        "enable-modsecurity: refused: svcnet has no web application firewall"
     );
     assert_eq!(
         refused("block-cidrs", "x"),
-        "block-cidrs: refused, and the paths are closed: \"x\" is not a network like 10.0.0.0/8"
+        "block-cidrs: refused, so the paths return 503: \"x\" is not a network like 10.0.0.0/8"
     );
     assert_eq!(
         refused("server-snippet", "location /x { auth_basic y; }"),

@@ -387,7 +387,7 @@ fn canaries_get_their_share() {
     assert_eq!(cluster.get(&["http://w.test/"]), "404");
     assert_eq!(
         cluster.problems("c"),
-        "no request reaches this canary: no other Ingress of its namespace serves w.test/"
+        "this canary receives no requests: no other Ingress in its namespace serves w.test/"
     );
     cluster.ingress("w", &[], ROOT);
 
@@ -528,7 +528,7 @@ fn aliases_lead_to_the_same_host() {
     assert_eq!(cluster.get(&["http://v.test/", "http://x.test/"]), "a b");
     assert_eq!(
         cluster.problems("w"),
-        "server-alias x.test is not served: another rule has this host"
+        "server-alias x.test is not served: another rule already uses this host"
     );
     assert_eq!(
         Get::new(&cluster.desired(), "http://v.test/").forwarded().1["host"],
@@ -592,7 +592,7 @@ fn snippets_change_headers_or_are_refused() {
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
     assert_eq!(
         cluster.problems("w"),
-        "configuration-snippet: refused: only changes to headers and restrictions of access are supported, not `content_by_lua_block`"
+        "configuration-snippet: refused: only header changes and access restrictions are supported, not `content_by_lua_block`"
     );
 }
 

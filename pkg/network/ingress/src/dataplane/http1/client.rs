@@ -1,4 +1,4 @@
-//! Requests to backends.
+//! The HTTP/1 client, which sends requests to backends.
 
 use std::future::poll_fn;
 use std::io;
@@ -18,8 +18,8 @@ use crate::dataplane::body::{Source, Upload};
 use crate::dataplane::forward::{Head, SendError, Timeouts};
 use crate::dataplane::pool::PoolReturn;
 
-/// The capacity for a typical head.
-const HEAD_USUAL: usize = 1 << 10;
+/// Initial buffer capacity, sufficient for a typical head.
+const HEAD_CAPACITY: usize = 1 << 10;
 
 /// A connection to a backend.
 pub(in crate::dataplane) struct Backend {
@@ -27,7 +27,7 @@ pub(in crate::dataplane) struct Backend {
     deadline: Deadline,
 }
 
-/// The body of a response. The connection returns to its pool when the body has ended.
+/// A response body. The connection returns to its pool once the body is complete.
 pub(in crate::dataplane) struct Download {
     backend: Option<Backend>,
     /// The rest of the request, if the backend responded before reading all of it.
@@ -44,10 +44,10 @@ impl Backend {
         }
     }
 
-    /// Whether it can take a request. For requests that must not be sent twice, `surely` also checks the
-    /// kernel's state.
-    pub(in crate::dataplane) fn is_open(&mut self, surely: bool) -> bool {
-        self.connection.is_idle(surely)
+    /// Whether the connection can accept a request. For requests that must not be sent twice, `check_socket` also
+    /// checks the socket's state in the kernel.
+    pub(in crate::dataplane) fn is_open(&mut self, check_socket: bool) -> bool {
+        self.connection.is_idle(check_socket)
     }
 
     /// Sends a request and reads the head of the response.
@@ -164,19 +164,19 @@ impl Backend {
     }
 
     /// Frees the buffers of a connection that has been idle for a while.
-    pub(in crate::dataplane) fn rest(&mut self) {
+    pub(in crate::dataplane) fn release_buffers(&mut self) {
         self.connection.release();
     }
 }
 
-/// The request with its framing.
+/// Serializes the request head and selects the framing of the body.
 pub(super) fn outgoing(head: &Head, upload: Upload) -> Result<Outgoing<Upload>, SendError> {
     let Head { method, uri, headers } = head;
     if uri.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {
         let invalid = io::Error::new(io::ErrorKind::InvalidInput, format!("{uri:?} is not a URI"));
         return Err(SendError::Request(invalid));
     }
-    let mut text = BytesMut::with_capacity(HEAD_USUAL);
+    let mut text = BytesMut::with_capacity(HEAD_CAPACITY);
     for part in [method.as_str(), " ", uri, " HTTP/1.1\r\n"] {
         text.extend_from_slice(part.as_bytes());
     }

@@ -14,9 +14,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::decoder::{BodyFrame, Decoder};
-use crate::dataplane::HEAD_WITHIN;
+use crate::dataplane::HEAD_TIMEOUT;
 
-/// The capacity for a head; most are shorter.
+/// Initial read size, sufficient for most heads.
 const HEAD_READ: usize = 4 << 10;
 const BODY_READ: usize = 64 << 10;
 /// The first bytes of HTTP/2 (RFC 9113, section 3.4).
@@ -34,10 +34,10 @@ pub(in crate::dataplane) struct Connection {
     pub(super) searched: usize,
     /// The state of the body that is being read.
     pub(super) decoder: Decoder,
-    /// Sent before the body is read: `100 Continue`.
+    /// An interim response (`100 Continue`) to send before the body is read.
     pub(super) interim: &'static [u8],
-    /// The time for a head that has begun to arrive.
-    pub(in crate::dataplane) head_within: Duration,
+    /// The timeout for receiving the rest of a head after its first bytes.
+    pub(in crate::dataplane) head_timeout: Duration,
 }
 
 impl Connection {
@@ -48,7 +48,7 @@ impl Connection {
             searched: 0,
             decoder: Decoder::Done,
             interim: b"",
-            head_within: HEAD_WITHIN,
+            head_timeout: HEAD_TIMEOUT,
         }
     }
 
@@ -68,7 +68,7 @@ impl Connection {
         }
     }
 
-    /// Reads more. No bytes: the peer has closed the connection.
+    /// Reads more input. Zero bytes mean that the peer has closed the connection.
     pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if let Stream::Plain(stream) = &self.stream {
             // Allocates no buffer while there is nothing to read.
@@ -85,7 +85,7 @@ impl Connection {
         pin!(self.stream.read_buf(&mut self.received)).poll(context)
     }
 
-    /// The next part of the body.
+    /// Polls for the next chunk of the body.
     pub(super) fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         loop {
             match self.decoder.decode(&mut self.received) {
@@ -130,9 +130,9 @@ impl Connection {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    /// Whether the peer has neither closed the connection nor sent anything. With `surely`, also checks the kernel's state,
+    /// Whether the peer has neither closed the connection nor sent anything. With `check_socket`, also checks the kernel's state,
     /// because the runtime may not have seen the latest event.
-    pub(super) fn is_idle(&mut self, surely: bool) -> bool {
+    pub(super) fn is_idle(&mut self, check_socket: bool) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         if !self.received.is_empty() || self.poll_receive(&mut context).is_ready() {
             return false;
@@ -142,7 +142,7 @@ impl Connection {
             Stream::Tls(stream) => stream.get_ref().0,
         };
         let nothing = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
-        !surely
+        !check_socket
             || SockRef::from(socket)
                 .peek(&mut [MaybeUninit::uninit()])
                 .is_err_and(nothing)
@@ -156,7 +156,7 @@ impl Connection {
     }
 }
 
-/// For protocols other than HTTP/1.
+/// Raw access to the stream, for protocols other than HTTP/1.
 impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,

@@ -1,4 +1,4 @@
-//! A deadline that moves with every request.
+//! A deadline that is extended by every request.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Moving it to a later time is free: the timer is reset only when it fires.
+/// A deadline that is cheap to extend: the timer is reset only when it fires.
 pub(super) struct Deadline {
     at: Instant,
     timer: Pin<Box<Sleep>>,

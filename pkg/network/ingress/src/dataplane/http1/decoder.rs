@@ -5,19 +5,19 @@ use http::HeaderName;
 
 use super::{FIELDS_MAX, Framing};
 
-/// The line before a chunk, with its extensions.
+/// Maximum length of a chunk-size line, including extensions.
 const LINE_MAX: usize = 4 << 10;
 const TRAILERS_MAX: usize = 16 << 10;
 
-/// The remaining part of a body.
+/// The decoding state of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decoder {
     Length(u64),
     UntilClose,
-    /// At the line with the size of the next chunk.
+    /// Expecting the chunk-size line.
     ChunkSize,
     Chunk(u64),
-    /// At the line break after a chunk.
+    /// Expecting the CRLF after a chunk.
     ChunkEnd,
     /// After the last chunk, with the number of fields and bytes read so far.
     Trailers {
@@ -53,7 +53,7 @@ impl Decoder {
         self == Self::Done
     }
 
-    /// The number of bytes that certainly follow; all of them, except for chunked bodies.
+    /// The number of bytes known to remain. This is exact except for chunked bodies.
     pub(super) fn known_length(self) -> Option<u64> {
         match self {
             Self::Length(left) => Some(left),
@@ -62,7 +62,7 @@ impl Decoder {
         }
     }
 
-    /// Takes the next part. Trailers are dropped, which RFC 9110, section 6.5.1, allows.
+    /// Decodes the next part of the body. Trailers are dropped, as RFC 9110, section 6.5.1, allows.
     pub(super) fn decode(&mut self, received: &mut BytesMut) -> Result<BodyFrame, Invalid> {
         loop {
             match *self {
@@ -122,7 +122,7 @@ impl Decoder {
         }
     }
 
-    /// Whether the body may end with the connection.
+    /// Handles the end of the stream. Returns whether the body is complete.
     pub(super) fn close(&mut self) -> bool {
         if *self == Self::UntilClose {
             *self = Self::Done;
@@ -136,8 +136,8 @@ fn take(received: &mut BytesMut, left: u64) -> (Bytes, u64) {
     (received.split_to(length).freeze(), left - length as u64)
 }
 
-/// A line without its line break, once it is complete. A line feed alone, or a carriage return elsewhere, ends lines
-/// for some servers and not for others.
+/// Takes a complete line, without its CRLF. A bare LF or CR is rejected, because servers disagree on whether
+/// it ends a line.
 fn line(received: &mut BytesMut, max: usize) -> Result<Option<BytesMut>, Invalid> {
     let searched = &received[..received.len().min(max)];
     let Some(end) = searched.iter().position(|byte| *byte == b'\n') else {

@@ -1,5 +1,5 @@
-//! Parses messages here and with hyper. Both must read an accepted message alike, or a client or backend could smuggle
-//! requests past the ingress.
+//! Differential fuzzing against hyper. Both parsers must interpret an accepted message identically, or a
+//! client or backend could smuggle requests past the ingress.
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "panics are findings")]
 
 use std::convert::Infallible;
@@ -29,9 +29,9 @@ use crate::dataplane::forward::Head;
 struct Message {
     /// Method and URI, or the status.
     line: String,
-    /// Without the hop-by-hop headers.
+    /// The headers, except hop-by-hop headers.
     headers: HeaderMap,
-    /// `None` if it is invalid or not complete.
+    /// `None` if the body is invalid or incomplete.
     body: Option<Vec<u8>>,
 }
 
@@ -49,7 +49,7 @@ impl Message {
     }
 }
 
-/// Requests of one connection.
+/// Fuzz target: parses the input as the requests of one connection.
 pub fn request(data: &[u8]) {
     let theirs = requests_in_hyper(data);
     let (mut received, mut read) = (BytesMut::from(data), 0);
@@ -64,7 +64,7 @@ pub fn request(data: &[u8]) {
         );
         read += 1;
         let Some(body) = ours.body.clone() else { return };
-        // HTTP/1.0, CONNECT and upgrades have rules of their own after a request.
+        // HTTP/1.0, CONNECT and upgrades have special rules for the data after a request.
         let ends = !head.persistent || parts.method == Method::CONNECT;
         forwarded(ours, parts.method, body);
         if ends || parts.headers.contains_key(header::UPGRADE) {
@@ -73,7 +73,7 @@ pub fn request(data: &[u8]) {
     }
 }
 
-/// The backend gets a single valid request with the same body.
+/// Checks that the backend receives exactly one valid request with the same body.
 fn forwarded(wanted: Message, method: Method, body: Vec<u8>) {
     let Some((_, uri)) = wanted.line.split_once(' ') else {
         return;
@@ -106,7 +106,7 @@ fn forwarded(wanted: Message, method: Method, body: Vec<u8>) {
     assert_eq!(read, [wanted], "{}", String::from_utf8_lossy(&sent));
 }
 
-/// A response to a GET.
+/// Fuzz target: parses the input as the response to a GET request.
 pub fn response(data: &[u8]) {
     let mut received = BytesMut::from(data);
     let ours = loop {
@@ -160,11 +160,11 @@ fn requests_in_hyper(data: &[u8]) -> Vec<Message> {
     let mut builder = server::conn::http1::Builder::new();
     builder
         .half_close(true)
-        // What is forwarded has one more, with the length.
+        // A forwarded message has one additional field, for its length.
         .max_headers(FIELDS_MAX + 1)
         .max_buf_size(HEAD_MAX);
     let stream = TokioIo::new(tokio::io::join(data, tokio::io::sink()));
-    // Ends with an error after an invalid request.
+    // This returns an error after an invalid request.
     _ = run(builder.serve_connection(stream, service));
     read.into_inner().unwrap()
 }
@@ -200,7 +200,7 @@ fn response_in_hyper(data: &[u8]) -> Option<Message> {
     })
 }
 
-/// Responds once it has received a request.
+/// A fake backend that responds once it has received a request.
 struct Backend<'a> {
     data: &'a [u8],
     asked: bool,

@@ -11,7 +11,8 @@ use hyper::ext::ReasonPhrase;
 
 use super::{FIELDS_MAX, Framing, HEAD_MAX};
 
-/// Longer first lines are rejected before they are complete. The limit for the URI itself is in `wire::head`.
+/// Longer request lines are rejected before they are complete. The limit for the URI itself is in
+/// `dataplane::head`.
 const LINE_MAX: usize = 9 << 10;
 
 #[derive(Debug)]
@@ -33,16 +34,16 @@ pub(super) struct ResponseHead {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Invalid {
-    #[error("the response has no valid head")]
+    #[error("invalid response header")]
     Head,
-    #[error("the head of the response is too large")]
+    #[error("the response header is too large")]
     TooLarge,
-    #[error("the response has no valid length")]
+    #[error("invalid response length")]
     Framing,
 }
 
-/// Takes a request's head, once it is complete. `searched` is the number of bytes already searched for its
-/// end.
+/// Parses and consumes a request head once it is complete. `searched` is the number of bytes already searched
+/// for its end.
 pub(super) fn request(
     received: &mut BytesMut,
     searched: &mut usize,
@@ -87,7 +88,7 @@ pub(super) fn request(
     }))
 }
 
-/// Takes the head of the response to a request with this method, once it is complete.
+/// Parses and consumes a response head once it is complete. `method` is the method of the request.
 pub(super) fn response(
     received: &mut BytesMut,
     searched: &mut usize,
@@ -182,7 +183,7 @@ fn spans(start: usize, fields: &[Header<'_>]) -> Spans {
     fields.iter().map(field).collect()
 }
 
-/// Names and values share the buffer of the head.
+/// Builds the header map without copying: names and values share the head's buffer.
 fn headers(head: &Bytes, spans: &Spans) -> Result<HeaderMap, Invalid> {
     let mut headers = HeaderMap::with_capacity(spans.len());
     for (name, value) in spans {

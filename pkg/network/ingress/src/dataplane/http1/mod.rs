@@ -31,6 +31,6 @@ enum Framing {
     /// Never used with length 0.
     Length(u64),
     Chunked,
-    /// Responses only.
+    /// The body ends when the connection closes. Only responses use this.
     UntilClose,
 }

@@ -11,12 +11,12 @@ use hyper::body::Body as HttpBody;
 
 use super::Framing;
 
-/// Smaller parts are copied into one buffer, larger ones are written from their own.
+/// Chunks up to this size are copied into one buffer; larger ones are written without copying.
 const COPIED_MAX: usize = 4 << 10;
-/// Parts are collected up to this size before they are written.
-const COLLECTED_MAX: usize = 16 << 10;
+/// Chunks are coalesced up to this size before they are written.
+const BUFFERED_MAX: usize = 16 << 10;
 
-/// Output of a connection that is not written yet.
+/// The pending output of a connection.
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) copied: BytesMut,
@@ -31,7 +31,7 @@ pub(super) struct Output {
 /// A message that is being sent.
 pub(super) struct Outgoing<B> {
     body: Option<B>,
-    /// How the rest is framed, as the head says.
+    /// The framing of the body, as declared in the head.
     framing: Framing,
     output: Output,
     is_complete: bool,
@@ -40,7 +40,7 @@ pub(super) struct Outgoing<B> {
 /// Why a message was not sent completely.
 #[derive(Debug)]
 pub(super) enum SendFailure {
-    /// Its body ended early.
+    /// The body was incomplete.
     Body(io::Error),
     Connection(io::Error),
 }
@@ -59,7 +59,7 @@ impl Output {
 
     /// Whether more parts can be added.
     fn is_open(&self) -> bool {
-        self.data.is_empty() && self.end.is_empty() && self.copied.len() < COLLECTED_MAX
+        self.data.is_empty() && self.end.is_empty() && self.copied.len() < BUFFERED_MAX
     }
 
     fn push(&mut self, data: Bytes, end: &'static [u8]) {
@@ -85,7 +85,7 @@ impl Output {
         }
     }
 
-    /// Everything that would be written.
+    /// Takes all pending output.
     #[cfg(any(test, fuzzing))]
     pub(super) fn take(&mut self) -> Vec<u8> {
         let bytes = [&self.copied[..], &self.data, self.end].concat();
@@ -93,7 +93,7 @@ impl Output {
         bytes
     }
 
-    /// Writes everything.
+    /// Writes all pending output.
     pub(super) fn poll_write(
         &mut self,
         context: &mut Context<'_>,
@@ -116,7 +116,7 @@ impl Output {
 }
 
 impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
-    /// A message with this head, up to the fields that tell its length.
+    /// Creates a message from a head that lacks only the framing fields.
     pub(super) fn new(mut head: BytesMut, framing: Framing, body: B) -> Self {
         // Writing to memory cannot fail.
         _ = match framing {
@@ -127,7 +127,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         Self::complete(head, framing, body)
     }
 
-    /// A message with a complete head.
+    /// Creates a message from a complete head.
     pub(super) fn complete(head: BytesMut, framing: Framing, body: B) -> Self {
         Self {
             body: Some(body),
@@ -169,7 +169,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         }
     }
 
-    /// Collects the available parts of the body. Returns whether it waits for more.
+    /// Buffers the available chunks of the body. Returns whether it is waiting for more.
     fn collect(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         while !self.is_complete && self.output.is_open() {
             let Some(body) = &mut self.body else { break };
@@ -193,7 +193,8 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         let length = data.len() as u64;
         match &mut self.framing {
             Framing::Length(left) => {
-                let excess = || io::Error::new(io::ErrorKind::InvalidData, "a longer body than announced");
+                let excess =
+                    || io::Error::new(io::ErrorKind::InvalidData, "the body exceeds its declared length");
                 *left = left.checked_sub(length).ok_or_else(excess)?;
                 self.output.push(data, b"");
             }
@@ -217,7 +218,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
     }
 }
 
-/// Writes the fields of a head, except those for its length.
+/// Writes the header fields, except the framing fields.
 pub(super) fn write_fields(head: &mut BytesMut, headers: &HeaderMap) {
     for (name, value) in headers {
         if name != header::CONTENT_LENGTH && name != header::TRANSFER_ENCODING {

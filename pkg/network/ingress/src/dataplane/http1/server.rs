@@ -1,4 +1,4 @@
-//! Serves connections of clients.
+//! The HTTP/1 server, which handles client connections.
 
 use std::cell::RefCell;
 use std::fmt::Write as _;
@@ -27,17 +27,17 @@ use crate::dataplane::body::{Body, Source};
 use crate::dataplane::exchange::invalid;
 use crate::dataplane::head::Connection as Origin;
 use crate::dataplane::upgrade::{Upgrade, UpgradedBackend, relay};
-use crate::dataplane::{HEAD_WITHIN, Worker};
+use crate::dataplane::{HEAD_TIMEOUT, Worker};
 
-/// Between two writes, as nginx's `send_timeout`.
-const WRITE_WITHIN: Duration = Duration::from_secs(60);
-/// The rest of a request's body is read for this long after the response, and up to this size.
-const REST_WITHIN: Duration = Duration::from_secs(2);
-const REST_MAX: usize = 256 << 10;
-/// The capacity for a typical head.
-const HEAD_USUAL: usize = 1 << 10;
+/// The timeout between two writes, like nginx's `send_timeout`.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time and size limits for draining the rest of a request body after the response.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_BYTES_MAX: usize = 256 << 10;
+/// Initial buffer capacity, sufficient for a typical head.
+const HEAD_CAPACITY: usize = 1 << 10;
 /// After an idle period of this length, a connection frees its buffers.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BUFFER_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// A client's connection. The body of a request reads from it while the response is written to it.
 #[derive(Clone)]
@@ -57,7 +57,7 @@ struct ResponseContext {
 enum AfterResponse {
     Request,
     Close,
-    /// It was upgraded.
+    /// The connection was upgraded.
     Relay(UpgradedBackend),
 }
 
@@ -68,7 +68,7 @@ enum ClientInput {
     /// The client has disconnected, or the server is shutting down.
     Nothing,
     /// The client sent nothing within the timeout.
-    Late,
+    TimedOut,
 }
 
 impl Worker {
@@ -77,10 +77,10 @@ impl Worker {
         connection: Connection,
         origin: Origin,
     ) -> io::Result<()> {
-        let mut deadline = Deadline::after(connection.head_within);
+        let mut deadline = Deadline::after(connection.head_timeout);
         let client = Client(Arc::new(Mutex::new(connection)));
-        // A change of the options applies to new connections.
-        let idle_max = self.shared.table.load().defaults.client_timeouts.idle;
+        // Changed options apply only to new connections.
+        let idle_timeout = self.shared.table.load().defaults.client_timeouts.idle;
         let mut shutdown = pin!(self.shared.close_idle.cancelled());
         let mut is_first = true;
         loop {
@@ -91,13 +91,13 @@ impl Worker {
                 Box::pin(self.serve_one(&client, &mut deadline, received, &origin)).await?
             } else {
                 let shutdown = shutdown.as_mut();
-                Box::pin(self.serve_until_pause(&client, &mut deadline, shutdown, received, &origin)).await?
+                Box::pin(self.serve_until_idle(&client, &mut deadline, shutdown, received, &origin)).await?
             };
             match next {
-                AfterResponse::Request => deadline.set(idle_max),
+                AfterResponse::Request => deadline.set(idle_timeout),
                 AfterResponse::Close => return Ok(()),
                 AfterResponse::Relay(switched) => {
-                    // No body refers to it any more: such a request has none.
+                    // This is the only reference, because an upgrade request has no body.
                     let connection = Arc::into_inner(client.0).map(Mutex::into_inner);
                     let Some(Ok(connection)) = connection else {
                         return Ok(());
@@ -105,17 +105,17 @@ impl Worker {
                     let UpgradedBackend {
                         backend,
                         endpoint,
-                        silence_max,
+                        idle_timeout,
                     } = switched;
                     let denied = self.shared.denied(endpoint);
-                    return Box::pin(relay(connection, *backend, silence_max, denied)).await;
+                    return Box::pin(relay(connection, *backend, idle_timeout, denied)).await;
                 }
             }
         }
     }
 
-    /// Serves this request and further ones, reusing the same memory until the client pauses.
-    async fn serve_until_pause(
+    /// Serves requests until the client becomes idle, reusing the same memory.
+    async fn serve_until_idle(
         self: &Arc<Self>,
         client: &Client,
         deadline: &mut Deadline,
@@ -125,14 +125,16 @@ impl Worker {
     ) -> io::Result<AfterResponse> {
         loop {
             match self.serve_one(client, deadline, received, origin).await? {
-                AfterResponse::Request if client.lock().received.is_empty() => deadline.set(PAUSE_MAX),
+                AfterResponse::Request if client.lock().received.is_empty() => {
+                    deadline.set(BUFFER_RELEASE_DELAY)
+                }
                 // Part of the next head has already arrived.
-                AfterResponse::Request => deadline.set(HEAD_WITHIN),
+                AfterResponse::Request => deadline.set(HEAD_TIMEOUT),
                 next => return Ok(next),
             }
             received =
                 poll_fn(|context| client.poll_head(context, deadline, shutdown.as_mut(), false)).await?;
-            if matches!(received, ClientInput::Late) && client.lock().received.is_empty() {
+            if matches!(received, ClientInput::TimedOut) && client.lock().received.is_empty() {
                 return Ok(AfterResponse::Request);
             }
         }
@@ -157,7 +159,7 @@ impl Worker {
                 };
                 client.respond(invalid(status), &asked, deadline).await?;
             }
-            ClientInput::Nothing | ClientInput::Late => {}
+            ClientInput::Nothing | ClientInput::TimedOut => {}
         }
         client.close().await;
         Ok(AfterResponse::Close)
@@ -188,7 +190,7 @@ impl Worker {
             client.respond(response, &asked, deadline).await?;
             return Ok(AfterResponse::Relay(switched));
         }
-        if client.respond(response, &asked, deadline).await? && client.skip_body().await {
+        if client.respond(response, &asked, deadline).await? && client.drain_body().await {
             return Ok(AfterResponse::Request);
         }
         client.close().await;
@@ -201,13 +203,13 @@ impl Client {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// With `rests`, the connection uses no buffer while it waits.
+    /// Polls for the next request head. With `release_buffers`, the connection holds no buffer while it waits.
     fn poll_head(
         &self,
         context: &mut Context<'_>,
         deadline: &mut Deadline,
         shutdown: Pin<&mut WaitForCancellationFuture<'_>>,
-        rests: bool,
+        release_buffers: bool,
     ) -> Poll<io::Result<ClientInput>> {
         let mut connection = self.lock();
         let mut is_first = connection.received.is_empty();
@@ -224,20 +226,20 @@ impl Client {
             }
             match connection.poll_receive(context)? {
                 Poll::Ready(0) => return Poll::Ready(Ok(ClientInput::Nothing)),
-                Poll::Ready(_) if std::mem::take(&mut is_first) => deadline.set(connection.head_within),
+                Poll::Ready(_) if std::mem::take(&mut is_first) => deadline.set(connection.head_timeout),
                 Poll::Ready(_) => {}
                 Poll::Pending => break,
             }
         }
         if connection.received.is_empty() {
-            if rests {
+            if release_buffers {
                 connection.release();
             }
             if shutdown.poll(context).is_ready() {
                 return Poll::Ready(Ok(ClientInput::Nothing));
             }
         }
-        deadline.poll(context).map(|()| Ok(ClientInput::Late))
+        deadline.poll(context).map(|()| Ok(ClientInput::TimedOut))
     }
 
     fn body(&self, framing: Framing, expects_continue: bool) -> Source {
@@ -253,7 +255,7 @@ impl Client {
         Source::Client(Incoming(self.clone()))
     }
 
-    /// Stops when the client has closed the connection.
+    /// Runs `work` until it completes or the client closes the connection.
     async fn while_open<F: Future>(&self, mut work: Pin<&mut F>) -> io::Result<F::Output> {
         poll_fn(|context| match work.as_mut().poll(context) {
             Poll::Ready(done) => Poll::Ready(Ok(done)),
@@ -275,7 +277,7 @@ impl Client {
         Poll::Pending
     }
 
-    /// Writes a response. Returns whether the connection stays open, as the response says.
+    /// Writes a response. Returns whether the connection is kept alive.
     async fn respond(
         &self,
         response: Response<Body>,
@@ -296,7 +298,7 @@ impl Client {
         let persistent = asked.persistent
             && framing != Framing::UntilClose
             && !has_option(&parts.headers, "close")
-            && (!body.is_own() || self.has_read_body());
+            && (!body.is_generated() || self.has_read_body());
         if status != StatusCode::SWITCHING_PROTOCOLS {
             parts.headers.remove(header::CONNECTION);
         }
@@ -326,7 +328,7 @@ impl Client {
                 Ok(Some(Waiting::ForConnection)) => {
                     let written = outgoing.written();
                     if sending.replace(written) != Some(written) {
-                        deadline.set(WRITE_WITHIN);
+                        deadline.set(WRITE_TIMEOUT);
                     }
                     if deadline.poll(context).is_ready() {
                         return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -352,15 +354,15 @@ impl Client {
         decoder.is_done()
     }
 
-    /// Reads the rest of the request's body, if it is short.
-    async fn skip_body(&self) -> bool {
+    /// Drains the rest of the request body, if it is short.
+    async fn drain_body(&self) -> bool {
         if self.has_read_body() {
             return true;
         }
         if !self.lock().interim.is_empty() {
             return false;
         }
-        let mut left = REST_MAX;
+        let mut left = DRAIN_BYTES_MAX;
         let skipped = poll_fn(|context| {
             let mut connection = self.lock();
             loop {
@@ -371,7 +373,7 @@ impl Client {
                 }
             }
         });
-        timeout(REST_WITHIN, skipped).await.unwrap_or(false)
+        timeout(DRAIN_TIMEOUT, skipped).await.unwrap_or(false)
     }
 
     /// Closes the connection gracefully: reads until the client has closed it too, because the kernel resets connections
@@ -391,14 +393,14 @@ impl Client {
             })
             .await;
         };
-        // The client may keep sending for any time.
-        _ = timeout(REST_WITHIN, closed).await;
+        // The client could keep sending indefinitely.
+        _ = timeout(DRAIN_TIMEOUT, closed).await;
     }
 }
 
-/// The status line and the fields, except those of the connection and of the length.
+/// Writes the status line and the header fields, except the connection and framing fields.
 fn write_head(status: StatusCode, reason: Option<&ReasonPhrase>, headers: &HeaderMap) -> BytesMut {
-    let mut head = BytesMut::with_capacity(HEAD_USUAL);
+    let mut head = BytesMut::with_capacity(HEAD_CAPACITY);
     let canonical = status.canonical_reason().unwrap_or_default().as_bytes();
     let reason = reason.map_or(canonical, ReasonPhrase::as_bytes);
     for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
@@ -411,7 +413,7 @@ fn write_head(status: StatusCode, reason: Option<&ReasonPhrase>, headers: &Heade
     head
 }
 
-/// The length of the body. Its field is optional in responses without one.
+/// Writes the length of the body. The field is optional in responses without a body.
 fn write_length(head: &mut BytesMut, status: StatusCode, headers: &HeaderMap, body: &Body) {
     let may_have_length = status != StatusCode::NO_CONTENT && !status.is_informational();
     if let Some(length) = headers.get(header::CONTENT_LENGTH).filter(|_| may_have_length) {

@@ -1,4 +1,4 @@
-//! Conditions, and their reasons as the Gateway API names them.
+//! Conditions and their reasons, as the Gateway API defines them.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use crate::view::gateway::Object;
 /// Conditions that are removed when they no longer hold.
 const TEMPORARY: [&str; 2] = ["PartiallyInvalid", "InsecureFrontendValidationMode"];
 
-/// A condition without its time.
+/// A condition without its transition time.
 pub(super) struct Condition {
     type_: &'static str,
     holds: bool,
@@ -22,7 +22,7 @@ pub(super) struct Condition {
 }
 
 impl Condition {
-    /// `Ok` and `Err` have the reason why the condition holds, or does not.
+    /// Creates a true condition from `Ok` and a false one from `Err`. Both carry the reason.
     pub(super) fn new(
         type_: &'static str,
         reason: Result<&'static str, &'static str>,
@@ -37,7 +37,8 @@ impl Condition {
     }
 }
 
-/// The conditions of other controllers in `old`, and these. The time changes with the status alone.
+/// Merges these conditions with those of other controllers in `old`. The transition time changes only with
+/// the status.
 pub(super) fn conditions<T>(object: &Object<T>, old: &Value, own: &[Condition], now: &str) -> Value {
     let old = old.list("conditions");
     let is_own = |condition: &Value| {
@@ -100,7 +101,7 @@ impl Unresolved {
 }
 
 impl PolicyError {
-    /// Of the conditions `Accepted`, which is false, and `ResolvedRefs`.
+    /// The reason for the false `Accepted` condition, and the outcome for `ResolvedRefs`.
     pub(super) fn reasons(&self) -> (&'static str, Result<&'static str, &'static str>) {
         match self {
             Self::Unsupported(_) => ("Invalid", Ok("ResolvedRefs")),

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 /// The prefix of the features that need the experimental field `retry` of HTTPRoutes.
 const RETRY: &str = "HTTPRouteRetry";
 
-/// All features of the Gateway API 1.6 but those of meshes, as its conformance tests name them. The API wants them sorted.
+/// All features of Gateway API 1.6 except the mesh features, named as in its conformance tests. The API
+/// requires them to be sorted.
 const FEATURES: [&str; 48] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
@@ -57,7 +58,7 @@ const FEATURES: [&str; 48] = [
     "UDPRoute",
 ];
 
-/// The features that work with an API. While it is unknown whether the API has `retry`, the `current` claim stays.
+/// The features that work with this API server. While support for `retry` is unknown, `current` decides.
 pub(super) fn supported(has_retry: Option<bool>, current: &[Value]) -> Vec<Value> {
     let has_retry = has_retry.unwrap_or_else(|| current.iter().any(|feature| feature["name"] == RETRY));
     let names = FEATURES

@@ -42,7 +42,7 @@ pub(super) fn plan(
             .refused
             .get(&ObjectKey::new(&key.namespace, service_name(&key.name)))
         {
-            reach.obstacle = Some(format!("the API refuses the Service of the Gateway: {reason}"));
+            reach.obstacle = Some(format!("the API server rejected the Gateway's Service: {reason}"));
         }
         let own = of(None);
         let mut found = vec![
@@ -56,7 +56,7 @@ pub(super) fn plan(
             .validations()
             .any(|validation| validation.is_optional)
         {
-            let text = "clients pass without a valid certificate";
+            let text = "clients without a valid certificate are accepted";
             found.push(Condition::new(
                 "InsecureFrontendValidationMode",
                 Ok("ConfigurationChanged"),
@@ -116,7 +116,7 @@ fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Conditio
     {
         (
             Err("AddressNotUsable"),
-            "spec.addresses: no address pool has them, or another Service does",
+            "spec.addresses: the addresses are in no address pool, or are used by another Service",
         )
     } else if !all.iter().any(|bound| bound.is_programmed()) {
         (Err("Invalid"), "no listener is programmed")
@@ -148,7 +148,7 @@ fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition 
     }
 }
 
-/// `gateway` is `None` if it does not allow the set.
+/// Builds the status of a ListenerSet. `gateway` is `None` if the Gateway does not allow the set.
 fn of_set(object: &Object<ListenerSet>, gateway: Option<&Gateway>, own: &Listeners<'_>, now: &str) -> Value {
     let refusal = match gateway {
         None => Some((
@@ -164,7 +164,7 @@ fn of_set(object: &Object<ListenerSet>, gateway: Option<&Gateway>, own: &Listene
         Some(_) => None,
     };
     let found = [
-        ("Accepted", "the Gateway has the listeners"),
+        ("Accepted", "the listeners are attached to the Gateway"),
         ("Programmed", "the listeners are programmed"),
     ];
     let found = found.map(|(type_, text)| match refusal {

@@ -1,4 +1,4 @@
-//! Plans the statuses of all kinds of the Gateway API: a write for each that differs.
+//! Plans status updates for all Gateway API kinds: one write for each status that differs.
 
 mod condition;
 mod features;
@@ -26,13 +26,13 @@ use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::View;
 use crate::view::gateway::{CLASSES, Object, TLS_POLICIES};
 
-/// Where the ingress and the nodes are reached.
+/// The addresses at which the ingress and the nodes are reachable.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses<'a> {
-    /// Of the ingress.
+    /// The addresses of the ingress.
     pub shared: &'a [String],
     pub nodes: &'a [ServingNode],
-    /// By the Service of a Gateway: why the API does not take it.
+    /// Why the API server rejected each Gateway's Service.
     pub refused: &'a BTreeMap<ObjectKey, String>,
 }
 
@@ -41,7 +41,8 @@ pub struct Addresses<'a> {
 pub struct Write {
     pub resource: ResourceName,
     pub key: ObjectKey,
-    /// The object as it was read. Other controllers write to the same list, and must not lose their entries.
+    /// The resource version that was read. Other controllers write to the same list, and their entries must
+    /// not be lost.
     pub version: Option<String>,
     pub status: Value,
 }
@@ -52,7 +53,8 @@ impl fmt::Display for Write {
     }
 }
 
-/// `now` is the time for conditions that change. Empty if nothing differs.
+/// Plans the writes; the result is empty if nothing differs. `now` is the transition time for conditions that
+/// change.
 pub fn plan(view: &View, addresses: Addresses<'_>, now: &str) -> Vec<Write> {
     plan_for_api(view, addresses, Some(true), now)
 }
@@ -131,7 +133,7 @@ fn of_routes(
             let mut known = old.iter();
             let known =
                 known.find(|old| old["controllerName"] == CONTROLLER && old["parentRef"] == *reference);
-            // Ingresses have no part in the address of a Gateway.
+            // Ingresses are not served at a Gateway's dedicated address.
             let mut bindings = attempt.outcome.iter().flatten();
             let shares = bindings.any(|binding| {
                 let bound = &attached.listeners[binding.listener];
@@ -190,7 +192,7 @@ fn of_parent(view: &View, claims: Option<&Claims<'_>>, attempt: &Attempt<'_>) ->
         },
     }];
     if let Some(reason) = invalid.filter(|_| !all_invalid) {
-        let text = format!("requests for this rule get an error: {reason}");
+        let text = format!("requests that match this rule fail: {reason}");
         found.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
     }
     let backends = rules.iter().flat_map(|rule| {
@@ -280,7 +282,7 @@ pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
         .collect()
 }
 
-/// Why a route that names this host is not served.
+/// Why a route for this host is not served.
 pub(crate) fn unattached(view: &View, host: &str) -> Option<String> {
     let attached = attach(view);
     let mut named = attached
@@ -296,7 +298,7 @@ pub(crate) fn unattached(view: &View, host: &str) -> Option<String> {
                 .find_map(|binding| attached.listeners.get(binding.listener)?.problem())?,
         };
         Some(format!(
-            "{} {} has the host, but is not served by the Gateway {gateway}: {reason}",
+            "{} {} matches the host, but is not served by the Gateway {gateway}: {reason}",
             attempt.kind.name(),
             attempt.key
         ))

@@ -22,7 +22,7 @@ pub use resolution::Resolution;
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Explanation {
     pub steps: Vec<String>,
-    /// A backend gets the request.
+    /// Whether the request reaches a backend.
     pub arrives: bool,
 }
 
@@ -31,7 +31,8 @@ pub struct Explanation {
 pub struct InvalidUrl(String);
 
 impl Objects {
-    /// Like [`explain`], but takes the Secrets that the user may not read to be valid, and says so if the request depends on one.
+    /// Like [`explain`], but assumes that Secrets the user may not read are valid, and reports if the request
+    /// depends on one.
     pub fn explain(
         &self,
         url: &str,
@@ -56,7 +57,7 @@ impl Objects {
         let mut resolution = resolve(&view, url, client, denied)?;
         if resolution.explanation != without.explanation {
             let unchecked =
-                "not checked: whether its Secrets exist and are valid, which needs the right to get Secrets";
+                "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
             resolution.explanation.steps.push(unchecked.to_string());
             resolution.assumes_secrets = true;
         }
@@ -102,7 +103,7 @@ fn resolve(
     };
     let desired = desired(view);
     let request = Request {
-        entrance: entrance(&desired.table, &request, uri.port_u16()),
+        entrance: entry_point(&desired.table, &request, uri.port_u16()),
         ..request
     };
     let mut steps = Vec::new();
@@ -132,8 +133,9 @@ fn resolve(
     ))
 }
 
-/// Several Gateways may have the URL's port: one with a route for the URL, unless the ingress has it too.
-fn entrance(table: &Table, request: &Request<'_>, port: Option<u16>) -> EntryPoint {
+/// Selects the entry point for a URL. Several Gateways may use the URL's port. The ingress wins if it serves
+/// the URL; otherwise, a Gateway with a matching route.
+fn entry_point(table: &Table, request: &Request<'_>, port: Option<u16>) -> EntryPoint {
     let number = port.unwrap_or(request.scheme.port());
     let gateway_ports = table
         .ports
@@ -164,7 +166,7 @@ fn follow<'t>(
     steps: &mut Vec<String>,
 ) -> Result<&'t Backend, Answer> {
     let host = request.host_name();
-    // 1 stands for the last of several backends.
+    // A random value of 1 selects the last of several backends.
     let (table, is_tls) = (&desired.table, request.scheme == Scheme::Https);
     let passed = match request.entrance {
         EntryPoint::Ingress => table.pass_through(&host, 1.0),
@@ -176,7 +178,7 @@ fn follow<'t>(
     let terminated =
         || Some(pick(table.terminated(request.entrance, &host)?, 1.0).map(|(backend, _)| backend));
     let relayed = passed.map(|backend| (backend, "passed through"));
-    let relayed = relayed.or_else(|| Some((terminated()?, "terminated, and its contents go")));
+    let relayed = relayed.or_else(|| Some((terminated()?, "terminated, and the stream is forwarded")));
     if let Some((backend, how)) = relayed.filter(|_| is_tls) {
         let closed =
             |why: &str| Answer::new(StatusCode::SERVICE_UNAVAILABLE, Reason::Closed(why.to_string()));
@@ -198,9 +200,9 @@ fn follow<'t>(
             {
                 Some(Some(certificate)) => format!("certificate for {}", certificate.names.join(", ")),
                 Some(None) => {
-                    "the default certificate: no Secret of a tls entry has one for this host".to_string()
+                    "the default certificate: no tls entry has a certificate for this host".to_string()
                 }
-                None => "the TLS handshake is refused: nothing serves this name".to_string(),
+                None => "the TLS handshake is rejected: no listener serves this server name".to_string(),
             },
         );
     }
@@ -272,7 +274,7 @@ fn route<'t>(
     for mirror in &route.mirrors {
         steps.push(format!("mirrored to {}", mirror.destination));
     }
-    // 1 is above every weight: the main backend.
+    // A random value of 1 exceeds every canary weight, so it selects the main backend.
     let chosen = found.backend(request, 1.0)?;
     for mirror in chosen.share.iter().flat_map(|share| &share.mirrors) {
         steps.push(format!("mirrored to {}", mirror.destination));
@@ -320,7 +322,7 @@ fn checks(
         steps.push(format!("authorizes the client with {}", service.url));
     }
     if settings.satisfy_any && checks > 1 {
-        steps.push("one of these checks is enough".to_string());
+        steps.push("any one of these checks is sufficient".to_string());
     }
     Ok(())
 }
@@ -371,7 +373,7 @@ fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -
                 .find(|(_, ingress)| ingress.rules.iter().any(|rule| rule.host == host));
             if let Some((key, ingress)) = other {
                 return format!(
-                    "Ingress {key} has the host, but {}",
+                    "Ingress {key} matches the host, but {}",
                     unserved_class(view, &ingress.class)
                 );
             }
@@ -383,8 +385,8 @@ fn missing(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -
             let names = names.filter(|name| !name.is_empty());
             let nearest = names.map(|name| (strsim::levenshtein(name, &host), name)).min();
             match nearest.filter(|(distance, _)| *distance <= 1 + host.len() / 4) {
-                Some((_, name)) => format!("no Ingress has the host {host}; similar: {name}"),
-                None => format!("no Ingress has the host {host}"),
+                Some((_, name)) => format!("no Ingress matches the host {host}; similar: {name}"),
+                None => format!("no Ingress matches the host {host}"),
             }
         }
         Reason::UnknownPath => {

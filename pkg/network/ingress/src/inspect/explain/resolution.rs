@@ -18,7 +18,7 @@ pub struct Resolution {
     pub explanation: Explanation,
     /// Whether an Ingress or a route has a rule for the host, served or not. A catch-all rule does not count.
     pub knows_host: bool,
-    /// The Service that leads clients to the ingress: its own, or that of a Gateway.
+    /// The Service through which clients reach the ingress: the ingress Service, or a Gateway's.
     pub entry: ObjectKey,
     /// The addresses in the status of the Ingress.
     pub addresses: Vec<IpAddr>,
@@ -29,7 +29,7 @@ pub struct Resolution {
     pub endpoints: Vec<SocketAddr>,
     /// Whether weights or canaries send some requests to other backends.
     pub has_other_backends: bool,
-    /// Why the ingress responds itself.
+    /// Why the ingress responds itself instead of forwarding the request.
     pub refusal: Option<Reason>,
     /// Whether the result depends on Secrets that the user may not read.
     pub assumes_secrets: bool,

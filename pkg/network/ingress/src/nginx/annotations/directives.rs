@@ -1,11 +1,13 @@
-//! nginx's configuration syntax, as far as snippets use it. This parser knows no directives.
+//! Parses the subset of nginx's configuration syntax that snippets use. The parser does not interpret
+//! directives.
 
 /// The maximum nesting of blocks. nginx itself accepts few levels, and a snippet must not exhaust the stack.
 const DEPTH_MAX: usize = 8;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Directive {
-    /// At least the name. Those of an `if` are its operands and operator, without the parentheses.
+    /// The name and the arguments. For an `if`, the arguments are its operands and operator, without the
+    /// parentheses.
     pub words: Vec<String>,
     pub block: Option<Block>,
 }
@@ -13,7 +15,7 @@ pub(super) struct Directive {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Block {
     Directives(Vec<Directive>),
-    /// Lua
+    /// A block of Lua code.
     Code(String),
 }
 
@@ -31,7 +33,8 @@ impl Directive {
     }
 }
 
-/// Splits text into words as nginx does: quoted or not, ended by a semicolon or a block, with comments.
+/// Splits text into directives as nginx does: quoted or unquoted words, terminated by a semicolon or a block,
+/// with comments.
 pub(super) fn parse(text: &str) -> Result<Vec<Directive>, String> {
     Reader { rest: text }.directives(0)
 }
@@ -52,7 +55,7 @@ impl Reader<'_> {
             self.rest = self.rest.trim_start();
             let Some(first) = self.rest.chars().next() else {
                 return match (words.is_empty(), depth) {
-                    (false, _) => Err(format!("no semicolon after `{}`", words.join(" "))),
+                    (false, _) => Err(format!("missing semicolon after `{}`", words.join(" "))),
                     (true, 0) => Ok(directives),
                     (true, _) => Err("a block is not closed".to_string()),
                 };
@@ -84,7 +87,7 @@ impl Reader<'_> {
                     self.rest = after;
                     return Ok(directives);
                 }
-                '}' => return Err("a closing brace does not fit".to_string()),
+                '}' => return Err("unexpected closing brace".to_string()),
                 '(' if words == ["if"] => {
                     self.rest = after;
                     words.extend(self.condition()?);
@@ -127,10 +130,10 @@ impl Reader<'_> {
             before = c;
             ends
         });
-        let (condition, behind) = self.rest.split_at(end.ok_or("an if has no block")?);
+        let (condition, behind) = self.rest.split_at(end.ok_or("`if` without a block")?);
         let condition = condition.trim_end().strip_suffix(')');
         self.rest = behind;
-        let mut rest = condition.ok_or("the parentheses of an if are not closed")?.trim();
+        let mut rest = condition.ok_or("unclosed parenthesis in `if`")?.trim();
         let mut words = Vec::new();
         while !rest.is_empty() {
             let word = match rest.chars().next() {
@@ -139,7 +142,7 @@ impl Reader<'_> {
                     rest = behind;
                     word
                 }
-                // The third word is everything that remains.
+                // The third word is the rest of the condition.
                 _ => {
                     let end = rest.find(char::is_whitespace).filter(|_| words.len() < 2);
                     let (word, behind) = rest.split_at(end.unwrap_or(rest.len()));

@@ -11,7 +11,7 @@ use crate::routing::template::Template;
 /// An annotation, without its prefix.
 pub(super) struct Key {
     pub name: &'static str,
-    /// Restricts access: if it cannot be served, its paths are closed.
+    /// Whether the annotation restricts access. If it cannot be applied, the paths of its Ingress return 503.
     pub protects: bool,
     pub support: Support,
 }
@@ -20,14 +20,14 @@ pub(super) struct Key {
 pub(super) enum Support {
     /// Parses the value into the settings, or rejects it with the reason.
     Served(fn(&mut Settings, &str) -> Result<(), String>),
-    /// Whether the annotation restricts access depends on its value.
-    Judged(fn(&mut Settings, &str) -> Effect),
+    /// The value determines whether the annotation restricts access.
+    Conditional(fn(&mut Settings, &str) -> Effect),
     /// The reason why the annotation is not needed.
     WithoutEffect(&'static str),
     Refused(&'static str),
 }
 
-use Support::{Judged, Refused, Served, WithoutEffect};
+use Support::{Conditional, Refused, Served, WithoutEffect};
 
 const fn key(name: &'static str, support: Support) -> Key {
     Key {
@@ -67,13 +67,13 @@ macro_rules! set_url {
     };
 }
 
-const STREAMED: &str = "bodies are streamed and never stored";
+const STREAMED: &str = "bodies are streamed and never buffered";
 const NEGOTIATED: &str = "the protocol is negotiated with each backend";
-const LATER: &str = "not supported yet";
-const NO_WAF: &str = "there is no web application firewall";
+const NOT_YET_SUPPORTED: &str = "not supported yet";
+const NO_WAF: &str = "svcnet has no web application firewall";
 const NO_TRACING: &str = "requests are not traced";
-const KEPT_OPEN: &str = "connections to the authentication service are always kept open";
-const TLS_DEFAULTS: &str = "TLS 1.2 and 1.3 are served, with the ciphers that are considered safe";
+const KEPT_OPEN: &str = "connections to the authentication service always use keep-alive";
+const TLS_DEFAULTS: &str = "svcnet supports TLS 1.2 and 1.3 with a fixed set of secure ciphers";
 
 /// Ordered by topic, as in the documentation of ingress-nginx.
 pub(super) static KEYS: &[Key] = &[
@@ -102,12 +102,12 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key(
         "preserve-trailing-slash",
-        WithoutEffect("redirects keep the URL as requested"),
+        WithoutEffect("redirects preserve the requested URL"),
     ),
     key("relative-redirects", set!(relative_redirects, boolean)),
     key(
         "use-port-in-redirects",
-        Served(|_, value| only_off(value, "redirects to HTTPS lead to port 443")),
+        Served(|_, value| only_off(value, "HTTPS redirects always use port 443")),
     ),
     //
     key("enable-cors", set!(cors.enabled, boolean)),
@@ -121,9 +121,9 @@ pub(super) static KEYS: &[Key] = &[
     key("cors-allow-credentials", set!(cors.credentials, boolean)),
     key("cors-max-age", set!(cors.max_age, number)),
     //
-    guard("allowlist-source-range", set!(allowed, some_networks)),
+    guard("allowlist-source-range", set!(allowed, non_empty_networks)),
     guard("whitelist-source-range", Served(whitelist)),
-    guard("denylist-source-range", set!(denied, some_networks)),
+    guard("denylist-source-range", set!(denied, non_empty_networks)),
     guard("limit-rps", set!(limits.per_second, limit)),
     guard("limit-rpm", set!(limits.per_minute, limit)),
     guard("limit-connections", set!(limits.connections, limit)),
@@ -204,7 +204,7 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key(
         "auth-tls-verify-depth",
-        WithoutEffect("chains of any length are verified"),
+        WithoutEffect("certificate chains of any length are verified"),
     ),
     key(
         "auth-tls-error-page",
@@ -245,7 +245,7 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key(
         "affinity-mode",
-        WithoutEffect("a client keeps its endpoint as long as that exists"),
+        WithoutEffect("a client keeps its endpoint for as long as the endpoint exists"),
     ),
     key(
         "affinity-canary-behavior",
@@ -261,7 +261,7 @@ pub(super) static KEYS: &[Key] = &[
     key("session-cookie-samesite", set!(affinity.same_site, attribute)),
     key(
         "session-cookie-conditional-samesite-none",
-        WithoutEffect("current browsers understand SameSite=None"),
+        WithoutEffect("current browsers support SameSite=None"),
     ),
     key(
         "session-cookie-secure",
@@ -277,21 +277,21 @@ pub(super) static KEYS: &[Key] = &[
     ),
     key(
         "session-cookie-change-on-failure",
-        WithoutEffect("a failed endpoint is replaced, and so is its cookie"),
+        WithoutEffect("the cookie is always replaced when its endpoint fails"),
     ),
     key("upstream-hash-by", set!(hash_by, template)),
-    key("upstream-hash-by-subset", Refused(LATER)),
-    key("upstream-hash-by-subset-size", Refused(LATER)),
+    key("upstream-hash-by-subset", Refused(NOT_YET_SUPPORTED)),
+    key("upstream-hash-by-subset-size", Refused(NOT_YET_SUPPORTED)),
     key(
         "load-balance",
         Served(|_, value| match value {
             "round_robin" => Ok(()),
-            _ => Err(format!("requests are spread evenly, not by {value}")),
+            _ => Err(format!("load balancing is always round-robin, not {value}")),
         }),
     ),
     key(
         "service-upstream",
-        WithoutEffect("a change of endpoints needs no reload and closes no connection"),
+        WithoutEffect("endpoint changes cause no reload and close no connections"),
     ),
     //
     key("backend-protocol", set!(protocol, protocol)),
@@ -318,7 +318,7 @@ pub(super) static KEYS: &[Key] = &[
     guard("proxy-ssl-secret", set!(backend_secret, owned)),
     key(
         "proxy-ssl-verify-depth",
-        WithoutEffect("chains of any length are verified"),
+        WithoutEffect("certificate chains of any length are verified"),
     ),
     key("proxy-ssl-ciphers", WithoutEffect(TLS_DEFAULTS)),
     key("proxy-ssl-protocols", WithoutEffect(TLS_DEFAULTS)),
@@ -327,16 +327,16 @@ pub(super) static KEYS: &[Key] = &[
     key("ssl-passthrough", set!(ssl_passthrough, boolean)),
     key("upstream-vhost", set!(host_header, template)),
     key("x-forwarded-prefix", Served(forwarded_prefix)),
-    key("configuration-snippet", Judged(configuration_snippet)),
-    key("server-snippet", Judged(server_snippet)),
-    key("stream-snippet", Refused("it could change other Ingresses")),
+    key("configuration-snippet", Conditional(configuration_snippet)),
+    key("server-snippet", Conditional(server_snippet)),
+    key("stream-snippet", Refused("it could affect other Ingresses")),
     guard(
         "custom-headers",
         set!(response_headers_from, |value| object(value).map(Some)),
     ),
     key(
         "connection-proxy-header",
-        WithoutEffect("connections to backends are always kept open"),
+        WithoutEffect("connections to backends always use keep-alive"),
     ),
     //
     key("proxy-body-size", set!(body_max, |value| size(value).map(Some))),
@@ -373,7 +373,7 @@ pub(super) static KEYS: &[Key] = &[
     key("proxy-http-version", WithoutEffect(NEGOTIATED)),
     key(
         "http2-push-preload",
-        WithoutEffect("browsers no longer accept pushed responses"),
+        WithoutEffect("browsers no longer support HTTP/2 server push"),
     ),
     key("proxy-cookie-domain", set_url!(cookie_domain, replacement)),
     key("proxy-cookie-path", set_url!(cookie_path, replacement)),
@@ -421,7 +421,7 @@ pub(super) static KEYS: &[Key] = &[
         "enable-owasp-core-rules",
         Served(|_, value| only_off(value, NO_WAF)),
     ),
-    key("modsecurity-snippet", Judged(modsecurity_snippet)),
+    key("modsecurity-snippet", Conditional(modsecurity_snippet)),
     key("modsecurity-transaction-id", Refused(NO_WAF)),
 ];
 
@@ -433,7 +433,7 @@ fn app_root(value: &str) -> Parsed<Option<crate::routing::template::Template>> {
     }
 }
 
-/// Invalid origins are skipped: they must not open responses to other origins.
+/// Parses the CORS origins. Invalid ones are skipped, so that they cannot allow other origins.
 fn origins(settings: &mut Settings, value: &str) -> Result<(), String> {
     let given = || {
         value
@@ -448,14 +448,14 @@ fn origins(settings: &mut Settings, value: &str) -> Result<(), String> {
     let (valid, invalid): (Vec<_>, Vec<_>) = given().map(origin).partition(Result::is_ok);
     settings.cors.origins = Some(valid.into_iter().flatten().collect());
     match invalid.into_iter().find_map(Result::err) {
-        Some(reason) => Err(format!("{reason}, and gets no access")),
+        Some(reason) => Err(format!("{reason}; this origin is not allowed")),
         None => Ok(()),
     }
 }
 
 /// As in ingress-nginx, the newer name takes precedence. Annotations are read in alphabetical order.
 fn whitelist(settings: &mut Settings, value: &str) -> Result<(), String> {
-    let networks = some_networks(value)?;
+    let networks = non_empty_networks(value)?;
     if settings.allowed.is_empty() {
         settings.allowed = networks;
     }
@@ -535,7 +535,8 @@ fn configuration_snippet(settings: &mut Settings, value: &str) -> Effect {
         copied_headers,
         ..
     } = snippet;
-    // Annotations are read in alphabetical order: those of their own name come later, and take precedence.
+    // Annotations are read in alphabetical order, so the dedicated annotations come later and take
+    // precedence.
     for (setting, given) in [
         (&mut settings.timeouts.connect, timeouts.connect),
         (&mut settings.timeouts.send, timeouts.send),
@@ -573,7 +574,7 @@ fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<(), String> 
     Ok(())
 }
 
-/// A switch for a feature that svcnet lacks.
+/// Parses a switch for a feature that svcnet lacks. Only the off value is accepted.
 fn only_off(value: &str, reason: &str) -> Result<(), String> {
     match boolean(value)? {
         false => Ok(()),

@@ -22,10 +22,10 @@ pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Annotations {
     pub settings: Arc<Settings>,
-    /// The settings where `allow-snippet-annotations` is off. `None` if no annotation has a snippet.
+    /// The settings to use if `allow-snippet-annotations` is off. `None` if no annotation has a snippet.
     pub without_snippets: Option<Arc<Settings>>,
     pub findings: Vec<Finding>,
-    /// By name, without its prefix.
+    /// The raw values, by annotation name without the prefix.
     pub texts: BTreeMap<String, String>,
 }
 
@@ -90,7 +90,7 @@ impl Annotations {
     }
 }
 
-/// Whether an annotation has nginx's configuration as its value.
+/// Whether an annotation's value is nginx configuration.
 pub(crate) fn is_snippet(name: &str) -> bool {
     name.ends_with("-snippet")
 }
@@ -106,7 +106,7 @@ impl Key {
                 Ok(()) => Effect::Served,
                 Err(reason) => Effect::refused(reason, self.protects),
             },
-            Support::Judged(read) => read(settings, value),
+            Support::Conditional(read) => read(settings, value),
             Support::WithoutEffect(reason) => Effect::WithoutEffect(reason.to_string()),
             Support::Refused(reason) => Effect::refused(reason, self.protects),
         }
@@ -139,7 +139,7 @@ impl Settings {
             if auth.secret.is_empty() {
                 found.push((
                     "auth-secret",
-                    Effect::refused("it names the Secret with the passwords", true),
+                    Effect::refused("required: the name of the Secret with the passwords", true),
                 ));
             }
         } else if !auth.secret.is_empty() {
@@ -249,10 +249,10 @@ mod tests {
             shown,
             [
                 "made-up: refused: unknown annotation",
-                "proxy-buffering: without effect: bodies are streamed and never stored",
+                "proxy-buffering: no effect: bodies are streamed and never buffered",
                 "proxy-read-timeout: served",
                 "server-snippet: refused: `gzip` is not supported here",
-                "whitelist-source-range: refused, and the paths are closed: \"10.0.0.0/33\" is not a network like 10.0.0.0/8",
+                "whitelist-source-range: refused, so the paths return 503: \"10.0.0.0/33\" is not a network like 10.0.0.0/8",
                 "whitelist-source-rnge: refused: unknown annotation: did you mean whitelist-source-range?",
             ]
         );

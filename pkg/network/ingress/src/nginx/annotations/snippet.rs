@@ -1,5 +1,5 @@
-//! Parses snippets of nginx configuration, as far as nearly all of them go: changes to headers, and access restrictions.
-//! They are never run or inserted as text.
+//! Parses the subset of nginx configuration that nearly all snippets use: header changes and access
+//! restrictions. Snippets are never executed or inserted as text.
 
 pub(crate) mod restriction;
 
@@ -15,7 +15,7 @@ use crate::routing::settings::{HeaderAction, HeaderChange, Timeouts};
 use crate::routing::template::Template;
 use restriction::{location, reply_if, restricts, rule};
 
-/// The effect of a snippet: changes to requests and responses, and the requests that it stops.
+/// The effect of a snippet: changes to requests and responses, and the requests that it blocks.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Snippet {
     pub request: Vec<HeaderChange>,
@@ -26,10 +26,11 @@ pub(crate) struct Snippet {
     pub body_max: Option<u64>,
     /// See [`ExternalAuth::copied_headers`](crate::routing::settings::ExternalAuth::copied_headers).
     pub copied_headers: Vec<(HeaderName, HeaderName)>,
-    /// The variables of `auth_request_set`, with the header of the authentication service that has their value.
+    /// The variables of `auth_request_set`, each with the authentication response header that supplies its
+    /// value.
     auth_variables: BTreeMap<String, HeaderName>,
-    /// Why a part without restrictions is not served. Then none of the header changes apply, because half of them
-    /// could do the opposite of the intention.
+    /// Why a directive that does not restrict access is unsupported. In that case no header changes apply,
+    /// because applying only some could invert the intent.
     pub refused: Option<String>,
 }
 
@@ -41,8 +42,8 @@ pub(crate) enum SnippetContext {
     Path,
 }
 
-/// Directives about connections that change no response, and about logs.
-const NEEDLESS: [&str; 29] = [
+/// Connection and logging directives, which do not affect responses and are ignored.
+const IGNORED: [&str; 29] = [
     "chunked_transfer_encoding",
     "client_body_buffer_size",
     "client_header_buffer_size",
@@ -89,12 +90,12 @@ pub(super) fn headers(text: &str) -> Result<Snippet, String> {
     }
 }
 
-/// Parses a snippet. Its access restrictions are served, or else close the paths that they protect.
+/// Parses a snippet. An access restriction that cannot be enforced closes the paths that it protects.
 pub(crate) fn read(text: &str, place: SnippetContext) -> Snippet {
     let mut snippet = Snippet::default();
     match directives::parse(text) {
         Ok(directives) => directives.iter().for_each(|one| snippet.add(one, place)),
-        Err(reason) if restriction::is_suspected(text) => snippet.rules.closed = Some(reason),
+        Err(reason) if restriction::may_restrict(text) => snippet.rules.closed = Some(reason),
         Err(reason) => snippet.refused = Some(reason),
     }
     if snippet.refused.is_some() {
@@ -122,7 +123,7 @@ impl Snippet {
     fn try_add(&mut self, directive: &Directive, place: SnippetContext) -> Result<(), String> {
         let words: Vec<&str> = directive.words.iter().map(String::as_str).collect();
         match words.as_slice() {
-            [name, ..] if NEEDLESS.contains(name) => {}
+            [name, ..] if IGNORED.contains(name) => {}
             ["allow" | "deny", who] => self.rules.access.extend(rule(words[0] == "allow", who)?),
             ["return" | "if", ..] if place != SnippetContext::Http => {
                 self.rules.replies.push(reply_if(directive)?)
@@ -164,7 +165,8 @@ impl Snippet {
                 self.auth_variables.insert(name.to_string(), header);
             }
             words if place == SnippetContext::Path => self.change_headers(words)?,
-            // Paths inherit these. They have their own `proxy_set_header`, which hides that of the server.
+            // Paths inherit these directives, except `proxy_set_header`: each path has its own, which
+            // overrides the server's.
             [
                 "more_set_headers" | "more_clear_headers" | "add_header" | "proxy_hide_header",
                 ..,
@@ -225,7 +227,7 @@ impl Snippet {
             words => {
                 let directive = words.first().unwrap_or(&"");
                 return Err(format!(
-                    "only changes to headers and restrictions of access are supported, not `{directive}`"
+                    "only header changes and access restrictions are supported, not `{directive}`"
                 ));
             }
         }
@@ -233,19 +235,17 @@ impl Snippet {
     }
 }
 
-/// The rules of a location that restricts access or sends a response itself. Others are rejected: their paths keep the
-/// Ingress's backend.
+/// Parses a location that restricts access or sends its own response. Other locations are rejected, and their
+/// paths keep the Ingress's backend.
 fn read_location(directive: &Directive) -> Result<Snippet, String> {
     let mut inner = Snippet::default();
     for one in directive.inner() {
         match one.name() {
             "internal" => inner.rules.replies.push(restriction::not_found()),
-            // Only sets the type of a body that is text anyway.
+            // This only sets the content type of a body that is text anyway.
             "default_type" => {}
             // After these rules, only the backend of the location could respond.
-            "location" => {
-                inner.rules.closed = Some("a location within a location is not supported".to_string())
-            }
+            "location" => inner.rules.closed = Some("nested locations are not supported".to_string()),
             _ => inner.add(one, SnippetContext::Server),
         }
     }

@@ -1,4 +1,4 @@
-//! Parsers of single values. Their errors name the expected format.
+//! Parsers for single values. Their errors state the expected format.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -15,16 +15,16 @@ pub(crate) type Parsed<T> = Result<T, String>;
 
 pub(super) const NO_FASTCGI: &str = "FastCGI is not supported";
 
-fn not<T>(text: &str, wanted: &str) -> Parsed<T> {
+fn invalid_value<T>(text: &str, wanted: &str) -> Parsed<T> {
     Err(format!("{text:?} is not {wanted}"))
 }
 
-/// As Go's `strconv.ParseBool`.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 pub(crate) fn boolean(text: &str) -> Parsed<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => not(text, "true or false"),
+        _ => invalid_value(text, "true or false"),
     }
 }
 
@@ -32,20 +32,20 @@ pub(crate) fn owned(text: &str) -> Parsed<String> {
     Ok(text.to_string())
 }
 
-/// nginx's own `on` and `off`.
+/// Parses nginx's `on` and `off`.
 pub(crate) fn switch(text: &str) -> Parsed<bool> {
     match text {
         "on" => Ok(true),
         "off" => Ok(false),
-        _ => not(text, "on or off"),
+        _ => invalid_value(text, "on or off"),
     }
 }
 
 pub(crate) fn number<T: FromStr>(text: &str) -> Parsed<T> {
-    text.parse().or_else(|_| not(text, "a number in range"))
+    text.parse().or_else(|_| invalid_value(text, "a number in range"))
 }
 
-/// A limit; 0 is none.
+/// Parses a limit; 0 means unlimited.
 pub(crate) fn limit(text: &str) -> Parsed<Option<u32>> {
     number(text).map(|limit: u32| (limit > 0).then_some(limit))
 }
@@ -53,7 +53,7 @@ pub(crate) fn limit(text: &str) -> Parsed<Option<u32>> {
 pub(crate) fn seconds(text: &str) -> Parsed<Duration> {
     match text.parse() {
         Ok(seconds) => Ok(Duration::from_secs(seconds)),
-        Err(_) => not(text, "a number of seconds"),
+        Err(_) => invalid_value(text, "a number of seconds"),
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn cache_durations(text: &str) -> Parsed<Vec<(Option<StatusCode>, Dur
             .partition(|word| *word == "any" || word.len() == 3 && word.parse::<StatusCode>().is_ok());
         let times: Option<Vec<Duration>> = times.into_iter().map(time).collect();
         let Some(times) = times.filter(|times| !times.is_empty()) else {
-            return not(part, "a list of statuses and a time, as in 200 202 10m");
+            return invalid_value(part, "a list of status codes and a duration, such as 200 202 10m");
         };
         // nginx's default also contains 301 and 302, which have no meaning here.
         let statuses = if statuses.is_empty() {
@@ -80,7 +80,7 @@ pub(crate) fn cache_durations(text: &str) -> Parsed<Vec<(Option<StatusCode>, Dur
     Ok(durations)
 }
 
-/// A time with nginx's units.
+/// Parses a duration with nginx's units.
 pub(super) fn time(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
     let milliseconds: u64 = match unit {
@@ -98,7 +98,7 @@ pub(super) fn time(text: &str) -> Option<Duration> {
     Some(Duration::from_millis(milliseconds * u64::from(number)))
 }
 
-/// Bytes as nginx writes them: `8m`, `512k`, `1g` or a plain number.
+/// Parses a size in nginx's notation: `8m`, `512k`, `1g` or a number of bytes.
 pub(crate) fn size(text: &str) -> Parsed<u64> {
     let shift = match text.chars().last().map(|unit| unit.to_ascii_lowercase()) {
         Some('k') => 10,
@@ -111,7 +111,7 @@ pub(crate) fn size(text: &str) -> Parsed<u64> {
         .parse::<u64>()
         .ok()
         .and_then(|number| number.checked_mul(1 << shift));
-    size.map_or_else(|| not(text, "a size like 8m"), Ok)
+    size.map_or_else(|| invalid_value(text, "a size like 8m"), Ok)
 }
 
 pub(crate) fn template(text: &str) -> Parsed<Option<Template>> {
@@ -121,7 +121,7 @@ pub(crate) fn template(text: &str) -> Parsed<Option<Template>> {
 /// One side of a replacement.
 pub(crate) fn replaced(text: &str) -> Parsed<Template> {
     if text.starts_with('~') {
-        return Err("regular expressions are not supported here: give the text itself".to_string());
+        return Err("regular expressions are not supported here: use literal text".to_string());
     }
     Template::parse(text).map_err(|error| error.to_string())
 }
@@ -130,46 +130,46 @@ pub(crate) fn replaced(text: &str) -> Parsed<Template> {
 pub(crate) fn replacement(text: &str) -> Parsed<(Template, Template)> {
     match text.split_whitespace().collect::<Vec<_>>()[..] {
         [from, to] => Ok((replaced(from)?, replaced(to)?)),
-        _ => not(text, "two words, the old value and the new one"),
+        _ => invalid_value(text, "two words, the old value and the new one"),
     }
 }
 
-/// A URL that redirects may lead to.
+/// Parses a redirect target.
 pub(crate) fn target(text: &str) -> Parsed<Option<Template>> {
     template(text)?
         .filter(|_| !text.is_empty())
-        .map_or_else(|| not(text, "a URL"), |url| Ok(Some(url)))
+        .map_or_else(|| invalid_value(text, "a URL"), |url| Ok(Some(url)))
 }
 
 pub(crate) fn redirect_code(text: &str) -> Parsed<Option<StatusCode>> {
     let code = text.parse().ok().filter(StatusCode::is_redirection);
     code.map_or_else(
-        || not(text, "a status between 300 and 399"),
+        || invalid_value(text, "a status between 300 and 399"),
         |code| Ok(Some(code)),
     )
 }
 
-/// Statuses of errors.
+/// Parses a list of error status codes.
 pub(crate) fn errors(text: &str) -> Parsed<Vec<StatusCode>> {
     list(text, |part| {
         let status = part
             .parse()
             .ok()
             .filter(|status: &StatusCode| status.as_u16() >= 400);
-        status.map_or_else(|| not(part, "a status between 400 and 599"), Ok)
+        status.map_or_else(|| invalid_value(part, "a status between 400 and 599"), Ok)
     })
 }
 
 pub(crate) fn header_value(text: &str) -> Parsed<HeaderValue> {
-    text.parse().or_else(|_| not(text, "a header value"))
+    text.parse().or_else(|_| invalid_value(text, "a header value"))
 }
 
 pub(crate) fn method(text: &str) -> Parsed<Method> {
-    text.parse().or_else(|_| not(text, "an HTTP method"))
+    text.parse().or_else(|_| invalid_value(text, "an HTTP method"))
 }
 
 pub(crate) fn header_name(text: &str) -> Parsed<HeaderName> {
-    text.parse().or_else(|_| not(text, "a header name"))
+    text.parse().or_else(|_| invalid_value(text, "a header name"))
 }
 
 /// The parts of a comma-separated list.
@@ -184,16 +184,16 @@ pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
         let address = part.parse::<IpAddr>().map(IpNet::from).ok();
         let network = part.parse().ok().or(address);
         network.map_or_else(
-            || not(part, "a network like 10.0.0.0/8"),
+            || invalid_value(part, "a network like 10.0.0.0/8"),
             |net: IpNet| Ok(net.trunc()),
         )
     })
 }
 
-/// Networks, at least one: an empty list would restrict no client.
-pub(crate) fn some_networks(text: &str) -> Parsed<Vec<IpNet>> {
+/// Parses a non-empty list of networks. An empty list would restrict no client.
+pub(crate) fn non_empty_networks(text: &str) -> Parsed<Vec<IpNet>> {
     match networks(text)? {
-        networks if networks.is_empty() => Err("it names no network".to_string()),
+        networks if networks.is_empty() => Err("no network is specified".to_string()),
         networks => Ok(networks),
     }
 }
@@ -206,11 +206,11 @@ pub(crate) fn protocol(text: &str) -> Parsed<BackendProtocol> {
         "GRPCS" => Ok(BackendProtocol::Grpcs),
         "AUTO_HTTP" => Ok(BackendProtocol::Auto),
         "FCGI" => Err(NO_FASTCGI.to_string()),
-        _ => not(text, "HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS"),
+        _ => invalid_value(text, "HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS"),
     }
 }
 
-/// The words of nginx's `proxy_next_upstream`.
+/// Parses the conditions of nginx's `proxy_next_upstream`.
 pub(crate) fn retry_on(text: &str) -> Parsed<Option<RetryOn>> {
     let mut on = RetryOn::default();
     for word in text.split_whitespace() {
@@ -223,8 +223,9 @@ pub(crate) fn retry_on(text: &str) -> Parsed<Option<RetryOn>> {
             "non_idempotent" => on.non_idempotent = true,
             _ => {
                 let status = word.strip_prefix("http_").and_then(|code| code.parse().ok());
-                on.statuses
-                    .push(status.map_or_else(|| not(word, "a reason to retry, such as http_502"), Ok)?);
+                on.statuses.push(
+                    status.map_or_else(|| invalid_value(word, "a retry condition, such as http_502"), Ok)?,
+                );
             }
         }
     }
@@ -241,7 +242,7 @@ pub(crate) fn host(text: &str) -> Parsed<String> {
     if valid {
         Ok(text.to_ascii_lowercase())
     } else {
-        not(text, "a host name")
+        invalid_value(text, "a host name")
     }
 }
 
@@ -255,7 +256,7 @@ pub(crate) fn object(text: &str) -> Parsed<ObjectKey> {
     if !name.is_empty() && is_name(name) && is_name(namespace) {
         Ok(ObjectKey::new(namespace, name))
     } else {
-        not(text, "a name like NAMESPACE/NAME")
+        invalid_value(text, "a name like NAMESPACE/NAME")
     }
 }
 
@@ -268,16 +269,16 @@ pub(crate) fn attribute(text: &str) -> Parsed<Option<String>> {
     if valid {
         Ok(Some(text.to_string()))
     } else {
-        not(text, "text without semicolons")
+        invalid_value(text, "text without semicolons")
     }
 }
 
 /// The name of a cookie.
 pub(crate) fn cookie(text: &str) -> Parsed<Option<String>> {
-    // Both names are tokens.
+    // Cookie names and header names have the same token syntax.
     match text.parse::<HeaderName>() {
         Ok(_) => Ok(Some(text.to_string())),
-        Err(_) => not(text, "the name of a cookie"),
+        Err(_) => invalid_value(text, "a cookie name"),
     }
 }
 
@@ -288,7 +289,7 @@ pub(crate) fn origin(text: &str) -> Parsed<String> {
     if host.is_some_and(is_host) {
         Ok(text.to_ascii_lowercase())
     } else {
-        not(text, "an origin like https://example.com")
+        invalid_value(text, "an origin like https://example.com")
     }
 }
 

@@ -67,7 +67,7 @@ impl Defaults {
         });
     }
 
-    /// Keys of the same names as annotations, after `auth-`.
+    /// Sets a `global-auth-` option. These have the same names as the `auth-` annotations.
     fn set_global_auth(&mut self, name: &str, value: &str) -> Result<(), String> {
         let auth = &mut self.global_auth;
         if value.is_empty() {
@@ -92,14 +92,14 @@ impl Defaults {
         Ok(())
     }
 
-    /// `data` are all options, some of which belong together.
+    /// Sets one option. `data` holds all options, because some depend on each other.
     fn set(&mut self, key: &str, value: &str, data: &BTreeMap<String, String>) -> Result<Effect, String> {
         match key {
             "use-forwarded-headers" => self.use_forwarded_headers = boolean(value)?,
             "enable-real-ip" => self.enable_real_ip = boolean(value)?,
             "forwarded-for-header" => self.forwarded_for = header_name(value)?,
             "proxy-real-ip-cidr" => {
-                // An invalid value must not let clients pass as proxies.
+                // An invalid value must not let clients impersonate proxies.
                 self.trusted = Some(Vec::new());
                 self.trusted = Some(networks(value)?).filter(|networks| !networks.is_empty());
             }
@@ -171,7 +171,7 @@ impl Defaults {
             "gzip-level" => self.gzip.level = number::<u32>(value)?.clamp(1, 9),
             "gzip-min-length" => self.gzip.min_length = number(value)?,
             "gzip-types" => self.gzip.types = words(value),
-            "gzip-disable" => return Ok(Effect::WithoutEffect("current browsers read gzip".to_string())),
+            "gzip-disable" => return Ok(Effect::WithoutEffect("current browsers support gzip".to_string())),
             "enable-brotli" => self.brotli.enabled = boolean(value)?,
             "brotli-level" => self.brotli.level = number::<u32>(value)?.min(11),
             "brotli-min-length" => self.brotli.min_length = number(value)?,
@@ -211,15 +211,15 @@ impl Defaults {
         let names = words(value);
         let has = |name: &str| names.iter().any(|given| given == name);
         if !has("TLSv1.2") && !has("TLSv1.3") {
-            return Err("TLS 1.2 and 1.3 are served".to_string());
+            return Err("only TLS 1.2 and 1.3 are supported".to_string());
         }
         self.tls.only_latest = !has("TLSv1.2");
         match names
             .iter()
             .find(|name| !["TLSv1.2", "TLSv1.3"].contains(&name.as_str()))
         {
-            Some(old) => Err(format!("{old} is not secure: only TLS 1.2 and 1.3 are served")),
-            None if !has("TLSv1.3") => Ok(Effect::WithoutEffect("TLS 1.3 is always served".to_string())),
+            Some(old) => Err(format!("{old} is insecure: only TLS 1.2 and 1.3 are supported")),
+            None if !has("TLSv1.3") => Ok(Effect::WithoutEffect("TLS 1.3 is always enabled".to_string())),
             None => Ok(Effect::Served),
         }
     }
@@ -230,7 +230,7 @@ fn error(value: &str) -> Result<StatusCode, String> {
         .parse()
         .ok()
         .filter(|status: &StatusCode| status.as_u16() >= 400);
-    status.ok_or_else(|| format!("{value:?} is not a status of an error"))
+    status.ok_or_else(|| format!("{value:?} is not an error status code"))
 }
 
 /// `NAMESPACE/NAME`
@@ -273,7 +273,7 @@ mod tests {
             findings,
             [
                 "proxy-body-size: refused: \"8 MB\" is not a size like 8m",
-                "worker-processes: without effect: --ingress-threads sets the number of threads",
+                "worker-processes: no effect: --ingress-threads sets the number of threads",
             ]
         );
     }

@@ -4,14 +4,14 @@ use super::restrictions::NO_WAF;
 use crate::nginx::annotations::Effect;
 use crate::nginx::annotations::values::boolean;
 
-/// Why options have no meaning here, and their names. A name that ends with `*` stands for all that start with it.
-static NEEDLESS: &[(&str, &[&str])] = &[
+/// Options that do not apply to svcnet, grouped by reason. A name that ends with `*` matches by prefix.
+static IGNORED: &[(&str, &[&str])] = &[
     (
         "--ingress-threads sets the number of threads",
         &["worker-processes", "worker-cpu-affinity"],
     ),
     (
-        "there are no tables, sockets and shared memory of nginx to tune",
+        "svcnet has no nginx hash tables, sockets or shared memory to tune",
         &[
             "enable-aio-write",
             "enable-multi-accept",
@@ -26,7 +26,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "bodies are streamed and never stored, and heads may have 64 kB",
+        "bodies are streamed and never buffered, and headers are limited to 64 kB",
         &[
             "client-body-buffer-size",
             "client-header-buffer-size",
@@ -54,7 +54,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "TLS 1.2 and 1.3 are served, with the ciphers that are considered safe",
+        "svcnet supports TLS 1.2 and 1.3 with a fixed set of secure ciphers",
         &[
             "ssl-ciphers",
             "ssl-dh-param",
@@ -65,7 +65,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "--ingress-access-log names the access log, and errors are in the log of svcnet",
+        "--ingress-access-log sets the access log, and errors go to the svcnet log",
         &[
             "access-log-params",
             "access-log-path",
@@ -80,7 +80,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "the kernel forwards TCP and UDP, without a process in between",
+        "the kernel forwards TCP and UDP directly",
         &[
             "disable-stream-access-log",
             "log-format-stream",
@@ -105,7 +105,7 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         &["nginx-status-ipv4-whitelist", "nginx-status-ipv6-whitelist"],
     ),
     (
-        "a change of endpoints needs no reload and closes no connection",
+        "endpoint changes cause no reload and close no connections",
         &["enable-serial-reloads", "service-upstream"],
     ),
     (
@@ -113,12 +113,12 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         &["proxy-http-version"],
     ),
     (
-        "redirects keep the URL as requested",
+        "redirects preserve the requested URL",
         &["preserve-trailing-slash"],
     ),
-    ("there are no geographic data", &["geoip2-autoreload-in-minutes"]),
+    ("svcnet has no GeoIP database", &["geoip2-autoreload-in-minutes"]),
     (
-        "the header of the PROXY protocol is read directly, within 60 s",
+        "the PROXY protocol header is read directly, with a timeout of 60 s",
         &[
             "forwarded-for-proxy-protocol-header",
             "proxy-protocol-header-timeout",
@@ -137,33 +137,37 @@ static NEEDLESS: &[(&str, &[&str])] = &[
         &["ignore-invalid-headers"],
     ),
     (
-        "backends name the type of their responses, and svcnet does not name itself",
+        "backends set the content type, and svcnet sends no Server header",
         &["default-type", "server-tokens"],
     ),
     (
-        "nodes listen on all of their addresses of both families",
+        "nodes listen on all of their IPv4 and IPv6 addresses",
         &["disable-ipv6", "disable-ipv6-dns"],
     ),
 ];
 
-const ANNOTATION: &str = "set the annotation of this name";
-const NO_NGINX: &str = "there is no nginx that could run it";
+const ANNOTATION: &str = "use the annotation with the same name";
+const NO_NGINX: &str = "svcnet does not run nginx";
 
-/// Options whose default alone is served, with that value and the reason.
+/// Options for which only the default is supported, with that value and the reason.
 static DEFAULT_ONLY: &[(&str, &[&str], &str)] = &[
     ("bind-address", &[], "nodes listen on all of their addresses"),
     ("disable-proxy-intercept-errors", &["false"], ANNOTATION),
     ("enable-modsecurity", &["false"], NO_WAF),
-    ("enable-ocsp", &["false"], "responses of OCSP are not stapled"),
+    ("enable-ocsp", &["false"], "OCSP stapling is not supported"),
     ("enable-opentelemetry", &["false"], "requests are not traced"),
     ("enable-opentracing", &["false"], "requests are not traced"),
     ("enable-owasp-modsecurity-crs", &["false"], NO_WAF),
     (
         "limit-conn-zone-variable",
         &["$binary_remote_addr", "$remote_addr"],
-        "limits count by the address of the client",
+        "limits always apply per client address",
     ),
-    ("load-balance", &["round_robin"], "requests are spread evenly"),
+    (
+        "load-balance",
+        &["round_robin"],
+        "load balancing is always round-robin",
+    ),
     ("main-snippet", &[], NO_NGINX),
     ("modsecurity-snippet", &[], NO_WAF),
     ("plugins", &[], NO_NGINX),
@@ -173,12 +177,12 @@ static DEFAULT_ONLY: &[(&str, &[&str], &str)] = &[
     ("proxy-redirect-to", &["off"], ANNOTATION),
     ("relative-redirects", &["false"], ANNOTATION),
     ("stream-snippet", &[], NO_NGINX),
-    ("use-geoip", &["false"], "there are no geographic data"),
-    ("use-geoip2", &["false"], "there are no geographic data"),
+    ("use-geoip", &["false"], "svcnet has no GeoIP database"),
+    ("use-geoip2", &["false"], "svcnet has no GeoIP database"),
     (
         "use-port-in-redirects",
         &["false"],
-        "redirects to HTTPS lead to port 443",
+        "HTTPS redirects always use port 443",
     ),
 ];
 
@@ -188,7 +192,7 @@ pub(super) fn other(key: &str, value: &str) -> Effect {
         Some(start) => key.starts_with(start),
         None => key == *name,
     };
-    if let Some((reason, _)) = NEEDLESS.iter().find(|(_, names)| names.iter().any(is)) {
+    if let Some((reason, _)) = IGNORED.iter().find(|(_, names)| names.iter().any(is)) {
         return Effect::WithoutEffect((*reason).to_string());
     }
     let known = DEFAULT_ONLY.iter().find(|(name, ..)| *name == key);
@@ -217,7 +221,7 @@ fn unknown(key: &str) -> String {
     }
 }
 
-/// Those that users change most, for suggestions.
+/// The most commonly used supported options, for suggestions.
 static SERVED: &[&str] = &[
     "add-headers",
     "allow-snippet-annotations",
@@ -264,7 +268,7 @@ mod tests {
         }
         assert_eq!(
             other("load-balance", "ewma"),
-            Effect::refused("requests are spread evenly", false)
+            Effect::refused("load balancing is always round-robin", false)
         );
         let typo = Effect::refused("unknown option: did you mean whitelist-source-range?", false);
         assert_eq!(other("whitelist-source-rnge", "10.0.0.0/8"), typo);

@@ -49,7 +49,7 @@ impl Restrictions {
         let mut snippet = snippet::read(value, place);
         let changes_requests = !snippet.request.is_empty() || !snippet.copied_headers.is_empty();
         if changes_requests || snippet.timeouts != Timeouts::default() || snippet.body_max.is_some() {
-            let reason = "headers of requests, timeouts and sizes are only supported in annotations";
+            let reason = "request headers, timeouts and sizes are only supported in annotations";
             snippet.refused.get_or_insert(reason.to_string());
             snippet.response.clear();
         }
@@ -77,7 +77,7 @@ impl Restrictions {
     }
 }
 
-pub(super) const NO_WAF: &str = "there is no web application firewall";
+pub(super) const NO_WAF: &str = "svcnet has no web application firewall";
 
 fn read<T>(list: &mut Vec<T>, parsed: Result<Vec<T>, String>) -> Effect {
     match parsed {

@@ -18,19 +18,19 @@ use crate::routing::secret::Secret;
 
 pub(crate) use verifier::PolicyVerifier;
 
-/// TLS settings for backends. Equal ones may share connections.
+/// TLS settings for backends. Requests with equal settings may share connections.
 #[derive(Debug, Clone)]
 pub struct BackendTls {
     id: u64,
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
-    /// Of a BackendTLSPolicy, which also requires TLS.
+    /// The server name from a BackendTLSPolicy, which also requires TLS.
     pub(crate) server_name: Option<ServerName<'static>>,
 }
 
 impl BackendTls {
-    /// For a BackendTLSPolicy: `host` is the server name to send, and `own` the Gateway's certificate. `None` if the host is
-    /// invalid.
+    /// Creates the settings for a BackendTLSPolicy. `host` is the server name to send, and `own` is the
+    /// Gateway's client certificate. Returns `None` if the host is invalid.
     pub(crate) fn verified(verifier: PolicyVerifier, host: &str, own: Option<&Certificate>) -> Option<Self> {
         let mut hasher = DefaultHasher::new();
         (host, &verifier, own.map(|own| &own.key.cert)).hash(&mut hasher);
@@ -56,7 +56,7 @@ impl BackendTls {
         })
     }
 
-    /// For connections that may carry any protocol.
+    /// The configuration for raw streams, without ALPN.
     pub(crate) fn for_streams(&self) -> Arc<ClientConfig> {
         let mut config = ClientConfig::clone(&self.http1);
         config.alpn_protocols.clear();

@@ -1,4 +1,4 @@
-//! Verifies the certificate of a backend as its BackendTLSPolicy asks.
+//! Verifies a backend's certificate according to its BackendTLSPolicy.
 
 use std::hash::{Hash, Hasher};
 use std::sync::LazyLock;
@@ -15,13 +15,13 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use crate::routing::certificate::wildcard;
 use crate::routing::gateway::AltName;
 
-/// The authorities of this host, read at the first connection that needs them.
+/// The system CAs, loaded by the first connection that needs them.
 static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
         tracing::warn!(
-            "a BackendTLSPolicy trusts the system's authorities, and this host has none: install ca-certificates"
+            "a BackendTLSPolicy uses the system CAs, but this host has none: install ca-certificates"
         );
     }
     roots
@@ -29,15 +29,16 @@ static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| {
 
 #[derive(Debug)]
 pub(crate) struct PolicyVerifier {
-    /// `None` for those of the system.
+    /// The trusted CAs; `None` for the system CAs.
     roots: Option<RootCertStore>,
-    /// The certificate must have one of them. If there are none, it must have the server name.
+    /// The certificate must match one of these names, or the server name if the list is empty.
     names: Vec<AltName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl PolicyVerifier {
-    /// Without authorities, those of the system count. `None` if all given ones are invalid.
+    /// Creates a verifier that trusts `authorities`, or the system CAs if that is `None`. Returns `None` if
+    /// all given CAs are invalid.
     pub(crate) fn new(authorities: Option<Vec<CertificateDer<'static>>>, names: &[AltName]) -> Option<Self> {
         let roots = authorities.map(|authorities| {
             let mut roots = RootCertStore::empty();

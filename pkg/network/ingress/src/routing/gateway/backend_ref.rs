@@ -1,4 +1,4 @@
-//! Backend references of rules, and the filters of single backends.
+//! The backend references of rules, and per-backend filters.
 
 use std::sync::Arc;
 
@@ -14,32 +14,32 @@ use crate::routing::template::Template;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct BackendRef {
-    /// `Err` is another kind, as in `Bucket.example.com`.
+    /// The Service; `Err` holds any other kind, such as `Bucket.example.com`.
     pub service: Result<ObjectKey, String>,
     pub port: i32,
     pub weight: u32,
     pub changes: Option<Arc<HeaderChanges>>,
 }
 
-/// The filters RequestHeaderModifier and ResponseHeaderModifier.
+/// The RequestHeaderModifier and ResponseHeaderModifier filters.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HeaderChanges {
     pub request: Vec<HeaderChange>,
     pub response: Vec<HeaderChange>,
-    /// The filter RequestRedirect of a single backend: clients go elsewhere.
+    /// A per-backend RequestRedirect filter.
     pub redirect: Option<Redirect>,
-    /// The filter URLRewrite of a single backend.
+    /// A per-backend URLRewrite filter.
     pub rewrite: Option<PathChange>,
-    /// The filters CORS and RequestMirror of a single backend.
+    /// The per-backend CORS and RequestMirror filters.
     pub cors: Option<Cors>,
     pub mirrors: Vec<MirrorRef>,
 }
 
-/// The filter RequestMirror.
+/// A RequestMirror filter.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MirrorRef {
     pub backend: BackendRef,
-    /// Of the requests, from 0 to 1.
+    /// The fraction of requests to mirror, from 0 to 1.
     pub share: f64,
 }
 
@@ -68,7 +68,8 @@ impl BackendRef {
         self.changes.as_ref().map_or(&[], |changes| &changes.mirrors)
     }
 
-    /// Reads the filters of this backend. `prefix` is that of the rule's match, and `namespace` that of the route.
+    /// Parses the filters of this backend. `prefix` is the rule's matched prefix, and `namespace` is the
+    /// route's namespace.
     pub(crate) fn read_filters(
         &mut self,
         backend: &Value,
@@ -121,7 +122,7 @@ impl MirrorRef {
 }
 
 impl HeaderChanges {
-    /// Reads a filter. Returns whether it is one of these.
+    /// Parses a filter if it is a header modifier, and returns whether it is one.
     pub(crate) fn read(&mut self, filter: &Value) -> Result<bool, String> {
         match filter.text("type") {
             "RequestHeaderModifier" => self.request = header_changes(&filter["requestHeaderModifier"])?,
@@ -135,7 +136,7 @@ impl HeaderChanges {
 fn header_changes(modifier: &Value) -> Result<Vec<HeaderChange>, String> {
     let name = |name: &str| {
         let parsed = name.parse::<HeaderName>();
-        parsed.map_err(|_| format!("{name:?} is not the name of a header"))
+        parsed.map_err(|_| format!("{name:?} is not a valid header name"))
     };
     let mut changes = Vec::new();
     for (list, adds) in [("set", false), ("add", true)] {

@@ -1,4 +1,4 @@
-//! The filter CORS: which web origins may read the responses of a rule.
+//! The CORS filter: which web origins may read the responses of a rule.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::routing::request::Request;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cors {
-    /// Such as `https://*.a.test`, in lower case and without default ports.
+    /// The allowed origins, such as `https://*.a.test`, in lower case and without default ports.
     origins: Vec<String>,
     credentials: bool,
     methods: Option<Names>,
@@ -36,7 +36,7 @@ impl Cors {
         })
     }
 
-    /// Completes the headers of a response.
+    /// Adds the CORS headers to a response.
     pub fn add(&self, headers: &mut HeaderMap, request: &Request<'_>) {
         // Caches must know that the response differs by origin.
         headers.append(header::VARY, HeaderValue::from_static("origin"));
@@ -104,7 +104,7 @@ impl Names {
         Ok((!names.is_empty()).then_some(Self::These(value)))
     }
 
-    /// `any` stands for all names.
+    /// The header value for a list of names. `any` is the value for the wildcard.
     fn value(names: &Option<Self>, any: Option<HeaderValue>) -> Option<HeaderValue> {
         match names.as_ref()? {
             Self::Any => any,

@@ -9,10 +9,10 @@ use crate::routing::path::PathMatch;
 use crate::routing::regex::Regex;
 use crate::routing::request::Request;
 
-/// All parts must match.
+/// A request match. All of its conditions must hold.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Match {
-    /// As written in the route, for messages.
+    /// The path as written in the route, for messages.
     pub path: String,
     pub matcher: PathMatch,
     pub method: Option<Method>,
@@ -46,7 +46,7 @@ impl Match {
         };
         let mut query: Vec<(String, TextMatch)> = Vec::new();
         for parameter in given.list("queryParams") {
-            // Of several entries for one name, the first one counts.
+            // If a name has several entries, the first one wins.
             if query.iter().all(|(name, _)| name != parameter.text("name")) {
                 query.push((parameter.text("name").to_string(), TextMatch::of(parameter)?));
             }
@@ -91,7 +91,7 @@ impl Match {
         })
     }
 
-    /// `path` is the normalised one, which the matcher has accepted already.
+    /// Whether the method, headers and query match. The path is checked separately, by `matcher`.
     pub fn accepts(&self, request: &Request<'_>) -> bool {
         let method = self.method.as_ref().is_none_or(|method| method == request.method);
         let header = |(name, wanted): &(HeaderName, TextMatch)| {
@@ -125,8 +125,8 @@ fn headers(given: &Value) -> Result<Vec<(HeaderName, TextMatch)>, String> {
         let text = header.text("name");
         let name: HeaderName = text
             .parse()
-            .map_err(|_| format!("{text:?} is not the name of a header"))?;
-        // Names that differ in case only are the same. The first one counts.
+            .map_err(|_| format!("{text:?} is not a valid header name"))?;
+        // Header names are case-insensitive. The first entry wins.
         if found.iter().all(|(known, _)| *known != name) {
             found.push((name, TextMatch::of(header)?));
         }
@@ -134,7 +134,7 @@ fn headers(given: &Value) -> Result<Vec<(HeaderName, TextMatch)>, String> {
     Ok(found)
 }
 
-/// A pattern for a whole text.
+/// Compiles a pattern that must match the whole text.
 fn whole(pattern: &str) -> Result<Regex, String> {
     // Compiled separately first, so that an unbalanced parenthesis cannot close the group.
     Regex::new(pattern, false)?;

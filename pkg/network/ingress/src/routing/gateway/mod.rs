@@ -11,7 +11,7 @@ pub enum Protocol {
     Https,
     /// TLS that the backends terminate.
     Passthrough,
-    /// TLS that svcnet terminates, whatever the connections carry.
+    /// TLS that svcnet terminates, for any application protocol.
     Tls,
     /// Forwarded to pods by the kernel.
     Tcp,

@@ -1,4 +1,4 @@
-//! Changes to the URL of a request: the filters RequestRedirect and URLRewrite.
+//! The RequestRedirect and URLRewrite filters, which change the URL of a request.
 
 use http::StatusCode;
 use serde_json::Value;
@@ -19,7 +19,7 @@ pub struct Redirect {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathChange {
     Full(String),
-    /// Replaces the matched prefix, which has no slash at its end.
+    /// Replaces the matched prefix, which has no trailing slash.
     Prefix {
         from: String,
         to: String,
@@ -41,18 +41,18 @@ impl Redirect {
             host: given["hostname"].as_str().map(str::to_string),
             port: given["port"].as_u64().and_then(|port| u16::try_from(port).ok()),
             path: PathChange::of(&given["path"], prefix),
-            status: status.ok_or("requestRedirect.statusCode is not a status")?,
+            status: status.ok_or("requestRedirect.statusCode is not a valid status code")?,
         })
     }
 
-    /// The value of `Location`. `path` is the normalised one, and `port` that of the listener.
+    /// The value of `Location`. `path` is the normalised path, and `port` is the listener's port.
     pub fn location(&self, request: &Request<'_>, path: &str, port: u16) -> String {
         let scheme = self.scheme.unwrap_or(request.scheme);
         let host = self
             .host
             .as_deref()
             .unwrap_or_else(|| without_port(request.public_host()));
-        // A change of the scheme alone leads to its default port, and so does a proxy that terminates TLS.
+        // Use the scheme's default port if only the scheme changes, or if a proxy terminates TLS.
         let own = Some(port).filter(|port| self.scheme.is_none() && ![80, 443].contains(port));
         let port = self.port.or(own);
         let port = port.filter(|port| *port != scheme.port());

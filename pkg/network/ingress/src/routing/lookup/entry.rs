@@ -25,7 +25,7 @@ impl Entry {
         }
     }
 
-    /// See [`pick`] for `dice`.
+    /// Selects a backend. See [`pick`] for `dice`.
     pub fn backend(
         &self,
         request: &Request<'_>,
@@ -53,7 +53,7 @@ impl Entry {
         }
     }
 
-    /// The response that the filters of a single backend give in its place.
+    /// The response that a backend's filters generate instead of forwarding the request.
     fn answer_of(&self, filters: &HeaderChanges, request: &Request<'_>, path: &str) -> Option<Answer> {
         let mut answer = if filters.cors.is_some() && is_preflight(request) {
             Answer::new(StatusCode::OK, Reason::Preflight)

@@ -1,4 +1,4 @@
-//! Requests that the ConfigMap or a snippet stops before they reach the backend.
+//! Requests that the ConfigMap or a snippet blocks before they reach the backend.
 
 use std::fmt::Display;
 
@@ -19,7 +19,7 @@ impl RouteMatch<'_> {
         if found.is_some() {
             return found;
         }
-        match locate(server(), &self.path).filter(|location| self.is_closer(&location.matcher)) {
+        match locate(server(), &self.path).filter(|location| self.is_more_specific(&location.matcher)) {
             Some(location) => Some(self.at_location(location, request)),
             None => {
                 let mut path = guards.path.iter();
@@ -30,7 +30,7 @@ impl RouteMatch<'_> {
 
     /// Whether nginx would choose a snippet's location over that of the Ingress. Regular expressions have lower precedence
     /// here, even where nginx tries them first: the snippet's author wanted its restriction.
-    fn is_closer(&self, location: &LocationMatch) -> bool {
+    fn is_more_specific(&self, location: &LocationMatch) -> bool {
         match (location, &self.route.matcher) {
             (LocationMatch::Exact(_), _) => true,
             (_, PathMatch::Exact(_)) => false,

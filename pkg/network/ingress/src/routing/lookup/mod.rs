@@ -1,5 +1,5 @@
-//! Decides how to handle a request: with a response of svcnet's own, or a backend. Limits and authentication, which
-//! need more than the table, run between [`RouteMatch::answer`] and [`RouteMatch::backend`].
+//! Decides how to handle a request: with a generated response, or by a backend. Limits and authentication
+//! need more than the table, and run between [`RouteMatch::answer`] and [`RouteMatch::backend`].
 
 mod entry;
 mod guard;
@@ -23,16 +23,16 @@ use crate::routing::table::{self, Backend, Host, Name, Route, Table, Unavailable
 use crate::routing::template::Template;
 use crate::routing::variables::Matched;
 
-/// Cloud load balancers send these requests to the address of a node.
+/// The path that cloud load balancers request at a node's address for health checks.
 const HEALTH: &str = "/healthz";
 
-/// A response of svcnet's own.
+/// A response that svcnet generates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub status: StatusCode,
     pub location: Option<String>,
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// The body, by default the status.
+    /// The body; by default, the status text.
     pub text: Option<String>,
     pub reason: Reason,
 }
@@ -46,7 +46,7 @@ pub enum Reason {
     /// The connection was opened for another listener.
     Misdirected,
     Closed(String),
-    /// An option of the ConfigMap blocks the client or its program.
+    /// An option of the ConfigMap blocks the client's address, user agent or referer.
     Blocked(&'static str),
     /// A snippet responds itself, or denies access.
     Snippet(String),
@@ -67,7 +67,7 @@ pub enum Reason {
     ExternalAuth(String),
     Unavailable(Unavailable),
     BodyTooLarge,
-    /// All attempts failed; the last error.
+    /// All attempts failed. Holds the last error.
     Backend(String),
 }
 
@@ -87,11 +87,11 @@ pub struct SelectedBackend<'t> {
     pub backend: &'t Arc<Backend>,
     /// The Ingress of the canary that was chosen.
     pub canary: Option<&'t ObjectKey>,
-    /// Only for this backend.
+    /// The per-backend filters.
     pub changes: Option<&'t HeaderChanges>,
-    /// Its entry in the rule of a route.
+    /// The backend's entry in the rule of a Gateway API route.
     pub share: Option<&'t Weighted>,
-    /// It is the default backend, and responds because the actual one has no endpoint.
+    /// Whether this is the default backend, which responds because the actual backend has no endpoints.
     pub stands_in: bool,
 }
 
@@ -126,7 +126,7 @@ impl Table {
         }
         if !self.gateway.is_empty()
             && let Some((hostname, route, captures)) = self.gateway.find(request, &host_name, &path)
-            && !self.is_closer(&host_name, hostname)
+            && !self.is_more_specific(&host_name, hostname)
         {
             let name = request
                 .handshake
@@ -160,7 +160,7 @@ impl Table {
                     Reason::WwwRedirect,
                 ));
             }
-            // An alias of an alias does not exist.
+            // Aliases are never chained.
             Some(Name::AliasOf(_)) | None => None,
         };
         let routes = host
@@ -189,7 +189,7 @@ impl Table {
         }
     }
 
-    /// The route of a Gateway with an address of its own.
+    /// Finds the route of a Gateway with a dedicated address.
     fn find_gateway_route(
         &self,
         port: u16,
@@ -240,7 +240,7 @@ impl<'t> RouteMatch<'t> {
     /// The response that needs no backend, if there is one.
     pub fn answer(&self, table: &Table, request: &Request<'_>) -> Option<Answer> {
         if let Some(entry) = &self.route.gateway {
-            // Also after a handshake that verified the client: a session may be resumed from another port.
+            // Check even if the handshake verified the client: a session may be resumed from another port.
             let auth = self.route.client_auth.as_ref().filter(|auth| auth.is_required());
             let refusal = auth.and_then(|auth| auth.refuse(request));
             return refusal
@@ -296,7 +296,7 @@ impl<'t> RouteMatch<'t> {
                 rewrites.then(|| Answer::redirect(StatusCode::FOUND, self.uri(request), Reason::Redirect))
             })
             .or_else(|| self.https_redirect(table, request))
-            // Without TLS, there is no certificate. Authorities fetch their challenges in this way.
+            // Without TLS there is no certificate. CAs fetch their ACME challenges over plain HTTP.
             .or_else(|| refuse(Scheme::Http).filter(|_| !self.route.stays_http))
     }
 
@@ -320,13 +320,13 @@ impl<'t> RouteMatch<'t> {
         })
     }
 
-    /// 403 for clients outside the source ranges.
+    /// Returns 403 for clients outside the source ranges.
     pub fn refuse_source(&self, client: IpAddr) -> Option<Answer> {
         let refused = !self.route.access.admits(client);
         refused.then(|| Answer::new(StatusCode::FORBIDDEN, Reason::SourceRange(client)))
     }
 
-    /// The backend, or that of a canary. `dice` is a random number from 0 to 1, without 1.
+    /// Selects the main backend or a canary. `dice` is a random number in `[0, 1)`.
     pub fn backend(&self, request: &Request<'_>, dice: f64) -> Result<SelectedBackend<'t>, Answer> {
         if let Some(entry) = &self.route.gateway {
             return entry.backend(request, &self.path, dice);
@@ -357,7 +357,7 @@ impl<'t> RouteMatch<'t> {
         }
     }
 
-    /// The backend whose response replaces an error. `own` is one of svcnet's.
+    /// The backend that serves the error page for a status. `own` is true if svcnet generated the error.
     pub fn error_backend(&self, table: &'t Table, status: StatusCode, own: bool) -> Option<&'t Arc<Backend>> {
         let settings = &self.route.settings;
         let replaced = if settings.custom_errors.is_empty() {
@@ -435,12 +435,12 @@ impl<'t> RouteMatch<'t> {
 }
 
 impl Route {
-    /// Whether any client may use it.
+    /// Whether any client may use the route.
     pub fn is_open(&self) -> bool {
         self.access.is_empty() && self.users.is_none() && self.auth_service.is_none()
     }
 
-    /// Whether a longer path takes precedence over it.
+    /// Whether the route matches all paths, so that a longer path takes precedence.
     fn is_root(&self) -> bool {
         self.path.len() <= 1
     }
@@ -534,21 +534,21 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BadPath(why) => why.fmt(f),
-            Self::UnknownHost => f.write_str("no Ingress has the host"),
-            Self::UnknownPath => f.write_str("no Ingress of the host has the path"),
+            Self::UnknownHost => f.write_str("no Ingress matches the host"),
+            Self::UnknownPath => f.write_str("no Ingress for this host matches the path"),
             Self::Misdirected => f.write_str("the connection was opened for another listener of the Gateway"),
             Self::Closed(why) => f.write_str(why),
             Self::Blocked(option) => write!(f, "{option} of the controller's ConfigMap"),
             Self::Snippet(place) => f.write_str(place),
-            Self::Health => f.write_str("health check of the ingress"),
+            Self::Health => f.write_str("ingress health check"),
             Self::AppRoot => f.write_str("app-root"),
             Self::Preflight => f.write_str("CORS preflight"),
-            Self::Redirect => f.write_str("redirect of the Ingress"),
+            Self::Redirect => f.write_str("redirect configured by the Ingress"),
             Self::WwwRedirect => f.write_str("from-to-www-redirect"),
             Self::HttpsRedirect => f.write_str("redirect to HTTPS"),
-            Self::Limit => f.write_str("over the limits of the Ingress"),
+            Self::Limit => f.write_str("rate or connection limit exceeded"),
             Self::ClientCertificate(why) => f.write_str(why),
-            Self::Password => f.write_str("no valid user name and password"),
+            Self::Password => f.write_str("missing or invalid user name or password"),
             Self::ExternalAuth(why) => write!(f, "auth-url: {why}"),
             Self::BodyTooLarge => f.write_str("the body is larger than proxy-body-size"),
             Self::Backend(why) => f.write_str(why),

@@ -1,11 +1,13 @@
 //! Patterns with look-ahead and look-behind, matched in linear time.
 //!
-//! Libraries that support them backtrack, and give up at a limit. A client could then choose a path that evades a rule, so this
-//! module runs the automata of `regex-automata` itself:
+//! Libraries that support them backtrack, and give up at a limit. A client could then choose a path that
+//! evades a rule, so this module runs the automata of `regex-automata` itself:
 //!
-//! 1. Each look-around is cut out of the pattern, and an empty group marks its place.
-//! 2. One pass over the text finds all positions at which it holds: forwards for a look-behind, backwards for a look-ahead.
-//! 3. A depth-first search, which visits each state at each position once, passes a mark only at these positions.
+//! 1. Each look-around is removed from the pattern, and an empty group marks its position.
+//! 2. One pass over the text finds all positions at which it holds: forwards for a look-behind, backwards for
+//!    a look-ahead.
+//! 3. A depth-first search, which visits each state at each position once, passes a marker only at these
+//!    positions.
 
 use std::ops::Range;
 
@@ -15,25 +17,25 @@ use regex_automata::util::primitives::StateID;
 
 use super::compile;
 
-/// Of all automata of a pattern. A search needs one bit for each state and byte.
+/// The maximum number of states in all automata of a pattern. A search needs one bit per state and byte.
 const STATES_MAX: usize = 1000;
 const OPENINGS: [&str; 4] = ["(?=", "(?!", "(?<=", "(?<!"];
 
 #[derive(Debug)]
 pub(super) struct LookAround {
     nfa: NFA,
-    /// Each with the group that marks it.
+    /// The assertions, each with the index of its marker group.
     assertions: Vec<(usize, Assertion)>,
 }
 
 #[derive(Debug)]
 struct Assertion {
-    /// Reversed for a look-ahead.
+    /// The automaton, reversed for a look-ahead.
     nfa: NFA,
     is_negated: bool,
 }
 
-/// What the search does when it returns to a choice.
+/// What the search does when it backtracks.
 enum BacktrackFrame {
     Visit(StateID, usize),
     Restore(usize, Option<usize>),
@@ -55,7 +57,7 @@ impl LookAround {
             if groups > 0 && !is_negated {
                 return Err("a group within (?=…) or (?<=…) must start with (?:".to_string());
             }
-            // The groups of a negation match nothing, but have numbers.
+            // The groups inside a negated assertion match nothing, but are still numbered.
             marked += &format!(
                 "{}(?:(?P<__{number}>){})",
                 &pattern[end..place.start],
@@ -76,7 +78,7 @@ impl LookAround {
         if states + nfa.states().len() > STATES_MAX {
             return Err("it is too long for a pattern with look-around".to_string());
         }
-        // A mark that is repeated zero times may have no group.
+        // A marker that is repeated zero times may have no group.
         let mark = |(number, assertion)| {
             Some((
                 nfa.group_info()
@@ -91,7 +93,7 @@ impl LookAround {
     /// The ranges of the groups of the first match; an unused group is empty.
     pub(super) fn search(&self, text: &[u8], is_anchored: bool) -> Option<Vec<Range<usize>>> {
         let nfa = &self.nfa;
-        // Computed when the search arrives: most paths differ before that.
+        // Computed lazily: most paths fail to match before the search reaches an assertion.
         let mut positions = vec![None; self.assertions.len()];
         let mut visited = Vec::<u64>::new();
         let mut slots = vec![None; nfa.group_info().slot_len()];
@@ -156,7 +158,7 @@ impl LookAround {
 }
 
 impl Assertion {
-    /// Whether it holds, for each position from 0 to the length of the text.
+    /// Whether the assertion holds, for each position from 0 to the length of the text.
     fn positions(&self, text: &[u8]) -> Vec<bool> {
         let nfa = &self.nfa;
         let mut holds = vec![self.is_negated; text.len() + 1];
@@ -191,7 +193,7 @@ impl Assertion {
     }
 }
 
-/// Pushes the states that follow without a byte, the preferred one last.
+/// Pushes the targets of a state's epsilon transitions, the preferred one last.
 fn follow(nfa: &NFA, state: &State, text: &[u8], at: usize, mut push: impl FnMut(StateID)) {
     match state {
         State::Union { alternates } => alternates.iter().rev().copied().for_each(push),

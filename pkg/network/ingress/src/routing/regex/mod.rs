@@ -11,7 +11,8 @@ use regex_automata::{Anchored, Input};
 
 use self::look_around::LookAround;
 
-/// Upper bound for a compiled pattern: `(a{1000}){1000}` is short to write.
+/// The size limit for a compiled pattern. A short pattern such as `(a{1000}){1000}` can compile to a huge
+/// one.
 const SIZE_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone)]
@@ -94,7 +95,7 @@ fn compile(pattern: &str, case_insensitive: bool, config: thompson::Config) -> R
         .case_insensitive(case_insensitive);
     let config = config.utf8(false).nfa_size_limit(Some(SIZE_MAX));
     let nfa = NFA::compiler().syntax(syntax).configure(config).build(pattern);
-    // The message is a diagram of several lines; its source is the actual reason.
+    // The message is a multi-line diagram; its source holds the actual reason.
     nfa.map_err(|error| {
         let text = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
         let line = text.lines().rev().find(|line| !line.trim().is_empty());

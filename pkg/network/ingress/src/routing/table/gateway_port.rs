@@ -12,22 +12,22 @@ use crate::routing::request::Scheme;
 
 #[derive(Debug, Clone, Default)]
 pub struct GatewayPort {
-    /// Of the listeners.
+    /// The port number of the listeners.
     pub number: u16,
     pub routes: Routes,
     /// TLS connections that their backends terminate.
     pub passthrough: Passthrough,
-    /// TLS connections that svcnet terminates, without looking at what they carry.
+    /// TLS connections that svcnet terminates and relays as opaque streams.
     pub terminated: Passthrough,
-    /// Those for HTTPS and TLS; empty for HTTP.
+    /// The HTTPS and TLS listeners; empty for HTTP.
     pub listeners: Vec<TlsListener>,
 }
 
 #[derive(Debug, Clone)]
 pub struct TlsListener {
-    /// Empty for any name.
+    /// The listener's hostname; empty for any.
     pub hostname: String,
-    /// Empty if the backends have them.
+    /// Empty if the backends terminate TLS.
     pub certificates: Vec<Arc<Certificate>>,
     pub protocol: Protocol,
     /// `spec.tls.frontend` of the Gateway.
@@ -70,7 +70,8 @@ impl GatewayPort {
             .then(|| self.terminated.route(name))?
     }
 
-    /// `None` refuses the handshake: no listener or no TLSRoute has the server name.
+    /// Selects the TLS settings. `None` rejects the handshake, because no listener or TLSRoute matches the
+    /// server name.
     pub(super) fn tls(&self, name: &str) -> Option<TlsChoice<'_>> {
         let listener = self.listener(name)?;
         let is_http = listener.protocol == Protocol::Https;

@@ -7,8 +7,8 @@ use foldhash::fast::RandomState;
 
 use super::Name;
 
-/// With 10,000 hosts, a shard has about 80.
-const PARTS: usize = 128;
+/// The number of shards. With 10,000 hosts, each holds about 80.
+const SHARDS: usize = 128;
 
 #[derive(Debug, Clone)]
 pub struct HostNames(Vec<Part>);
@@ -17,7 +17,7 @@ type Part = Arc<HashMap<String, Arc<Name>, RandomState>>;
 
 impl Default for HostNames {
     fn default() -> Self {
-        Self(vec![Part::default(); PARTS])
+        Self(vec![Part::default(); SHARDS])
     }
 }
 
@@ -27,21 +27,21 @@ impl HostNames {
     }
 
     pub fn get_key_value(&self, name: &str) -> Option<(&str, &Name)> {
-        let (name, entry) = self.0[part(name)].get_key_value(name)?;
+        let (name, entry) = self.0[shard(name)].get_key_value(name)?;
         Some((name, entry))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Name)> {
-        let entries = self.0.iter().flat_map(|part| part.iter());
+        let entries = self.0.iter().flat_map(|shard| shard.iter());
         entries.map(|(name, entry)| (name.as_str(), &**entry))
     }
 
     /// `None` removes the name.
     pub(crate) fn set(&mut self, name: String, entry: Option<Name>) {
-        let part = Arc::make_mut(&mut self.0[part(&name)]);
+        let shard = Arc::make_mut(&mut self.0[shard(&name)]);
         match entry {
-            Some(entry) => _ = part.insert(name, Arc::new(entry)),
-            None => _ = part.remove(&name),
+            Some(entry) => _ = shard.insert(name, Arc::new(entry)),
+            None => _ = shard.remove(&name),
         }
     }
 }
@@ -54,8 +54,8 @@ impl Extend<(String, Name)> for HostNames {
     }
 }
 
-/// Cheap, because it runs for each request. Numbers in similar names distribute them.
-fn part(name: &str) -> usize {
+/// The shard of a name. The hash is cheap, because it runs for each request; digits spread similar names.
+fn shard(name: &str) -> usize {
     let add = |sum: usize, byte: u8| sum.wrapping_mul(31).wrapping_add(byte.into());
-    name.bytes().fold(0, add) % PARTS
+    name.bytes().fold(0, add) % SHARDS
 }

@@ -30,16 +30,16 @@ pub use host_names::HostNames;
 
 #[derive(Debug, Clone, Default)]
 pub struct Table {
-    /// By host name, by `*.a.b`, and by the empty name for rules without a host.
+    /// The hosts, keyed by host name, by wildcard (`*.a.b`), or by the empty name for rules without a host.
     pub names: HostNames,
     /// The `defaultBackend` of an Ingress without rules, or the Service of `--default-backend-service`, for requests
     /// that no rule matches.
     pub fallback: Option<Route>,
     /// The Service of `--default-backend-service`.
     pub default_backend: Option<Arc<Backend>>,
-    /// By host name or `*.a.b`.
+    /// The certificates, keyed by host name or wildcard (`*.a.b`).
     pub certificates: Arc<HashMap<String, Arc<Certificate>>>,
-    /// Connections to endpoints that are no longer among them are closed.
+    /// All current endpoints. Connections to any other address are closed.
     pub endpoints: Arc<HashSet<SocketAddr>>,
     pub defaults: Defaults,
     /// The rules of HTTPRoutes and GRPCRoutes.
@@ -49,19 +49,19 @@ pub struct Table {
     pub has_gateways: bool,
     /// The TLS listeners of these Gateways, and the connections that svcnet terminates for them.
     pub shared: Arc<gateway_port::GatewayPort>,
-    /// By the port of the nodes that leads to them: see [`EntryPoint`].
+    /// The dedicated ports of Gateways, keyed by their port on the nodes; see [`EntryPoint`].
     pub ports: Arc<HashMap<u16, gateway_port::GatewayPort>>,
 }
 
-/// How a TLS handshake continues.
+/// The settings for a TLS handshake.
 pub struct TlsChoice<'t> {
-    /// `None` stands for the default one.
+    /// `None` selects the default certificate.
     pub certificate: Option<&'t Arc<Certificate>>,
-    /// The client may send a certificate too.
+    /// Whether to request a client certificate.
     pub asks_for_certificate: bool,
     /// The handshake fails unless this accepts the client's certificate.
     pub client_auth: Option<&'t ClientAuth>,
-    /// The connection carries HTTP.
+    /// Whether the connection carries HTTP.
     pub is_http: bool,
 }
 
@@ -76,13 +76,13 @@ pub enum Name {
 
 #[derive(Debug, Default)]
 pub struct Host {
-    /// An Ingress has a `tls` entry for it.
+    /// Whether an Ingress has a `tls` entry for the host.
     pub tls: bool,
     /// A route needs client certificates, so the handshake requests them.
     pub asks_for_certificates: bool,
     /// `app-root` of an Ingress, for requests to `/` that no rule matches.
     pub app_root: Option<Template>,
-    /// The first that matches serves a request.
+    /// The routes by precedence. The first match serves a request.
     pub routes: Vec<Route>,
 }
 
@@ -91,9 +91,9 @@ pub struct Host {
 pub struct Route {
     /// The Ingress, or the route.
     pub ingress: ObjectKey,
-    /// Of the rule; empty for any.
+    /// The rule's host; empty for any.
     pub host: String,
-    /// As in the Ingress; empty for a default backend.
+    /// The path as written in the Ingress; empty for a default backend.
     pub path: String,
     pub matcher: PathMatch,
     /// `no-auth-locations` and `no-tls-redirect-locations`
@@ -111,14 +111,14 @@ pub struct Route {
     pub auth_service: Option<Arc<AuthService>>,
     pub client_auth: Option<Arc<ClientAuth>>,
     pub backend_tls: Option<BackendTls>,
-    /// Of the annotation `default-backend`.
+    /// The backend of the `default-backend` annotation.
     pub default_backend: Option<Arc<Backend>>,
     pub backend: Arc<Backend>,
-    /// The oldest first.
+    /// The canaries, oldest first.
     pub canaries: Vec<Canary>,
     /// Servers that receive copies of the requests.
     pub mirrors: Vec<Arc<Mirror>>,
-    /// Only of a route of the Gateway API.
+    /// Set only for a Gateway API route.
     pub gateway: Option<Box<routes::Entry>>,
 }
 
@@ -136,17 +136,17 @@ pub struct AuthService {
 #[derive(Debug)]
 pub struct Mirror {
     pub destination: Destination,
-    /// Of the requests, from 0 to 1.
+    /// The fraction of requests to mirror, from 0 to 1.
     pub share: f64,
     pub without_body: bool,
 }
 
 #[derive(Debug)]
 pub enum Destination {
-    /// `mirror-target`, with the Service that it names.
+    /// `mirror-target`, with the Service that it refers to.
     Url {
         url: Template,
-        /// `Host`, by default that of the URL.
+        /// The `Host` header; by default, the URL's host.
         host: Option<Template>,
         backend: Option<Arc<Backend>>,
     },
@@ -154,7 +154,7 @@ pub enum Destination {
     Service {
         backend: Arc<Backend>,
         protocol: BackendProtocol,
-        /// Of a BackendTLSPolicy.
+        /// The TLS settings from a BackendTLSPolicy.
         tls: Option<BackendTls>,
     },
 }
@@ -178,7 +178,7 @@ pub struct Backend {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoints {
-    /// At least one.
+    /// The endpoint addresses. The list is never empty.
     Addresses(Vec<SocketAddr>),
     /// An ExternalName.
     Name { host: String, port: u16 },
@@ -195,7 +195,7 @@ pub enum Unavailable {
     NoEndpoint,
     #[error("the Service points to {0}, which belongs to the node or its network")]
     Forbidden(IpAddr),
-    #[error("NetworkPolicies deny the ingress all endpoints")]
+    #[error("NetworkPolicies deny connections from the ingress to all endpoints")]
     Denied,
 }
 
@@ -215,19 +215,19 @@ impl Table {
         found.or_else(|| self.names.get_key_value(""))
     }
 
-    /// Whether no Ingress has the host, not even by a wildcard.
+    /// Whether no Ingress matches the host, not even by a wildcard.
     pub(crate) fn is_unnamed(&self, host: &str) -> bool {
         self.listed(host).is_none_or(|(name, _)| name.is_empty())
     }
 
     /// Whether Ingresses match a host more specifically than a route's hostname.
-    pub(crate) fn is_closer(&self, host: &str, hostname: &str) -> bool {
+    pub(crate) fn is_more_specific(&self, host: &str, hostname: &str) -> bool {
         let precision = |name: &str| (name == host, name.len());
         self.listed(host)
             .is_some_and(|(name, _)| precision(name) > precision(hostname))
     }
 
-    /// The certificate for a client that asks for this server name. `None` refuses the handshake.
+    /// Selects the certificate for a server name. `None` rejects the handshake.
     pub fn tls(&self, entrance: EntryPoint, name: Option<&str>) -> Option<TlsChoice<'_>> {
         let given = name.unwrap_or_default();
         if let EntryPoint::Gateway(port) = entrance {
@@ -240,13 +240,15 @@ impl Table {
         let is_unknown = certificate.is_none() && name.is_none_or(|name| self.is_unnamed(name));
         if is_unknown
             && (self.defaults.tls.refuses_unknown
-                || self.has_gateways_alone() && self.shared.tls(given).is_none())
+                || self.has_only_gateways() && self.shared.tls(given).is_none())
         {
             return None;
         }
-        // Ingresses may have the host too, so that a client without a certificate is rejected with its request.
+        // Ingresses may share the host, so a client without a certificate is rejected per request, not in the
+        // handshake.
         let of_gateway = self.shared.listener(given).is_some_and(|listener| {
-            let has_host = !self.is_closer(given, &listener.hostname) || self.gateway.0.contains_key(given);
+            let has_host =
+                !self.is_more_specific(given, &listener.hostname) || self.gateway.0.contains_key(given);
             listener.client_auth.is_some() && has_host
         });
         Some(TlsChoice {
@@ -258,7 +260,7 @@ impl Table {
     }
 
     /// Whether Gateways use the ingress's port for TLS, and no Ingress does.
-    fn has_gateways_alone(&self) -> bool {
+    fn has_only_gateways(&self) -> bool {
         !self.shared.listeners.is_empty() && self.fallback.is_none() && self.names.iter().next().is_none()
     }
 
@@ -270,7 +272,7 @@ impl Table {
                 let listener = self.shared.listener(name)?;
                 self.shared
                     .terminated(name)
-                    .filter(|_| !self.is_closer(name, &listener.hostname))
+                    .filter(|_| !self.is_more_specific(name, &listener.hostname))
             }
         }
     }
@@ -286,7 +288,7 @@ impl Table {
             })
     }
 
-    /// Whether clients of a host are requested to send a certificate.
+    /// Whether the handshake for a host requests a client certificate.
     pub(crate) fn asks_for_certificates(&self, host: &str) -> bool {
         matches!(self.name(host), Some(Name::Serves(host)) if host.asks_for_certificates)
     }
@@ -295,7 +297,8 @@ impl Table {
         self.certificates
             .get(host)
             .or_else(|| self.certificates.get(&wildcard(host)?))
-            // Of a Gateway's listener for any host. Hosts that only Ingresses have keep the default certificate.
+            // Fall back to a Gateway's catch-all listener. Hosts that only Ingresses use keep the default
+            // certificate.
             .or_else(|| {
                 let any = self.certificates.get("")?;
                 (self.is_unnamed(host) || self.gateway.0.contains_key(host)).then_some(any)
@@ -331,7 +334,7 @@ impl Route {
 }
 
 impl Backend {
-    /// For routes that forward no request.
+    /// A placeholder backend for routes that forward no requests.
     pub(crate) fn none(namespace: &str) -> Arc<Self> {
         Arc::new(Self {
             service: ObjectKey::new(namespace, ""),

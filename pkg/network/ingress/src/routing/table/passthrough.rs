@@ -8,13 +8,14 @@ use super::{Backend, Table};
 use crate::routing::certificate::wildcard;
 use crate::routing::gateway::Protocol;
 
-/// By server name, as in [`Routes`](super::routes::Routes). The first owner of a name keeps it.
+/// The passthrough entries by server name, as in [`Routes`](super::routes::Routes). The first owner of a name
+/// keeps it.
 #[derive(Debug, Clone, Default)]
 pub struct Passthrough(HashMap<String, Entry>);
 
 #[derive(Debug, Clone)]
 enum Entry {
-    /// `*.test` stands for one label.
+    /// An Ingress, whose wildcard (`*.test`) matches one label.
     Ingress(Arc<Backend>),
     TlsRoute(Arc<[Weighted]>),
 }
@@ -61,12 +62,12 @@ impl Table {
             Entry::TlsRoute(_) => true,
         });
         let (hostname, entry) = applying.next()?;
-        if self.is_closer(name, hostname) {
+        if self.is_more_specific(name, hostname) {
             return None;
         }
         match entry {
             Entry::Ingress(backend) => Some(Ok(backend)),
-            // A listener that terminates TLS has the name.
+            // A listener that terminates TLS matches the name.
             Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
             Entry::TlsRoute(_) if hostname != name && self.certificates.contains_key(name) => None,
             Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),

@@ -16,8 +16,8 @@ use crate::routing::regex::Captures;
 use crate::routing::request::{Request, Scheme};
 use crate::routing::settings::Settings;
 
-/// Routes by hostname: `a.test`, `*.test` for any number of labels, or empty for any host. The first that matches serves a
-/// request.
+/// Routes by hostname: `a.test`, `*.test` for any number of labels, or empty for any host. The first match
+/// serves a request.
 #[derive(Debug, Clone, Default)]
 pub struct Routes(pub(crate) HashMap<String, Vec<Route>>);
 
@@ -26,7 +26,7 @@ pub struct Routes(pub(crate) HashMap<String, Vec<Route>>);
 pub struct Entry {
     pub kind: RouteKind,
     pub gateway: ObjectKey,
-    /// Of the listener.
+    /// The listener's scheme.
     pub scheme: Scheme,
     pub port: u16,
     /// Hostnames of more specific listeners of the Gateway, which get these requests instead.
@@ -48,15 +48,15 @@ pub enum Action {
 #[derive(Debug, Clone)]
 pub struct Weighted {
     pub weight: u32,
-    /// `Err` says why the reference is invalid.
+    /// The backend, or why the reference is invalid.
     pub backend: Result<Arc<Backend>, String>,
-    /// For requests to this backend, and its responses.
+    /// The filters for requests to this backend and for its responses.
     pub changes: Option<Arc<HeaderChanges>>,
-    /// Of a BackendTLSPolicy.
+    /// The TLS settings from a BackendTLSPolicy.
     pub tls: Option<BackendTls>,
-    /// Those of the rule, with the protocol of this backend.
+    /// The rule's settings, with the protocol of this backend.
     pub settings: Arc<Settings>,
-    /// Get copies of the requests to this backend alone.
+    /// The mirrors that receive copies of requests to this backend only.
     pub mirrors: Vec<Arc<Mirror>>,
 }
 
@@ -90,7 +90,7 @@ impl Routes {
     }
 }
 
-/// The hostnames that include a host, the most specific one first.
+/// The hostnames that match a host, most specific first.
 pub(super) fn hostnames(host: &str) -> impl Iterator<Item = String> {
     let wildcards = host
         .match_indices('.')
@@ -100,7 +100,7 @@ pub(super) fn hostnames(host: &str) -> impl Iterator<Item = String> {
         .chain([String::new()])
 }
 
-/// One of the backends, by weight. `dice` is a random number from 0 to 1; with 1, it is the last one.
+/// Selects a backend by weight. `dice` is a random number from 0 to 1; 1 selects the last backend.
 pub(crate) fn pick(backends: &[Weighted], dice: f64) -> Result<(&Arc<Backend>, &Weighted), &str> {
     let total: f64 = backends.iter().map(|backend| f64::from(backend.weight)).sum();
     let mut share = 0.0;

@@ -1,4 +1,5 @@
-//! `spec.tls` of a Gateway: the certificates that it asks clients for, and the one that it shows to backends.
+//! `spec.tls` of a Gateway: how it validates client certificates, and the certificate that it presents to
+//! backends.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ pub struct GatewayTls {
 pub struct ClientValidation {
     /// ConfigMaps with the key `ca.crt`; `Err` is another kind.
     pub authorities: Vec<Result<ObjectKey, String>>,
-    /// `AllowInsecureFallback`: clients pass without a valid certificate too.
+    /// `AllowInsecureFallback`: clients without a valid certificate are accepted too.
     pub is_optional: bool,
 }
 
@@ -48,7 +49,7 @@ impl GatewayTls {
         }
     }
 
-    /// For the HTTPS listeners of a port.
+    /// The validation for the HTTPS listeners of a port.
     pub fn validation(&self, port: i64) -> Option<&ClientValidation> {
         self.ports.get(&port).unwrap_or(&self.default).as_ref()
     }

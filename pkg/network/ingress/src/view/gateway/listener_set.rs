@@ -27,7 +27,7 @@ impl Object<ListenerSet> {
 }
 
 impl View {
-    /// Whether a Gateway takes ListenerSets from the namespace of this one.
+    /// Whether a Gateway accepts ListenerSets from the namespace of this set.
     pub fn allows_set(&self, (key, gateway): (&ObjectKey, &Gateway), set: &ObjectKey) -> bool {
         let allowed = gateway.allowed_listeners.as_ref();
         allowed.is_some_and(|allowed| self.includes(allowed, &key.namespace, &set.namespace))

@@ -31,7 +31,7 @@ pub struct View {
     pub classes: Index<Object<String>>,
     pub gateways: Index<Object<Gateway>>,
     pub listener_sets: Index<Object<ListenerSet>>,
-    /// By the place of the kind in [`RouteKind::ALL`].
+    /// The routes, indexed by the position of their kind in [`RouteKind::ALL`].
     pub routes: [Index<Object<Route>>; 5],
     /// `spec` of the ReferenceGrants.
     pub grants: Index<Value>,
@@ -40,16 +40,17 @@ pub struct View {
     pub namespaces: Index<BTreeMap<String, String>>,
 }
 
-/// What all kinds have, with `spec` as a type of its own.
+/// The fields that all kinds share, with a typed `spec`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Object<T> {
-    /// Of two routes for the same request, the older one wins.
+    /// The creation time. If two routes match the same request, the older one wins.
     pub created: Option<Timestamp>,
     pub generation: i64,
     pub spec: T,
-    /// For the process that writes statuses. Null for all others, which a change of it does not concern.
+    /// The status, in the process that writes statuses. It is null in all others, so that status changes do
+    /// not affect them.
     pub status: Value,
-    /// `metadata.resourceVersion`, like `status`.
+    /// `metadata.resourceVersion`. Like `status`, it is kept only in the process that writes statuses.
     pub version: Option<String>,
 }
 
@@ -57,7 +58,7 @@ pub struct Object<T> {
 pub struct Gateway {
     pub class: String,
     pub listeners: Vec<Listener>,
-    /// Where its ListenerSets may be; `None` if it takes none.
+    /// The namespaces that may contain its ListenerSets; `None` if it accepts none.
     pub allowed_listeners: Option<Namespaces>,
     pub tls: GatewayTls,
     pub uid: String,
@@ -78,18 +79,19 @@ pub struct Gateway {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Listener {
     pub name: String,
-    /// In lower case; empty for any.
+    /// The lowercase hostname; empty for any.
     pub hostname: String,
     pub port: i64,
     pub protocol: Protocol,
     /// The Secrets of `tls.certificateRefs`; `Err` is a reference to another kind.
     pub certificates: Vec<Result<ObjectKey, String>>,
     pub namespaces: Namespaces,
-    /// `allowedRoutes.kinds`: kinds of this group, and whether there are others. Empty for all that fit the protocol.
+    /// `allowedRoutes.kinds`, with `None` for an unknown kind. An empty list allows all kinds that fit the
+    /// protocol.
     pub kinds: Vec<Option<RouteKind>>,
 }
 
-/// Where the routes of a listener, or the ListenerSets of a Gateway, may be.
+/// The namespaces that may contain the routes of a listener, or the ListenerSets of a Gateway.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Namespaces {
     Same,
@@ -99,7 +101,7 @@ pub enum Namespaces {
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Route {
-    /// In lower case.
+    /// The lowercase hostnames.
     pub hostnames: Vec<String>,
     pub parents: Vec<Parent>,
     pub rules: Vec<Rule>,
@@ -108,12 +110,12 @@ pub struct Route {
 /// An entry of `parentRefs`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parent {
-    /// As in the object: the status repeats it.
+    /// The reference as written, which the status must repeat.
     pub reference: Value,
     /// Both are `None` for another kind, such as the Services of a mesh.
     pub gateway: Option<ObjectKey>,
     pub set: Option<ObjectKey>,
-    /// Empty for all listeners.
+    /// `sectionName`; empty for all listeners.
     pub section: String,
     pub port: Option<i64>,
 }
@@ -127,9 +129,9 @@ const fn resource(version: &'static str, kind: &'static str, plural: &'static st
     }
 }
 
-/// Label of the objects behind a Gateway, as in other implementations.
+/// The label on the objects generated for a Gateway, as in other implementations.
 pub const LABEL_GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
-/// Of the names of the Services behind svcnet's Gateways.
+/// The name prefix of the Services of svcnet's Gateways.
 pub const SERVICE_PREFIX: &str = "svcnet-gateway-";
 pub const CLASSES: ResourceName = resource("v1", "GatewayClass", "gatewayclasses");
 pub const GATEWAYS: ResourceName = resource("v1", "Gateway", "gateways");
@@ -253,7 +255,7 @@ impl View {
         })
     }
 
-    /// The ConfigMaps with the authorities of clients and backends.
+    /// The ConfigMaps with the CAs for clients and backends.
     pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
         let of_clients = self.own_gateways().flat_map(move |(key, gateway)| {
             let named = gateway
@@ -379,7 +381,7 @@ impl Gateway {
     }
 }
 
-/// The object that a reference names, or its kind if that is not this one of the core group.
+/// The object that a reference points to, or its kind if that is not the `wanted` kind of the core group.
 fn core_object(reference: &Value, wanted: &str, own_namespace: &str) -> Result<ObjectKey, String> {
     let (group, kind) = (
         reference.text("group"),

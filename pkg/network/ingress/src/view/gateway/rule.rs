@@ -19,18 +19,18 @@ use crate::routing::template::Template;
 
 pub use crate::routing::gateway::matches::{Match, TextMatch};
 
-/// For timeouts that are turned off.
+/// The value used for disabled timeouts.
 const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Without `retry.attempts`: three tries in all, as for Ingresses.
+/// The default of `retry.attempts`: three tries in total, as for Ingresses.
 const RETRIES: u32 = 2;
-/// Keeps one request from occupying a backend.
+/// The cap on retries, so that one request cannot monopolize a backend.
 const RETRIES_MAX: u32 = 100;
-/// Without `retry.backoff`, as in Envoy.
+/// The default of `retry.backoff`, as in Envoy.
 const BACKOFF: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rule {
-    /// One is enough.
+    /// The rule applies if any of these matches.
     pub matches: Vec<Match>,
     pub settings: Arc<Settings>,
     pub redirect: Option<Arc<Redirect>>,
@@ -139,10 +139,11 @@ impl Rule {
     }
 }
 
-/// The first limit includes the second one. Without `retry`, a backend that timed out once is not tried again.
+/// Applies `timeouts.request` and `timeouts.backendRequest`; the former includes the latter. Without `retry`,
+/// a request that timed out is not retried.
 fn set_timeouts(timeouts: &Value, settings: &mut Settings) {
     let given = ["request", "backendRequest"].map(|name| duration(timeouts.text(name)));
-    // Zero is no limit.
+    // Zero means unlimited.
     let unlimited = |limit: Duration| if limit.is_zero() { UNLIMITED } else { limit };
     let limit = given.into_iter().flatten().map(unlimited).min();
     settings.timeouts.read = limit;

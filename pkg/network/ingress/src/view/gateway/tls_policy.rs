@@ -11,9 +11,10 @@ pub use crate::routing::gateway::AltName;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct TlsPolicy {
-    /// Services of its namespace, each with the name of a port; empty for all ports.
+    /// The target Services in the policy's namespace, each with a port name. An empty name means all ports.
     pub targets: Vec<(String, String)>,
-    /// ConfigMaps of its namespace with the key `ca.crt`; `Err` is another kind. Empty for the authorities of the system.
+    /// ConfigMaps in the policy's namespace with the key `ca.crt`; `Err` is another kind. An empty list
+    /// selects the system CAs.
     pub authorities: Vec<Result<String, String>>,
     pub hostname: String,
     /// `subjectAltNames`

@@ -1,9 +1,11 @@
-//! Watches the Secrets and ConfigMaps that Ingresses refer to. A node may not read other Secrets, and needs no other
-//! ConfigMaps, so each object has its own watch. They are stored in the run directory, readable only by root, so that an
-//! agent can start while the server is down; never in the data directory.
+//! Watches the Secrets and ConfigMaps that Ingresses refer to. A node may not read other Secrets, and needs
+//! no other ConfigMaps, so each object has its own watch. The objects are cached in the run directory,
+//! readable only by root, so that an agent can start while the server is down. They are never written to the
+//! data directory.
 //!
-//! An object is *missing* if the server has said so, *forbidden* if this node may not read it, and *unknown* until the server
-//! has given either answer. The view lacks all three, but only a missing object is missing on the other nodes too.
+//! An object is *missing* if the server has reported that, *forbidden* if this node may not read it, and
+//! *unknown* until the server has responded. The view lacks all three, but only a missing object is missing
+//! on the other nodes too.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -44,13 +46,13 @@ enum Unavailable {
     Unknown,
     /// This node may not read this object.
     Forbidden,
-    /// This node may not read this Secret, nor probably any other one (`--ingress-nodes`).
+    /// This node may not read this Secret, and probably no other Secret either (`--ingress-nodes`).
     NodeExcluded,
 }
 
 pub(crate) struct ReferencedObjects {
     client: kube::Client,
-    /// `None` stores nothing.
+    /// The cache directory; `None` disables the cache.
     directory: Option<PathBuf>,
     sender: mpsc::Sender<Found>,
     receiver: mpsc::Receiver<Found>,
@@ -74,7 +76,7 @@ impl ReferencedObjects {
         }
     }
 
-    /// Watches the objects that a view needs and no others, which it removes from the view.
+    /// Watches exactly the objects that a view needs, and removes all others from the view.
     pub(crate) fn watch(&mut self, view: &mut View) {
         let secrets = view.secrets_needed().map(Name::Secret);
         let needed: HashSet<Name> = secrets
@@ -110,7 +112,7 @@ impl ReferencedObjects {
         all.find_map(|(name, why)| (*why == Unavailable::Awaited).then_some(name))
     }
 
-    /// The objects about which the server has given no answer yet.
+    /// The objects for which the server has not responded yet.
     pub(crate) fn unknown(&self) -> impl Iterator<Item = &Name> {
         let all = self.unavailable.iter();
         all.filter_map(|(name, why)| {
@@ -124,7 +126,7 @@ impl ReferencedObjects {
         self.unknown_since_start.iter().flatten().min()
     }
 
-    /// Whether the server keeps the Secrets of Ingresses from this node (`--ingress-nodes`).
+    /// Whether the server withholds the Secrets of Ingresses from this node (`--ingress-nodes`).
     pub(crate) fn is_node_excluded(&self) -> bool {
         self.unavailable
             .values()
@@ -195,7 +197,7 @@ impl Name {
         }
     }
 
-    /// Whether an object can have this name. References in annotations and Gateways may be any text.
+    /// Whether this is a valid object name. References in annotations and Gateways may be any text.
     fn is_valid(&self) -> bool {
         let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
         let ObjectKey { namespace, name } = self.key();
@@ -279,7 +281,7 @@ async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender:
                 match denial(&name, &error) {
                     Some(why) if unavailable != Some(why) => Err(why),
                     None if unavailable == Some(Unavailable::Awaited) => Err(Unavailable::Unknown),
-                    // The last known state stays while the server is down.
+                    // Keep the last known state while the server is down.
                     _ => continue,
                 }
             }
@@ -300,7 +302,7 @@ async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender:
     }
 }
 
-/// `None` unless the server has denied access.
+/// Classifies a watch error. Returns `None` unless the server has denied access.
 fn denial(name: &Name, error: &watcher::Error) -> Option<Unavailable> {
     let (watcher::Error::InitialListFailed(kube::Error::Api(status))
     | watcher::Error::WatchStartFailed(kube::Error::Api(status))
@@ -330,8 +332,7 @@ fn save(file: &Path, known: Option<&Option<DynamicObject>>) {
         None => svcnet_files::remove(file),
     };
     if let Err(error) = saved {
-        tracing::warn!(%error, file = %file.display(), "cannot store an object that an Ingress refers to: \
-            the next start needs the server");
+        tracing::warn!(%error, file = %file.display(), "cannot cache an object that an Ingress refers to: the next start requires the API server");
     }
 }
 

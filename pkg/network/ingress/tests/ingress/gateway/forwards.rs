@@ -190,11 +190,11 @@ fn without_a_pool_the_first_gateway_gets_a_free_port_of_the_nodes() {
         };
         s.apply("Gateway g", &listener("TCP", 5432));
         for (protocol, port, obstacle) in [
-            ("TCP", 5432, "default/g asked for it first"),
-            ("HTTP", 5432, "default/g asked for it first"),
-            ("TCP", 443, "the ingress needs it"),
-            ("HTTP", 443, "the ingress needs it"),
-            ("HTTP", 11_000, "the ingress needs it"),
+            ("TCP", 5432, "default/g claimed it first"),
+            ("HTTP", 5432, "default/g claimed it first"),
+            ("TCP", 443, "it is reserved for the ingress"),
+            ("HTTP", 443, "it is reserved for the ingress"),
+            ("HTTP", 11_000, "it is reserved for the ingress"),
             ("UDP", 30_053, "it is reserved for node ports"),
         ] {
             s.apply("Gateway h", &listener(protocol, port));

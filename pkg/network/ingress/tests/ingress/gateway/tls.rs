@@ -160,7 +160,7 @@ fn one_port_terminates_tls_and_passes_it_through() {
         );
         assert_eq!(
             why("https://end.test/"),
-            "TLS is terminated, and its contents go to Service default/a:80"
+            "TLS is terminated, and the stream is forwarded to Service default/a:80"
         );
     });
 }

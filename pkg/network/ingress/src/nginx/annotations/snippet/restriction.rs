@@ -1,4 +1,4 @@
-//! Directives that keep requests from the backend.
+//! Directives that prevent requests from reaching the backend.
 
 use http::StatusCode;
 
@@ -9,12 +9,12 @@ use crate::routing::regex::Regex;
 use crate::routing::rules::{AccessRule, Condition, Conditional, LocationMatch, Reply, Test};
 use crate::routing::template::Template;
 
-/// Whether ignoring the directive would let requests reach the backend that nginx would stop.
+/// Whether ignoring the directive would let through requests that nginx would block.
 pub(super) fn restricts(directive: &Directive) -> bool {
     let name = directive.name();
     let is_off = directive.words.get(1).is_some_and(|word| word == "off");
     match &directive.block {
-        // Other code does not restrict access, unless it ends the request.
+        // Other code does not restrict access, unless it terminates the request.
         Some(Block::Code(code)) => {
             name.starts_with("access_by_lua") && !only_sets_headers(code) || code.contains("ngx.exit")
         }
@@ -31,7 +31,7 @@ pub(super) fn restricts(directive: &Directive) -> bool {
     }
 }
 
-/// Whether Lua code only copies variables into headers of the response, like that in the manual of oauth2-proxy.
+/// Whether Lua code only copies variables into response headers, like the example in the oauth2-proxy manual.
 fn only_sets_headers(code: &str) -> bool {
     let outside_strings = code.split('"').step_by(2);
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.');
@@ -39,14 +39,14 @@ fn only_sets_headers(code: &str) -> bool {
         matches!(word, "" | ".." | "if" | "then" | "end" | "match" | "ngx.header")
             || word.starts_with("ngx.var.")
     };
-    // With other quotes, escapes or comments, the strings could be elsewhere.
+    // With other quotes, escapes or comments, the string boundaries would be uncertain.
     !["'", "\\", "--", "[["].iter().any(|mark| code.contains(mark))
         && outside_strings
             .flat_map(|part| part.split(is_separator))
             .all(is_harmless)
 }
 
-/// CORS by hand: `if ($request_method = OPTIONS) { add_header …; return 204; }`
+/// Detects manual CORS handling: `if ($request_method = OPTIONS) { add_header …; return 204; }`
 fn answers_preflights(directive: &Directive) -> bool {
     let succeeds = |one: &Directive| one.words == ["return", "204"] || one.words == ["return", "200"];
     directive.words == ["if", "$request_method", "=", "OPTIONS"]
@@ -56,8 +56,8 @@ fn answers_preflights(directive: &Directive) -> bool {
             .all(|one| succeeds(one) || !restricts(one))
 }
 
-/// Whether a text that nginx could not parse either may contain a restriction.
-pub(super) fn is_suspected(text: &str) -> bool {
+/// Whether a snippet with a syntax error may contain a restriction.
+pub(super) fn may_restrict(text: &str) -> bool {
     let starts = [
         "deny",
         "return",
@@ -80,17 +80,17 @@ pub(crate) fn blocks_attacks(rules: &str) -> bool {
         && words.next().is_some_and(|mode| mode.eq_ignore_ascii_case("On"))
 }
 
-/// `allow` or `deny`. `None` for clients that cannot exist here.
+/// Parses `allow` or `deny`. Returns `None` for Unix socket clients, which cannot exist here.
 pub(super) fn rule(allows: bool, who: &str) -> Result<Option<AccessRule>, String> {
     let network = match who {
         "all" => None,
         "unix:" => return Ok(None),
-        who => Some(networks(who)?.pop().ok_or("it names no network")?),
+        who => Some(networks(who)?.pop().ok_or("no network is specified")?),
     };
     Ok(Some(AccessRule { allows, network }))
 }
 
-/// `return`, or an `if` with nothing else inside.
+/// Parses a `return`, or an `if` that contains only a `return`.
 pub(super) fn reply_if(directive: &Directive) -> Result<Conditional, String> {
     if directive.name() == "return" {
         let reply = reply(&directive.words[1..])?;
@@ -121,7 +121,7 @@ pub(super) fn not_found() -> Conditional {
 
 fn reply(words: &[String]) -> Result<Reply, String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let invalid = || format!("`return {}` is not a reply", words.join(" "));
+    let invalid = || format!("`return {}` is invalid", words.join(" "));
     let (status, text) = match words.as_slice() {
         [url] if url.parse::<u16>().is_err() => ("302", Some(*url)),
         [status] => (*status, None),
