@@ -1,4 +1,4 @@
-//! The agent's part of the test. It enters only pods of the test's namespaces.
+//! The agent's part of the test. It enters only pods in test namespaces.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
@@ -32,9 +32,9 @@ pub(crate) const LISTEN: &str = "/inspect/test/listen";
 pub(crate) const CONNECT: &str = "/inspect/test/connect";
 /// The label that says whether a pod is a client or a server.
 pub(crate) const LABEL_ROLE: &str = "svcnet.io/test-role";
-/// Limit of attempts in one request, which run at the same time.
+/// The maximum number of attempts in one request. They run concurrently.
 pub(crate) const ATTEMPTS_MAX: usize = 64;
-/// Limit of processes that an agent starts as pods: enough for four tests at once.
+/// The maximum number of pod processes that an agent starts, enough for four concurrent tests.
 const PODS_MAX: usize = 8;
 /// How often a server checks whether its pod still exists.
 const POD_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,8 @@ const POD_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct Config {
     pub data_dir: PathBuf,
-    /// The flags with which `svcnet pod run` starts a pod on this node. None where the agent runs Pods as a kubelet does.
+    /// The flags with which `svcnet pod run` starts a pod on this node. `None` if the agent runs Pods as a
+    /// kubelet does.
     pub pod_run_flags: Option<Vec<OsString>>,
 }
 
@@ -81,7 +82,7 @@ pub(crate) enum Attempt {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Attempts {
-    /// None for the node itself.
+    /// The source pod; `None` for the node itself.
     pub(crate) from: Option<TestPod>,
     pub(crate) attempts: Vec<Attempt>,
 }
@@ -107,7 +108,7 @@ impl TestPod {
         let is_valid = [&self.namespace, &self.name].map(|name| names::dns_subdomain(name).is_empty());
         ensure!(
             self.namespace.starts_with(NAMESPACE_PREFIX) && is_valid == [true; 2],
-            "{}/{} is no pod of a test",
+            "{}/{} is not a test pod",
             self.namespace,
             self.name
         );
@@ -120,7 +121,7 @@ impl TestPod {
     }
 }
 
-/// Runs `svcnet pod run`, which ends when its Pod is deleted.
+/// Runs `svcnet pod run`, which exits when its Pod is deleted.
 fn start(pod: &TestPod, flags: &[OsString], pods: &Arc<Semaphore>) -> anyhow::Result<()> {
     pod.check()?;
     let permit = pods.clone().try_acquire_owned().ok();
@@ -147,7 +148,7 @@ fn start(pod: &TestPod, flags: &[OsString], pods: &Arc<Semaphore>) -> anyhow::Re
     Ok(())
 }
 
-/// Serves in a pod until that is gone: the sockets would keep its network namespace alive.
+/// Serves in a pod until the pod is deleted. The sockets would otherwise keep its network namespace alive.
 fn listen(pod: &TestPod, data_dir: &Path) -> anyhow::Result<()> {
     let netns = pod.netns(data_dir)?;
     let server = netns.run(Server::bind)?.context("listen in the pod")?;
@@ -178,7 +179,7 @@ fn connect(request: &Attempts, data_dir: &Path) -> anyhow::Result<Vec<Result<Rep
     let prepared = netns.run(|| request.attempts.iter().map(prepare).collect::<Vec<_>>())?;
     let attempts = prepared.into_iter().map(async |prepared| match prepared? {
         PreparedRequest::Done => Ok(Reply::default()),
-        PreparedRequest::Socket(client, to, duration) => client.ask(to, duration).await,
+        PreparedRequest::Socket(client, to, duration) => client.exchange(to, duration).await,
     });
     Ok(Handle::current().block_on(join_all(attempts)))
 }
@@ -197,9 +198,10 @@ fn prepare(attempt: &Attempt) -> Result<PreparedRequest, String> {
         Attempt::Dns { server, ref expected } => {
             return match query_dns(of_cluster(server)?, expected) {
                 DnsAnswer::Answered(found) if found == expected.addresses => Ok(PreparedRequest::Done),
-                DnsAnswer::Answered(found) => {
-                    Err(format!("the answer is {found:?}, not {:?}", expected.addresses))
-                }
+                DnsAnswer::Answered(found) => Err(format!(
+                    "the DNS answer is {found:?}, expected {:?}",
+                    expected.addresses
+                )),
                 DnsAnswer::Silent { why, .. } => Err(why),
             };
         }
@@ -215,7 +217,7 @@ fn prepare(attempt: &Attempt) -> Result<PreparedRequest, String> {
 fn of_cluster(ip: IpAddr) -> Result<IpAddr, String> {
     let ip = ip.to_canonical();
     if !is_remote_unicast(ip) {
-        return Err(format!("{ip} is no address of the cluster"));
+        return Err(format!("{ip} is not a cluster address"));
     }
     Ok(ip)
 }

@@ -1,4 +1,4 @@
-//! The connections that the test tries, and what each should do. Pure.
+//! The connections that the test tries, and the expected result of each. This module is pure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +24,8 @@ pub enum CheckKind {
 }
 
 impl CheckKind {
-    /// In the order of the test: the policy would keep the other connections out.
+    /// All kinds, in the order in which they run. The policy check is last, because the policy would block
+    /// the others.
     pub const ALL: [Self; 7] = [
         Self::PodToPod,
         Self::NodeToPod,
@@ -53,7 +54,7 @@ impl CheckKind {
 pub(crate) struct TestNode {
     pub(crate) node: String,
     pub(crate) addresses: Vec<IpAddr>,
-    /// Its WireGuard paths, by peer. Empty with other overlays.
+    /// The node's WireGuard paths, by peer. Empty with other overlays.
     pub(crate) paths: BTreeMap<String, Path>,
     pub(crate) client: Vec<IpAddr>,
     pub(crate) server: Vec<IpAddr>,
@@ -81,7 +82,7 @@ pub(crate) struct Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expected {
     Answer,
-    /// An answer from a server that sees this address.
+    /// A response from a server that sees this client address.
     SeenAs(IpAddr),
     NoAnswer,
 }
@@ -89,14 +90,14 @@ pub(crate) enum Expected {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) from: Source,
-    /// What it connects to, in words.
+    /// A description of the destination.
     pub(crate) to: String,
     pub(crate) attempt: Attempt,
     pub(crate) expected: Expected,
 }
 
 impl Check {
-    /// Why the result is wrong, if it is.
+    /// Why the result is unexpected, if it is.
     pub(crate) fn failure(&self, result: &Result<Reply, String>) -> Option<String> {
         match (self.expected, result) {
             (Expected::NoAnswer, Ok(_)) => {
@@ -177,7 +178,8 @@ fn of_family(addresses: &[IpAddr], like: IpAddr) -> Option<IpAddr> {
 }
 
 impl Targets {
-    /// Only `PodToPod` has each pair of nodes. The others lead from each node to the next one, so that their number grows slowly.
+    /// The checks of one kind. Only `PodToPod` covers every pair of nodes. The others connect each node to
+    /// the next, so their number grows linearly.
     pub(crate) fn checks(&self, kind: CheckKind) -> Vec<Check> {
         let next = self.sites.iter().cycle().skip(1);
         let ring = self.sites.iter().zip(next);
@@ -264,7 +266,7 @@ impl Targets {
     }
 }
 
-/// Pods see each other's own addresses.
+/// Checks pod-to-pod traffic, which must preserve the client's address.
 fn pod_to_pod(from: &TestNode, to: &TestNode) -> Vec<Check> {
     let each = |at: SocketAddr| {
         let expected = Expected::SeenAs(of_family(&from.client, at.ip())?);
@@ -368,6 +370,6 @@ mod tests {
         );
         let denied = &targets(2).checks(CheckKind::Policy)[1];
         assert!(denied.failure(&answer).is_some());
-        assert_eq!(denied.failure(&Err("no answer".into())), None);
+        assert_eq!(denied.failure(&Err("no response".into())), None);
     }
 }

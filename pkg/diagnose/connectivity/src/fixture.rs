@@ -27,11 +27,11 @@ const LABEL_TEST: &str = "svcnet.io/test";
 pub(crate) const SERVICE: &str = "server";
 const LOAD_BALANCER: &str = "load-balancer";
 pub(crate) const POLL: Duration = Duration::from_millis(300);
-/// Kubernetes refuses pods until it has created the ServiceAccount of their namespace.
+/// Kubernetes rejects pods until it has created the ServiceAccount of their namespace.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Pods of nodes with longer names get a hash.
+/// The longest node name that is used in a pod's name. Longer names are hashed.
 const NODE_NAME_MAX: usize = 48;
 
 pub(crate) struct Fixture {
@@ -40,7 +40,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// Creates nothing yet.
+    /// Prepares the fixture without creating any objects.
     pub(crate) fn new(client: kube::Client) -> Self {
         Self {
             client,
@@ -48,7 +48,7 @@ impl Fixture {
         }
     }
 
-    /// Also deletes the namespaces of tests that were killed long ago.
+    /// Creates the namespace and its objects. Also deletes stale namespaces of tests that were killed.
     pub(crate) async fn create(&self) -> anyhow::Result<()> {
         let namespaces = Api::<Namespace>::all(self.client.clone());
         let earlier = namespaces
@@ -67,7 +67,7 @@ impl Fixture {
         }
         let object = json!({"metadata": {"name": self.namespace, "labels": {LABEL_TEST: "true"}}});
         let created = create::<Namespace>(&self.client, object).await;
-        created.context("create the test's namespace, which needs the kubeconfig of an administrator")?;
+        created.context("create the test namespace, which requires an administrator's kubeconfig")?;
         let ports = json!([
             {"name": "tcp", "port": PORT, "protocol": "TCP"},
             {"name": "udp", "port": PORT, "protocol": "UDP"},
@@ -106,7 +106,7 @@ impl Fixture {
         }
     }
 
-    /// Where nothing runs Pods, the agent starts a process as one.
+    /// Starts the pods. On a node without a kubelet, the agent starts a process for each.
     pub(crate) async fn start_pods(&self, agents: &Agents, on: &Node, image: &str) -> anyhow::Result<()> {
         let name = on.name_any();
         for pod in [PodRole::Client, PodRole::Server].map(|role| self.pod(&name, role)) {
@@ -208,12 +208,15 @@ impl Fixture {
             anyhow::Ok(())
         };
         let deleted = tokio::time::timeout(DELETE_TIMEOUT, deleting).await;
-        let deleted = deleted.unwrap_or_else(|_| Err(anyhow::Error::msg("its deletion does not finish")));
-        deleted.with_context(|| format!("the namespace {name} is left (kubectl delete namespace {name})"))
+        let deleted =
+            deleted.unwrap_or_else(|_| Err(anyhow::Error::msg("timed out waiting for its deletion")));
+        deleted.with_context(|| {
+            format!("the namespace {name} was left behind (kubectl delete namespace {name})")
+        })
     }
 }
 
-/// It meets the Pod Security Standard `restricted`.
+/// Builds a Pod that meets the `restricted` Pod Security Standard.
 fn pod_object(pod: &TestPod, node: &str, image: &str) -> Value {
     json!({
         "metadata": {"name": pod.name, "namespace": pod.namespace, "labels": {LABEL_ROLE: pod.role.name()}},

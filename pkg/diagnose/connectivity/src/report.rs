@@ -8,13 +8,13 @@ use svcnet_text::table;
 
 use crate::checks::CheckKind;
 
-/// Failures of each kind that the text lists.
+/// The maximum number of failures of each kind in the text output.
 const LISTED_MAX: usize = 6;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// As the exit status.
+    /// Whether the test passed. This determines the exit status.
     pub passed: bool,
     pub(crate) nodes: Vec<String>,
     /// Nodes that could not take part, and why. They count as a failure.
@@ -22,7 +22,7 @@ pub struct Report {
     pub(crate) checks: Vec<KindResult>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) throughput: Vec<Throughput>,
-    /// Why the test's namespace is left.
+    /// Why the test namespace could not be deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cleanup_error: Option<String>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct KindResult {
     pub(crate) kind: CheckKind,
     pub(crate) passed: usize,
     pub(crate) failures: Vec<Failure>,
-    /// Why nothing was tried, or what else there is to know.
+    /// Why the kind was skipped, or another remark.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) note: Option<String>,
 }
@@ -42,18 +42,18 @@ pub(crate) struct Failure {
     pub(crate) from: String,
     pub(crate) to: String,
     pub(crate) error: String,
-    /// What `svcnet why` says; only for the first failures.
+    /// The cause according to `svcnet why`. Only the first failures have one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cause: Option<String>,
 }
 
-/// Of one TCP connection between the pods of two nodes.
+/// The throughput of one TCP connection between the pods of two nodes.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Throughput {
     pub(crate) from: String,
     pub(crate) to: String,
-    /// None if the connection has failed.
+    /// `None` if the connection failed.
     pub(crate) bits_per_second: Option<f64>,
 }
 
@@ -94,7 +94,7 @@ impl Report {
             .max("FAILED".len());
         write!(
             f,
-            "\nGbit/s of one TCP connection, from the row's node to the column's:\n{:width$}",
+            "\nThroughput of one TCP connection in Gbit/s (rows: source, columns: destination):\n{:width$}",
             ""
         )?;
         self.nodes
@@ -143,11 +143,11 @@ impl fmt::Display for Report {
                     .try_for_each(|cause| writeln!(f, "    why: {cause}"))?;
             }
             if let Some(more @ 1..) = result.failures.len().checked_sub(LISTED_MAX) {
-                writeln!(f, "  and {more} more, which -o json lists")?;
+                writeln!(f, "  and {more} more; -o json lists all")?;
             }
         }
         if !self.untested_nodes.is_empty() {
-            writeln!(f, "\nNOT TESTED (--nodes leaves nodes out):")?;
+            writeln!(f, "\nNOT TESTED (use --nodes to exclude nodes):")?;
         }
         for (node, why) in &self.untested_nodes {
             writeln!(f, "  {node}: {why}")?;

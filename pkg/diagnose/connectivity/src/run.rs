@@ -25,28 +25,29 @@ use crate::fixture::{Fixture, POLL, SERVICE};
 use crate::report::{Failure, KindResult, Report, Throughput};
 use crate::sockets::{Client, PORT, Reply};
 
-/// Requests to agents and to the API that run at the same time.
+/// The maximum number of concurrent requests to agents and to the API server.
 const PARALLEL: usize = 16;
-/// A new Service or policy takes a moment to reach all nodes: a check fails only if it still does after this many rounds.
+/// The number of attempts before a check fails. A new Service or policy takes a moment to reach all nodes.
 const ROUNDS: usize = 4;
-const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// Failures whose cause is looked up. Each takes up to ten seconds.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of failures to diagnose. Each takes up to ten seconds.
 const EXPLAINED_MAX: usize = 3;
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Empty for all.
+    /// The nodes to test; empty for all.
     pub nodes: Vec<String>,
     pub skip: Vec<CheckKind>,
     /// How long to measure each pair of nodes.
     pub throughput: Option<Duration>,
-    /// For pods on nodes with a kubelet. It only has to keep running.
+    /// The image for pods on nodes with a kubelet. It only has to keep running.
     pub image: String,
     /// How long pods may take to start.
     pub start_timeout: Duration,
 }
 
-/// `progress` gets a line for each step. The test's objects are also removed after an error, and when `interrupted` completes.
+/// Runs the test. `progress` receives a line for each step. The test's objects are also removed after an
+/// error, and when `interrupted` completes.
 pub async fn run(
     agents: &Agents,
     options: &Options,
@@ -104,16 +105,13 @@ impl Test<'_> {
             .iter()
             .find(|name| !nodes.iter().any(|node| node.name_any() == **name))
         {
-            bail!("there is no node {unknown:?} (--nodes)");
+            bail!("node {unknown:?} not found (--nodes)");
         }
         nodes.retain(|node| wanted.is_empty() || wanted.contains(&node.name_any()));
         let ask = async |node: &Node| {
             let roles: Status = self.agents.get(&node.name_any(), "/status").await?;
-            ensure!(
-                roles.contains_key("cni"),
-                "another program than svcnet sets up its pods' network"
-            );
-            ensure!(node::is_ready(node), "it is not ready: svcnet status says why");
+            ensure!(roles.contains_key("cni"), "the node uses another CNI plugin");
+            ensure!(node::is_ready(node), "the node is not ready: see svcnet status");
             Ok(roles)
         };
         let answers: Vec<anyhow::Result<Status>> =
@@ -167,7 +165,7 @@ impl Test<'_> {
         Ok(())
     }
 
-    /// Starts the pods and their servers. A node on which that fails is left out.
+    /// Starts the pods and their servers. A node on which that fails is excluded.
     async fn start_sites(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<TestNode>> {
         let (fixture, agents) = (&self.fixture, self.agents);
         let start = |node| fixture.start_pods(agents, node, &self.options.image);
@@ -224,7 +222,7 @@ impl Test<'_> {
                 .await;
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             return Err(format!(
-                "its pods are not ready in time (--start-timeout, --image){cause}"
+                "timed out waiting for its pods to become ready (--start-timeout, --image){cause}"
             ));
         };
         let listening = self.agents.post::<()>(node, LISTEN, &server).await;
@@ -265,7 +263,7 @@ impl Test<'_> {
             _ if self.options.skip.contains(&kind) => return skip("--skip"),
             CheckKind::Dns if targets.dns_servers.is_empty() => return skip("the cluster has no DNS"),
             CheckKind::Policy if !roles.contains_key("policy") => {
-                return skip("svcnet does not run the role policy");
+                return skip("the policy role is not running");
             }
             CheckKind::Policy => self.fixture.create_policy().await?,
             // The paths of a new node are known only once its pods have reached the others.
@@ -298,12 +296,8 @@ impl Test<'_> {
         let mut errors = Vec::new();
         for round in 0..ROUNDS {
             if round > 0 && !pending.is_empty() {
-                (self.progress)(&format!(
-                    "{}: trying {} of {total} again",
-                    kind.name(),
-                    pending.len()
-                ));
-                sleep(ROUND_PAUSE).await;
+                (self.progress)(&format!("{}: retrying {} of {total}", kind.name(), pending.len()));
+                sleep(RETRY_DELAY).await;
             }
             (pending, errors) = self.failing(pending).await.into_iter().unzip();
         }
@@ -325,9 +319,9 @@ impl Test<'_> {
             });
         }
         let note = match targets.load_balancer_ips.first() {
-            Some(address) if kind == CheckKind::LoadBalancer => Some(from_here(*address).await),
+            Some(address) if kind == CheckKind::LoadBalancer => Some(probe_from_this_host(*address).await),
             _ if kind == CheckKind::NodePort && targets.spans_networks() => {
-                Some("not tried between nodes that are connected only through NAT or a relay".to_string())
+                Some("skipped between nodes that are connected only through NAT or a relay".to_string())
             }
             _ => None,
         };
@@ -357,7 +351,7 @@ impl Test<'_> {
                 }
                 Err(why) => checks
                     .iter()
-                    .map(|check| (check.clone(), format!("not tried: {why}")))
+                    .map(|check| (check.clone(), format!("skipped: {why}")))
                     .collect(),
             }
         };
@@ -380,7 +374,7 @@ impl Test<'_> {
         let results: Vec<_> = self.agents.post(&from.node, CONNECT, &request).await?;
         ensure!(
             results.len() == request.attempts.len(),
-            "the agent has left attempts out"
+            "the agent returned too few results"
         );
         Ok(results)
     }
@@ -414,7 +408,7 @@ impl Test<'_> {
         Some(reason.sentence())
     }
 
-    /// One pair after the other, so that they do not compete.
+    /// Measures one pair at a time, so that measurements do not compete.
     async fn measure(&mut self, sites: &[TestNode], duration: Duration) {
         let pairs = sites
             .iter()
@@ -441,14 +435,15 @@ impl Test<'_> {
     }
 }
 
-/// Nodes translate a LoadBalancer address themselves, so only another machine shows whether it is announced. This one may be in
-/// another network, so its result is a note.
-async fn from_here(address: IpAddr) -> String {
+/// Connects to the address from this machine. Nodes translate a LoadBalancer address locally, so only another
+/// machine shows whether it is announced. This machine may be in another network, so the result is only a
+/// note.
+async fn probe_from_this_host(address: IpAddr) -> String {
     let to = SocketAddr::new(address, PORT);
     let attempt = async || {
         Client::tcp(to)
             .map_err(|error| error.to_string())?
-            .ask(to, None)
+            .exchange(to, None)
             .await
     };
     let result = match attempt().await {
@@ -456,7 +451,9 @@ async fn from_here(address: IpAddr) -> String {
         answered => answered,
     };
     match result {
-        Ok(_) => format!("{address} also answers this machine"),
-        Err(why) => format!("{address} DOES NOT ANSWER THIS MACHINE, which may be in another network: {why}"),
+        Ok(_) => format!("{address} is also reachable from this machine"),
+        Err(why) => {
+            format!("{address} IS NOT REACHABLE FROM THIS MACHINE, which may be in another network: {why}")
+        }
     }
 }

@@ -1,7 +1,8 @@
-//! What the test's servers and clients say to each other.
+//! The protocol between the test's servers and clients.
 //!
-//! A server greets each TCP connection and answers each datagram with one line: its mark, and the client's address as it sees it.
-//! Over TCP it then discards what arrives, and reports the number of bytes when the client has finished.
+//! A server greets each TCP connection and replies to each datagram with one line: a marker, and the client's
+//! address as the server sees it. Over TCP it then discards all input, and reports the number of bytes once
+//! the client has finished.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,15 +21,15 @@ pub(crate) const PORT: u16 = 7000;
 pub(crate) const GUARDED_PORT: u16 = 7001;
 const MARK: &str = "svcnet-test ";
 const LINE_MAX: usize = 128;
-/// Many packets of the largest size, so that a wrong MTU shows.
+/// The transfer size. It spans many full-size packets, to expose a wrong MTU.
 const CHUNK: usize = 128 << 10;
-/// Includes one retransmission.
+/// The timeout for each step, long enough for one retransmission.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limit of a measurement.
+/// The maximum duration of a measurement.
 pub const DURATION_MAX: Duration = Duration::from_secs(30);
 const CONNECTIONS_MAX: usize = 512;
 
-/// What a client has learned from a server.
+/// The result of an exchange with a server.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Reply {
@@ -64,7 +65,7 @@ impl Server {
     }
 }
 
-/// On all addresses of both families, or of IPv4 in a kernel without IPv6.
+/// Binds to all addresses of both families, or only IPv4 if the kernel lacks IPv6.
 fn bound(kind: Type, port: u16) -> io::Result<Socket> {
     let (socket, any): (Socket, IpAddr) = match Socket::new(Domain::IPV6, kind, None) {
         Ok(socket) => {
@@ -105,7 +106,8 @@ async fn accept(listener: TcpListener) -> io::Result<()> {
 async fn answer(socket: UdpSocket) -> io::Result<()> {
     let mut question = [0; LINE_MAX];
     loop {
-        // No answer is larger than its question, and none is a question.
+        // A reply is never larger than its request, and is never a valid request. This prevents amplification
+        // and loops.
         let (length, from) = socket.recv_from(&mut question).await?;
         if length == LINE_MAX {
             _ = socket.send_to(greeting(from).as_bytes(), from).await;
@@ -113,7 +115,7 @@ async fn answer(socket: UdpSocket) -> io::Result<()> {
     }
 }
 
-/// A socket that is not connected yet. It belongs to the network namespace of the thread that has created it.
+/// A socket that is not connected yet. It belongs to the network namespace of the thread that created it.
 pub(crate) enum Client {
     Tcp(TcpSocket),
     Udp(std::net::UdpSocket),
@@ -135,10 +137,13 @@ impl Client {
         Ok(Self::Udp(socket.into()))
     }
 
-    /// With a duration, sends over TCP for that long and measures the rate.
-    pub(crate) async fn ask(self, to: SocketAddr, duration: Option<Duration>) -> Result<Reply, String> {
+    /// Connects and reads the greeting. With a duration, also sends over TCP for that long and measures the
+    /// rate.
+    pub(crate) async fn exchange(self, to: SocketAddr, duration: Option<Duration>) -> Result<Reply, String> {
         match self {
-            Self::Tcp(socket) => transfer(within("no answer", socket.connect(to)).await?, duration).await,
+            Self::Tcp(socket) => {
+                transfer(with_timeout("no response", socket.connect(to)).await?, duration).await
+            }
             Self::Udp(socket) => {
                 let exchange = async {
                     let socket = UdpSocket::from_std(socket)?;
@@ -148,7 +153,7 @@ impl Client {
                     let length = socket.recv(&mut line).await?;
                     Ok(String::from_utf8_lossy(&line[..length]).into_owned())
                 };
-                parse_greeting(&within("no answer", exchange).await?)
+                parse_greeting(&with_timeout("no response", exchange).await?)
             }
         }
     }
@@ -156,16 +161,16 @@ impl Client {
 
 async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> Result<Reply, String> {
     const STALLED: &str = "connected, but large packets are lost";
-    let mut reply = parse_greeting(&within("connected, but no greeting", line(&mut stream)).await?)?;
+    let mut reply = parse_greeting(&with_timeout("connected, but no greeting", line(&mut stream)).await?)?;
     let (begun, chunk, mut sent) = (Instant::now(), vec![0; CHUNK], 0);
     while sent == 0 || begun.elapsed() < duration.unwrap_or_default() {
-        within(STALLED, stream.write_all(&chunk)).await?;
+        with_timeout(STALLED, stream.write_all(&chunk)).await?;
         sent += CHUNK;
     }
-    within(STALLED, stream.shutdown()).await?;
-    let received = within(STALLED, line(&mut stream)).await?;
+    with_timeout(STALLED, stream.shutdown()).await?;
+    let received = with_timeout(STALLED, line(&mut stream)).await?;
     if received.trim().parse() != Ok(sent) {
-        return Err(format!("the server has not confirmed all {sent} bytes"));
+        return Err(format!("the server did not acknowledge all {sent} bytes"));
     }
     #[expect(clippy::cast_precision_loss, reason = "no measurement sends 2^52 bytes")]
     let rate = 8.0 * sent as f64 / begun.elapsed().as_secs_f64();
@@ -187,15 +192,18 @@ fn parse_greeting(line: &str) -> Result<Reply, String> {
         .strip_prefix(MARK)
         .and_then(|address| address.trim().parse().ok());
     Ok(Reply {
-        seen_as: Some(address.ok_or("another program than the test's server answers")?),
+        seen_as: Some(address.ok_or("the response did not come from the test server")?),
         bits_per_second: None,
     })
 }
 
-/// `late` says what a timeout means.
-async fn within<T>(late: &str, step: impl Future<Output = io::Result<T>>) -> Result<T, String> {
+/// Runs a step with a timeout. `timeout_message` is the error message for a timeout.
+async fn with_timeout<T>(
+    timeout_message: &str,
+    step: impl Future<Output = io::Result<T>>,
+) -> Result<T, String> {
     let result = timeout(STEP_TIMEOUT, step).await;
-    let result = result.map_err(|_| format!("{late} ({} s)", STEP_TIMEOUT.as_secs()))?;
+    let result = result.map_err(|_| format!("{timeout_message} ({} s)", STEP_TIMEOUT.as_secs()))?;
     result.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_string(),
         _ => error.to_string(),
@@ -213,7 +221,7 @@ mod tests {
         tokio::spawn(accept(listener));
         let reply = Client::tcp(to)
             .unwrap()
-            .ask(to, Some(Duration::from_millis(20)))
+            .exchange(to, Some(Duration::from_millis(20)))
             .await;
         assert_eq!(reply.clone().unwrap().seen_as, Some(to.ip()));
         assert!(reply.unwrap().bits_per_second.unwrap() > 0.0);
@@ -228,10 +236,10 @@ mod tests {
             stream.write_all(b"SSH-2.0-OpenSSH\r\n").await.unwrap();
             stream.read_to_end(&mut Vec::new()).await.unwrap()
         };
-        let (reply, got) = tokio::join!(Client::tcp(to).unwrap().ask(to, None), other);
+        let (reply, got) = tokio::join!(Client::tcp(to).unwrap().exchange(to, None), other);
         assert_eq!(
             reply.unwrap_err(),
-            "another program than the test's server answers"
+            "the response did not come from the test server"
         );
         assert_eq!(got, 0);
     }
