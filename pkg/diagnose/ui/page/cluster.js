@@ -1,4 +1,4 @@
-// The browser's copy of the picture (src/picture.rs), and the stream that updates it.
+// The browser's copy of the dashboard state (src/picture.rs), and the stream that updates it.
 
 const TABLES = "services entrances traffic responses flows gaps nodes agents problems notices policies".split(" ");
 const cluster = Object.fromEntries(TABLES.map((name) => [name, new Map()]));
@@ -7,13 +7,13 @@ let connection = { state: "connecting" };
 let hasPicture = false;
 let clusterName;
 
-/** Connections and requests a second at the last samples, by Service. */
+/** Connections and requests per second in the last samples, by Service. */
 const rateHistory = new Map();
-/** A minute at the usual interval. */
+/** One minute of history at the default interval. */
 const SAMPLES = 30;
 const RETRY_MS = 2000;
 
-/** The key of `svcnet ui` arrives in the address. It is removed from there, so that links can be passed on. */
+/** Takes the `svcnet ui` access key from the URL. It is removed from there, so that links can be shared. */
 function takeKey() {
   const key = location.hash.match(/^#key=(\w+)/)?.[1];
   if (!key) return false;
@@ -22,7 +22,7 @@ function takeKey() {
   return true;
 }
 
-/** Requests a path below the page's own, wherever a proxy has put that. */
+/** Requests a path relative to the dashboard's URL, which a proxy may have moved. */
 async function request(path, signal) {
   const headers = { "Svcnet-Page": localStorage.getItem("key") ?? "none" };
   const response = await fetch(location.pathname.replace(/\/*$/, "/") + path, { headers, signal });
@@ -67,7 +67,7 @@ function recordRates() {
 
 let stream;
 
-/** Follows the cluster while the page is visible. A hidden page costs the cluster nothing. */
+/** Streams changes while the tab is visible. A hidden tab puts no load on the cluster. */
 async function follow() {
   stream?.abort();
   if (document.hidden) return;
@@ -79,7 +79,7 @@ async function follow() {
       for await (const line of lines(await request("changes", signal))) {
         const changes = JSON.parse(line);
         if (changes.error) {
-          // What this user may no longer read must not stay on the screen.
+          // Clear data that this user may no longer read.
           applyChanges({}, true);
           hasPicture = false;
           throw new Error(changes.error);
@@ -89,7 +89,7 @@ async function follow() {
         renderSoon();
       }
     } catch (error) {
-      reason = error instanceof TypeError ? "The server of this page does not answer." : error.message;
+      reason = error instanceof TypeError ? "The dashboard server is not responding." : error.message;
     }
     if (signal.aborted) return;
     connection = { state: "lost", reason };
@@ -100,7 +100,7 @@ async function follow() {
 
 let indexed = null;
 
-/** Problems, Services and nodes in the order of the page: what is broken comes first. Computed once for each change. */
+/** Problems, Services and nodes in display order, broken ones first. Computed once per change. */
 function index() {
   if (indexed) return indexed;
   // The keys sort errors first, and causes before their effects.

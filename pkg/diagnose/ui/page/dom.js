@@ -2,7 +2,7 @@
 
 const SVG_TAGS = new Set(["svg", "path", "polyline"]);
 
-/** `h("a.chip.bad", { href }, "text", child)`. Attributes and children that are null, undefined or false are left out. */
+/** `h("a.chip.bad", { href }, "text", child)`. Null, undefined and false attributes and children are omitted. */
 function h(selector, ...children) {
   const [tag, ...classes] = selector.split(".");
   const element = SVG_TAGS.has(tag)
@@ -24,7 +24,7 @@ function setAttribute(element, name, value) {
   else element.setAttribute(name, value);
 }
 
-/** Gives `parent` these children with few changes, so that focus, selected text and scroll positions stay. */
+/** Updates the children of `parent` in place, which preserves focus, text selection and scroll positions. */
 function patch(parent, children) {
   const keyOf = (node) => node.dataset?.key;
   const wanted = new Set(children.map(keyOf));

@@ -12,7 +12,7 @@ function legend(keys) {
     unanswered: [line(wireOf("bad", 1)), "no reply"],
     denied: [line(wireOf("denied")), "denied by a NetworkPolicy"],
     isolated: [denyMark(), "pod with drops"],
-    sparkline: [sparkline([3, 4, 2, 5, 6, 4, 5, 7, 3, 4, 6, 5], 12), "rate of the last minute"],
+    sparkline: [sparkline([3, 4, 2, 5, 6, 4, 5, 7, 3, 4, 6, 5], 12), "rate over the last minute"],
   };
   const items = (keys ?? Object.keys(entries).filter((key) => key !== "unanswered")).map((key) => entries[key]);
   return h(

@@ -1,4 +1,4 @@
-// Draws the view that the address names, and handles the user's input.
+// Renders the view that the URL selects, and handles user input.
 
 const VIEWS = new Map([
   ["network", { title: "Network", key: "1", draw: networkView }],
@@ -23,7 +23,7 @@ function render() {
   const tab = ([view, entry]) =>
     h("a", { href: link({ view }), "aria-current": entry === current && "page" }, entry.title);
   show("tabs", [...VIEWS].map(tab));
-  // The notice without a name says that the API server does not answer.
+  // The notice with an empty key means that the API server is not responding.
   const state = cluster.notices.has("") ? "lost" : connection.state;
   show("connection", dot({ live: "good", lost: "bad", connecting: "idle" }[state]), state);
   show("cluster", clusterLabel());

@@ -4,12 +4,12 @@
 const ROW = 34;
 const ROUTE_ROW = 52;
 const WIRE_LENGTH = 48;
-/** With more nodes, their columns are too narrow for the names of pods. */
+/** The maximum number of node columns. More would be too narrow for pod names. */
 const BANDS_MAX = 4;
 const ROWS_MAX = 5;
 const CLIENTS_MAX = 3;
 const ROWS_FOLLOWED_MAX = 100;
-/** In the names of a Deployment's pods, which differ only after it. Kubernetes uses these characters. */
+/** Matches the pod template hash in the names of a Deployment's pods, with Kubernetes' alphabet. */
 const TEMPLATE_HASH = /-[2-9b-df-hj-np-tv-xz]{8,10}-(?=\w{5}$)/;
 const NO_PATH = { service: null, entrance: null, endpoint: null };
 
@@ -144,7 +144,7 @@ function wireOf(state, load, isOffPath) {
   return { class: [state ?? (load > 0 && "busy"), isOffPath && "off-path"], width: state === "denied" ? 2 : width };
 }
 
-/** The link that follows a path, or stops following it. */
+/** The link that selects a path, or deselects it. */
 function pathLink(service, part = {}) {
   const path = { ...NO_PATH, service: service.key, ...part };
   const isFollowed = Object.keys(path).every((choice) => (route[choice] ?? null) === path[choice]);
@@ -287,7 +287,7 @@ function substituteRow({ key, fault, servedBy }) {
   return { id: "none", chip, wire: wireOf(fault ? "bad" : servedBy ? null : "idle", servedBy && rateOf(key)) };
 }
 
-/** The path that is followed: what it consists of, and the answer of `why` for it. */
+/** The details of the selected path, and the result of `svcnet why` for it. */
 function detail(service, drops) {
   const entrance = service.entrances.find(({ id }) => id === route.entrance);
   const endpoint = service.endpoints.find((endpoint) => endpointId(endpoint) === route.endpoint);
@@ -315,7 +315,7 @@ function detail(service, drops) {
     ["Denied", drops.length && drops.slice(0, ROWS_MAX).map(denial)],
   ];
   const rows = facts.filter(([, value]) => value).map(([name, value]) => [h("dt", name), h("dd", value)]);
-  const other = h("a", { href: link({ view: "why", ...question }) }, "Change the question");
+  const other = h("a", { href: link({ view: "why", ...question }) }, "Edit the query");
   return h(
     "div.detail",
     h("div", h("h3", `Service ${service.key}`), h("dl", rows)),
@@ -328,7 +328,7 @@ function entranceFacts(service, entrance) {
   const latency = stats?.latencyMs.map((ms, place) => `p${[50, 95, 99][place]} ${duration(ms)}`);
   return [
     ["Route", [entrance.label, entrance.note, entrance.origin].filter(Boolean).join(", ")],
-    ["Call at", entrance.addresses && [few(entrance.addresses, 5), command && commandLine(command)]],
+    ["Address", entrance.addresses && [few(entrance.addresses, 5), command && commandLine(command)]],
     ["Responses", isWebRoute(entrance) && statusCodes(stats)],
     ["Latency", latency?.join(", ")],
     ["Last error", stats?.lastError && lastErrorText(stats.lastError)],

@@ -1,4 +1,4 @@
-// What several views are made of.
+// Components that several views share.
 
 const NUMBERS = new Intl.NumberFormat("en");
 const number = (value) => NUMBERS.format(value < 10 ? Math.round(value * 10) / 10 : Math.round(value));
@@ -13,7 +13,7 @@ const denyMark = (title = "policy drops") => h("i.deny-mark", { role: "img", "ar
 const section = (title, remark, ...content) => h("section", h("div.title", h("h2", title), h("p", remark)), content);
 const empty = (otherwise) => h("p.empty", route.find ? `Nothing here matches “${route.find}”.` : otherwise);
 
-/** The text that was copied a moment ago. */
+/** The most recently copied text. */
 let copied;
 
 function copyButton(text, label = "Copy") {
@@ -66,7 +66,7 @@ function list(columns, items, keyOf, choice = "page") {
 
 const MATRIX_COLUMNS = 8;
 
-/** Who reaches whom: sources are rows, destinations columns. */
+/** A connectivity matrix: sources are rows, and destinations are columns. */
 function matrix(sources, destinations, heading, cell) {
   const [rows, rowPager] = paged(sources, 20, { choice: "rows", label: "From" });
   const [columns, columnPager] = paged(destinations, MATRIX_COLUMNS, { choice: "columns", label: "To" });

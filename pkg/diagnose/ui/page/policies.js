@@ -1,9 +1,9 @@
-// NetworkPolicies: who may talk to whom. The server evaluates them (src/policy_matrix.rs).
+// The NetworkPolicy matrix. The server evaluates the policies (src/policy_matrix.rs).
 
 function policiesView() {
   const table = cluster.policies.get("matrix");
-  const title = "Who may talk to whom";
-  if (!table) return section(title, "", h("p.empty", "No NetworkPolicies: every pod may talk to every other."));
+  const title = "Allowed connections";
+  if (!table) return section(title, "", h("p.empty", "No NetworkPolicies: all pods may connect to each other."));
   const groups = table.groups.map((group, place) => ({ ...group, place, id: `${group.namespace}/${group.names[0]}` }));
   const isShown = (group) => !route.ns || !group.namespace || isInScope(group.id);
   const matching = found(groups.filter(isShown), (group) => `${group.namespace} ${group.names}`);
@@ -29,13 +29,13 @@ function policiesView() {
   const [from, to] = [route.from, route.to].map((id) => groups.find((group) => group.id === id));
   const omitted =
     table.omitted > 0 &&
-    h("p.remark.dim", `${count(table.omitted, "further group")} of pods: too many for the table. Ask why.`);
+    h("p.remark.dim", `${count(table.omitted, "more group")} of pods not shown. Use the Why tab.`);
   const heading = (group) => [few(group.names, 3), group.namespace || "outside"];
   const content = matching.length ? matrix(matching, destinations, heading, cell) : empty("No pods.");
   return [
     section(
       title,
-      "Pods that the policies treat alike share a row. Choose a cell for its reason.",
+      "Pods that the policies treat alike share a row. Select a cell to see the reason.",
       content,
       from && to && chosenCell(from, to, verdictOf(from, to)),
       omitted,
@@ -44,7 +44,7 @@ function policiesView() {
   ];
 }
 
-/** A pod that may talk to this one, if policies keep other clients away from it. */
+/** A pod that may connect to this one, if policies block other clients. */
 function admittedClient(namespace, pod) {
   const { groups = [], cells, verdicts } = cluster.policies.get("matrix") ?? {};
   const isOfPod = (name) => pod === name || pod?.startsWith(`${name}-`);
@@ -83,8 +83,8 @@ function policyList(all) {
   const columns = [
     { title: "Name", cell: (policy) => h("a.name", policy.name) },
     { title: "Selects", cell: (policy) => [policy.selects, h("small", count(policy.pods, "pod"))], class: "wide" },
-    { title: "Allows in", cell: (policy) => rules(policy.ingress) },
-    { title: "Allows out", cell: (policy) => rules(policy.egress) },
+    { title: "Ingress rules", cell: (policy) => rules(policy.ingress) },
+    { title: "Egress rules", cell: (policy) => rules(policy.egress) },
   ];
   return policies.length ? list(columns, policies, (policy) => policy.name) : empty("");
 }

@@ -107,7 +107,7 @@ function routesSection() {
   ];
   const keyOf = ({ service, entrance }) => `${service.key} ${entrance.id}`;
   const content = routes.length ? list(columns, routes, keyOf, "routes") : empty("No Ingresses or routes.");
-  const remark = "Responses of the last minute. Latency is the time until the response's headers.";
+  const remark = "Responses in the last minute. Latency is the time to the response headers.";
   return section("Routes", remark, h("div.routes", content), gapNotes("responses"));
 }
 

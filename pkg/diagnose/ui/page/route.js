@@ -1,4 +1,4 @@
-// The address holds all that the user has chosen, as in `#/why?from=n1&to=web:80`. So every view has a link, the browser's
+// The URL holds the whole view state, as in `#/why?from=n1&to=web:80`. Every view therefore has a link, the browser's
 // history works, and all controls are plain links.
 
 let route = readRoute();
@@ -16,5 +16,5 @@ function link({ view, ns = route.ns, ...choices }) {
   return `#/${view}${query && "?"}${query}`;
 }
 
-/** A link to the current view with other choices. */
+/** A link to the current view with changed parameters. */
 const linkWith = (changes) => link({ ...route, ...changes });

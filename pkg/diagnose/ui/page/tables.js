@@ -33,7 +33,7 @@ function servicesView() {
   const columns = [
     { title: "Name", cell: name, order: (a, b) => compareNames(a.name, b.name) },
     { title: "Type", cell: (service) => service.type, class: "wide", order: (a, b) => compareNames(a.type, b.type) },
-    { title: "Reached at", cell: reachedAt, class: "wide" },
+    { title: "Addresses", cell: reachedAt, class: "wide" },
     { title: "Endpoints", cell: endpoints, order: descending((service) => service.endpoints.length) },
     {
       title: "Open",
@@ -43,7 +43,7 @@ function servicesView() {
     },
     { title: "Rate", cell: (service) => perSecond(rate(service)) || "–", class: "number", order: descending(rate) },
   ];
-  const remark = "The rate counts TCP connections and requests through the ingress, on all nodes together.";
+  const remark = "The rate counts TCP connections and requests through the ingress, summed over all nodes.";
   return section(
     "Services",
     remark,
@@ -54,7 +54,7 @@ function servicesView() {
 
 function nodesView() {
   const all = [...index().nodes];
-  // Nodes only change their places if a broken one could be out of sight.
+  // Reorder nodes only if a broken one could otherwise be out of sight.
   if (all.length > MATRIX_COLUMNS) all.sort((a, b) => b.broken - a.broken);
   const exact = all.filter((node) => node.name === route.find);
   const nodes = exact.length ? exact : found(all, (node) => `${node.name} ${node.address} ${node.podCidrs}`);
@@ -94,7 +94,7 @@ function nodesView() {
     all.length > 1 &&
       section(
         "Paths between nodes",
-        "How pods of one node reach those of another, as its agent reports it.",
+        "How the pods of one node reach those of another, as reported by its agent.",
         matrix(nodes, all, (node) => [node.name, node.address], pathCell),
       ),
   ];

@@ -1,4 +1,4 @@
-// Who talks to whom, and what NetworkPolicies drop (src/flows.rs).
+// Traffic between workloads, and NetworkPolicy drops (src/flows.rs).
 
 const EDGES_MAX = 40;
 const PEER_KINDS = {
@@ -6,7 +6,7 @@ const PEER_KINDS = {
   service: ["SVC", "A Service whose endpoint is not a pod"],
   nodes: ["HOST", "Processes on the nodes, such as the ingress and probes"],
   ingress: ["HOST", "The ingress"],
-  unknown: ["POD", "Addresses that no pod has any more"],
+  unknown: ["POD", "Addresses of deleted pods"],
   external: ["EXT", "Outside the cluster"],
 };
 
@@ -50,8 +50,8 @@ function trafficView() {
 
   const nothing = cluster.gaps.has("flows") ? "No connections are known." : "No connections within the last minute.";
   const content = flows.length ? [flowGraph(flows, chosen), flowTable(chosen.length ? chosen : flows)] : empty(nothing);
-  const remark = "Connections of the last minute, from conntrack. Choose a workload to see only its traffic.";
-  return [section("Who talks to whom", remark, content, gapNotes("flows", "drops", "limit")), routesSection()];
+  const remark = "Connections in the last minute, from conntrack. Select a workload to see only its traffic.";
+  return [section("Traffic between workloads", remark, content, gapNotes("flows", "drops", "limit")), routesSection()];
 }
 
 /** Clients on the left, servers on the right. Drops and the chosen peer's flows take precedence over busy ones. */
@@ -94,7 +94,7 @@ function flowGraph(flows, chosen) {
       h("svg", svg, edges.map(curve)),
       h("div.peers", servers.map(peerChip)),
     ),
-    omitted > 0 && h("p.remark.dim", `${count(omitted, "quieter flow")} only in the table.`),
+    omitted > 0 && h("p.remark.dim", `${count(omitted, "more flow")} shown only in the table.`),
     legend(["traffic", "unanswered", "denied"]),
   ];
 }

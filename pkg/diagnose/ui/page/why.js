@@ -1,19 +1,19 @@
-// Questions to `svcnet why`, and its answers.
+// Queries to `svcnet why`, and their results.
 
-/** The last question, and its `result` or `error` once it has one. */
+/** The last query, and its `result` or `error` once it completes. */
 let asked = {};
 let askAgain;
-/** The kernels need a moment after a change. */
+/** The time that nodes need to apply a change. */
 const SETTLE_MS = 1500;
-/** In a large cluster that always changes, the pause is this many times as long as an answer takes. */
+/** The delay between queries as a multiple of their duration, for large clusters that change constantly. */
 const PAUSE_FACTOR = 5;
 const SUGGESTIONS_MAX = 20;
 
-/** The question that explains a path of the map. */
+/** The query that explains a path of the map. */
 function questionAbout(service, entrance, endpoint) {
   if (entrance?.target) return { from: "outside", to: entrance.target };
   const { nodes } = index();
-  // From another node than the endpoint's, the answer includes the route.
+  // Start from a node other than the endpoint's, so that the result includes the route.
   const node = nodes.find((node) => !node.broken && node.name !== endpoint?.node) ?? nodes[0];
   const from = admittedClient(service.namespace, (endpoint ?? service.endpoints[0])?.pod) ?? node?.name ?? "outside";
   const port = service.ports[0];
@@ -25,7 +25,7 @@ async function ask(question, probe = false) {
   const query = String(new URLSearchParams(question));
   asked.pending?.abort();
   const [pending, begun] = [new AbortController(), performance.now()];
-  // The last answer to the same question stays until the next one arrives.
+  // Keep the last result of the same query until the next one arrives.
   const current = (asked = { ...(asked.query === query && !probe && asked), question, query, probe, pending });
   try {
     const response = await request(`why?${query}${probe ? "&probe" : ""}`, pending.signal);
@@ -37,7 +37,7 @@ async function ask(question, probe = false) {
   renderSoon();
 }
 
-/** Asks again after a change in the cluster. Real connections are only tried when the user says so. */
+/** Repeats the query after a change in the cluster. Probes only run when the user requests them. */
 function answerMayHaveChanged() {
   askAgain ??= setTimeout(
     () => {
@@ -53,19 +53,19 @@ function answerMayHaveChanged() {
 function answerTo(question) {
   if (asked.query !== String(new URLSearchParams(question))) ask(question);
   const { result, error } = asked;
-  const content = error ? h("p.verdict.bad", error) : result ? explanation(result) : h("p.dim", "Asking…");
+  const content = error ? h("p.verdict.bad", error) : result ? explanation(result) : h("p.dim", "Checking…");
   return h("div.answer", { "aria-live": "polite" }, content);
 }
 
 const MARKS = { ok: ["✓", "passed"], no: ["✕", "failed"], unseen: ["?", "not checked"] };
 const VERDICTS = { works: ["good", "Works"], fails: ["bad", "Fails"], unverified: ["warn", "Not verified"] };
 const EVIDENCE = {
-  observed: "Read from a node's kernel or agent, or tried",
-  inferred: "Derived from the objects of the API",
+  observed: "Read from a node's kernel or agent, or probed",
+  inferred: "Derived from API objects",
   unchecked: "Could not be checked, and does not count as passed",
 };
 
-/** The JSON of `svcnet why`. */
+/** Renders the JSON output of `svcnet why`. */
 function explanation(result) {
   const [look, word] = VERDICTS[result.verdict];
   const name = ({ pod, at, node }) => (pod?.split("/").pop() ?? at) + (node ? ` on ${node}` : "");
@@ -107,7 +107,7 @@ function whyView() {
   if (!from || !to) return examples();
   const answer = answerTo({ from, to });
   const command = `svcnet why ${shellWord(from)} ${shellWord(to)}${asked.probe ? " --probe" : ""}`;
-  return h("section", answer, h("div.share", commandLine(command), copyButton(location.href, "Copy the link")));
+  return h("section", answer, h("div.share", commandLine(command), copyButton(location.href, "Copy link")));
 }
 
 function examples() {
@@ -116,10 +116,10 @@ function examples() {
     .map((service) => questionAbout(service, service.entrances[0]));
   const item = (question) =>
     h("li", h("a", { href: link({ view: "why", ...question }) }, `From ${question.from} to ${question.to}`));
-  return section("For example", "", h("ul.examples", questions.map(item)));
+  return section("Examples", "", h("ul.examples", questions.map(item)));
 }
 
-/** Offers the names that contain what was typed. */
+/** Suggests names that contain the input. */
 function suggest(input) {
   const { services, nodes } = index();
   const sources = ({ namespace, endpoints }) =>

@@ -31,12 +31,12 @@ pub(crate) enum PeerKind {
     /// Processes on any node's network: the ingress, kubelets, relays.
     Nodes,
     Ingress,
-    /// An address of a pod network that no pod has any more.
+    /// An address in a pod CIDR that no longer belongs to a pod.
     Unknown,
     External,
 }
 
-/// Who has an address of the cluster.
+/// The owner of a cluster address.
 #[derive(Debug, Clone)]
 pub(crate) struct Owner {
     pub(crate) peer: Peer,
@@ -156,7 +156,7 @@ impl AddressBook {
         }
     }
 
-    /// `None` for an external address. `here` is the node that has seen it.
+    /// Returns the owner of an address, or `None` if it is external. `here` is the node that observed it.
     pub(crate) fn owner(&self, address: IpAddr, here: &str) -> Option<Owner> {
         if let Some(owner) = self.owners.get(&address) {
             return Some(owner.clone());

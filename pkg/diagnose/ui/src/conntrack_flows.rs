@@ -1,6 +1,6 @@
-//! The agent's side of the traffic between workloads: sums up conntrack by client and server, on request.
+//! The agent's side of the traffic graph: aggregates conntrack entries by client and server, on request.
 //!
-//! Nothing is collected between requests. Memory and the size of the answer are bounded for any table.
+//! Nothing is collected between requests. Memory use and the response size are bounded for any table.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,12 +17,13 @@ use svcnet_proxy::inspect::RECENT;
 pub const FLOWS: &str = "/inspect/flows";
 /// A dump cannot be interrupted, and takes in the order of a second of CPU time at this size.
 const ENTRIES_MAX: u64 = 500_000;
-/// Distinct flows that are counted.
+/// The maximum number of distinct flows to count.
 const COUNTED_MAX: usize = 20_000;
-/// Distinct flows to external servers. Further servers are merged, so that a crawler displaces nothing.
+/// The maximum number of distinct flows to external servers. Further servers are merged, so that a crawler
+/// cannot displace other flows.
 const EXTERNAL_MAX: usize = 200;
-/// Flows in the answer, the busiest first.
-const ANSWERED_MAX: usize = 2000;
+/// The maximum number of flows in the response. The busiest are kept.
+const RETURNED_MAX: usize = 2000;
 /// Closed TCP connections stay in conntrack, for 120 seconds by default. They reveal clients that connect rarely.
 const CLOSED_WITHIN_SECONDS: u32 = 60;
 
@@ -38,7 +39,7 @@ pub struct FlowQuery {
 #[serde(rename_all = "camelCase", default)]
 pub struct FlowTable {
     pub(crate) flows: Vec<(Flow, FlowCounts)>,
-    /// A limit was reached, so there are more flows.
+    /// Whether a limit was reached, so that flows are missing.
     pub(crate) is_truncated: bool,
 }
 
@@ -62,14 +63,14 @@ pub(crate) struct FlowCounts {
     pub(crate) unanswered: u32,
     /// TCP connections that were closed within the last minute.
     pub(crate) closed: u32,
-    /// Those of them that were closed within [`RECENT`].
+    /// The subset of `closed` that was closed within [`RECENT`].
     pub(crate) recent: u32,
 }
 
 struct Aggregator {
-    /// Sorted and disjoint.
+    /// The pod networks, sorted and disjoint.
     pod_networks: Vec<IpNet>,
-    /// Sorted.
+    /// The node addresses, sorted.
     node_addresses: Vec<IpAddr>,
     flows: HashMap<Flow, FlowCounts>,
     external: usize,
@@ -207,8 +208,8 @@ impl Aggregator {
     fn finish(self) -> FlowTable {
         let mut flows: Vec<_> = self.flows.into_iter().collect();
         flows.sort_by_key(|(flow, counts)| (std::cmp::Reverse(counts.total()), *flow));
-        let is_truncated = self.is_truncated || flows.len() > ANSWERED_MAX;
-        flows.truncate(ANSWERED_MAX);
+        let is_truncated = self.is_truncated || flows.len() > RETURNED_MAX;
+        flows.truncate(RETURNED_MAX);
         FlowTable { flows, is_truncated }
     }
 }
@@ -270,7 +271,7 @@ mod tests {
         }
         assert_eq!(all.flows.len(), COUNTED_MAX);
         let table = all.finish();
-        assert_eq!((table.flows.len(), table.is_truncated), (ANSWERED_MAX, true));
+        assert_eq!((table.flows.len(), table.is_truncated), (RETURNED_MAX, true));
         assert_eq!((table.flows[0].0.server, table.flows[0].1.open), (None, 800));
     }
 }

@@ -1,6 +1,7 @@
 //! Joins the files in `page/` into one HTML document.
 //!
-//! A debug build reads them from `$SVCNET_PAGE_DIR` at each request, if that is set: edit, and reload the browser.
+//! If `$SVCNET_PAGE_DIR` is set, a debug build reads them from there for each request, so edits need only a
+//! browser reload.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -9,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
-/// Name and content.
+/// A file's name and content.
 type File = (&'static str, &'static str);
 
 macro_rules! files {
@@ -18,7 +19,7 @@ macro_rules! files {
 
 const HTML: &[File] = files!("index.html");
 const STYLES: &[File] = files!("base.css", "map.css", "traffic.css");
-/// They share one scope, and run in this order.
+/// The scripts share one scope, and run in this order.
 const SCRIPTS: &[File] = files!(
     "dom.js",
     "route.js",

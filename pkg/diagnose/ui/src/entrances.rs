@@ -1,6 +1,7 @@
-//! The ways from outside to each Service: hosts and paths, LoadBalancer addresses, external addresses and node ports.
+//! The external entry points of each Service: hosts and paths, LoadBalancer addresses, external addresses and
+//! node ports.
 //!
-//! Ingresses and routes are shown as written, whichever controller serves them.
+//! Ingresses and routes are shown as written, regardless of which controller serves them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -23,12 +24,12 @@ use crate::services::port_text;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Entrance {
-    /// Unique among those of its Service, and the same as long as it exists.
+    /// A stable identifier that is unique within the Service.
     pub(crate) id: String,
     /// A protocol, `LB`, `IP` or `NODE`.
     pub(crate) kind: &'static str,
     pub(crate) label: String,
-    /// Which clients take it, or which node answers.
+    /// Which clients use the entry point, or which node announces it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) note: String,
     /// The Ingress or route.
@@ -37,10 +38,10 @@ pub(crate) struct Entrance {
     /// Where clients reach a route: the addresses in the status of its Ingress or Gateway.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<String>,
-    /// What to ask `why` about.
+    /// The target to pass to `svcnet why`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) target: Option<String>,
-    /// Its key in [`ServiceTraffic::entrances`](crate::traffic::ServiceTraffic).
+    /// The key in [`ServiceTraffic::entrances`](crate::traffic::ServiceTraffic).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) counter: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +68,7 @@ struct Builder<'a> {
     entrances: BTreeMap<String, Vec<Entrance>>,
 }
 
-/// By Service.
+/// Collects the entry points, by Service.
 pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String, Vec<Entrance>> {
     let services = cluster.services.iter();
     let mut builder = Builder {
@@ -224,7 +225,7 @@ impl Builder<'_> {
                     .map(|host| (Some(listener), host, addresses)),
             );
         }
-        // A route without a listener is shown all the same: its status says what is wrong.
+        // A route without a listener is still shown: its status reports the problem.
         if places.is_empty()
             && references
                 .iter()
@@ -309,7 +310,7 @@ impl Builder<'_> {
     }
 }
 
-/// Without an address, the port is a node port.
+/// Formats an address and port. Without an address, the port is a node port.
 pub(crate) fn address_label(ip: Option<IpAddr>, port: u16, protocol: Protocol) -> String {
     let port = port_text(port, protocol);
     match ip {
@@ -338,7 +339,7 @@ fn web_entrance(is_secure: bool, host: &str, port: Option<i64>, path: &str) -> E
         "" => ("*", "any.invalid".to_string()),
         host => (host, host.replace('*', "any")),
     };
-    // Of a regular expression, the text that it begins with.
+    // For a regular expression, use its literal prefix.
     let is_literal = |c: &char| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c);
     let literal: String = path.chars().take_while(is_literal).collect();
     Entrance {
@@ -386,7 +387,8 @@ fn route_entrance(
     }
 }
 
-/// Values of headers and parameters are left out: some are passwords.
+/// Describes the conditions of a match. Header and parameter values are omitted, because they may be
+/// passwords.
 fn conditions(matched: &Match) -> String {
     let method = matched.method.iter().map(ToString::to_string);
     let headers = matched.headers.iter().map(|(name, _)| format!("header {name}"));

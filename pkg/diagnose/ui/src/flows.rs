@@ -1,4 +1,4 @@
-//! Who talks to whom, and what NetworkPolicies drop: the nodes' observations, summed by workload.
+//! Traffic between workloads, and NetworkPolicy drops: the nodes' observations, aggregated by workload.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,9 @@ use crate::conntrack_flows::{Flow, FlowCounts};
 use crate::entrances::address_label;
 use crate::services::port_text;
 
-/// Rows that the browser gets, of allowed and of denied traffic each.
+/// The maximum number of rows sent to the browser, for allowed and for denied traffic separately.
 pub(crate) const ROWS_MAX: usize = 500;
-/// Ports, Services, addresses or policies in one row.
+/// The maximum number of ports, Services, addresses or policies in one row.
 const LISTED_MAX: usize = 20;
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -26,7 +26,7 @@ pub(crate) struct FlowRow {
     /// The Service whose address the client used.
     #[serde(skip_serializing_if = "Option::is_none")]
     via: Option<String>,
-    /// That Service, or else those that have the servers as endpoints.
+    /// The `via` Service, or else the Services that have the servers as endpoints.
     services: BTreeSet<String>,
     ports: BTreeSet<String>,
     #[serde(flatten)]
@@ -46,7 +46,7 @@ struct Denied {
     is_egress: bool,
     age_seconds: u64,
     policies: BTreeSet<String>,
-    /// Of the pods whose policies denied it.
+    /// The addresses of the pods whose policies denied the flow.
     isolated: BTreeSet<IpAddr>,
 }
 
@@ -66,15 +66,16 @@ impl<'a> Flows<'a> {
         }
     }
 
-    /// Adds a flow that `node` has seen. A connection between nodes is in the conntrack of both, so only the client's node
-    /// counts it. For external clients that is the node of entry, whose address the next node sees as the client.
+    /// Adds a flow that `node` observed. A connection between nodes appears in the conntrack tables of both,
+    /// so only the client's node counts it. For external clients that is the entry node, whose address the
+    /// next node sees as the client.
     pub(crate) fn add_flow(&mut self, node: &str, flow: &Flow, counts: FlowCounts) {
         let client = flow.client.and_then(|client| self.book.owner(client, node));
         if client.as_ref().is_some_and(|client| client.node != node) {
             return;
         }
 
-        // Each node answers at the DNS Service's address itself, without a translation.
+        // Each node serves the DNS Service's address locally, without NAT.
         let used = flow.frontend.or(flow.server);
         let via = used.and_then(|used| self.book.service_at(used, flow.protocol));
         let server = flow.server.and_then(|server| self.book.owner(server.ip(), node));
@@ -92,7 +93,7 @@ impl<'a> Flows<'a> {
                 "outside".to_string(),
             ),
         };
-        // Address translation by other programs, such as Docker.
+        // Skip NAT by other programs, such as Docker.
         let is_pod = |peer: &Peer| matches!(peer.kind, PeerKind::Workload | PeerKind::Unknown);
         if via.is_none() && !is_pod(&from) && !is_pod(&to) {
             return;
@@ -208,7 +209,7 @@ impl FlowRow {
     fn add_target(&mut self, source: String, target: SocketAddr, protocol: Protocol) {
         extend(&mut self.ports, [port_text(target.port(), protocol)]);
 
-        // The smallest one, so that the link does not change with the order of conntrack.
+        // Keep the smallest example, so that the link does not depend on the order of conntrack entries.
         let example = (source, address_label(Some(target.ip()), target.port(), protocol));
         if self.example.as_ref().is_none_or(|known| example < *known) {
             self.example = Some(example);

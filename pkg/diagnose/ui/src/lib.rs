@@ -1,4 +1,4 @@
-//! Shows a cluster's network live: the page of `svcnet ui` and `/ui/`, and `svcnet status --watch`.
+//! A live view of a cluster's network: the dashboard (`svcnet ui` and `/ui/`) and `svcnet status --watch`.
 //!
 //! ```text
 //! watches ──> services, entrances, policy_matrix, problems ──┐            ┌─> requests ──> page/*.js
@@ -9,10 +9,10 @@
 //! `observations` are status codes (`route_stats`) and the traffic between workloads (`flows`), which agents compute on request
 //! (`conntrack_flows`) and `address_book` resolves.
 //!
-//! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so none sees what only another may read,
-//! and nothing runs while nobody looks. The modules in the middle are pure.
+//! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so no data crosses
+//! permission boundaries, and nothing runs without a viewer. The modules in the middle are pure.
 //!
-//! The browser gets the `picture`, and never an object of the API: it holds only names, addresses, ports, selectors and the
+//! The browser receives the `picture`, never an API object. It holds only names, addresses, ports, selectors and the
 //! texts of problems.
 
 mod address_book;

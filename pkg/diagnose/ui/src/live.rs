@@ -1,4 +1,4 @@
-//! Keeps the picture of one viewer up to date.
+//! Keeps the [`Picture`] of one viewer up to date.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,13 +29,15 @@ use crate::samples::{INTERVAL_MIN, Samples, Wanted};
 use crate::services;
 use crate::watches::{Failure, Snapshot, Watches};
 
-/// Changes come in bursts. They are collected for this long.
+/// The debounce interval, because changes come in bursts.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The pause after a picture is at least this many times as long as it took. A busy cluster costs a quarter of a core.
+/// The pause after an update is at least this multiple of its duration, so a busy cluster costs a quarter of
+/// a core.
 const PAUSE_FACTOR: u32 = 3;
-/// Workloads and Events explain Services without endpoints. They are many, so they are listed when needed, and not watched.
+/// Workloads and Events explain Services without endpoints. There are many, so they are listed on demand and
+/// cached for this long, instead of being watched.
 const WORKLOADS_TTL: Duration = Duration::from_secs(5);
-/// The same as [`PAUSE_FACTOR`], for these lists.
+/// The equivalent of [`PAUSE_FACTOR`] for these lists.
 const WORKLOADS_FACTOR: u32 = 20;
 
 const MATRIX: &str = "matrix";
@@ -48,14 +50,14 @@ pub(crate) enum Display {
     Browser,
 }
 
-/// All work ends when it is dropped.
+/// The live state for one viewer. Dropping it stops all work.
 pub(crate) struct Live {
     pictures: watch::Receiver<Latest>,
     _task: JoinSet<()>,
 }
 
 impl Live {
-    /// For a terminal, which shows no status codes, flows or drops.
+    /// Starts updates for a terminal, which shows no status codes, flows or drops.
     pub(crate) fn start(client: kube::Client) -> Self {
         Self::start_for(client, Display::Terminal)
     }
@@ -88,7 +90,7 @@ impl Live {
         self.pictures
             .changed()
             .await
-            .context("the picture cannot be computed")?;
+            .context("cannot compute the dashboard state")?;
         self.pictures
             .borrow_and_update()
             .clone()
@@ -96,11 +98,11 @@ impl Live {
     }
 }
 
-/// What was listed for the Services without endpoints.
+/// The objects that were listed for the Services without endpoints.
 struct Workloads {
     services: Vec<Option<String>>,
     expires: Instant,
-    /// Has only what [`workloads::read`] adds.
+    /// Contains only what [`workloads::read`] adds.
     read: Cluster,
 }
 
@@ -109,9 +111,9 @@ struct Builder {
     watches: Watches,
     samples: Samples,
     display: Display,
-    /// Only for a browser, and only if its user may list Pods and NetworkPolicies.
+    /// Set only for a browser whose user may list Pods and NetworkPolicies.
     book: Option<Arc<AddressBook>>,
-    /// With the [`Snapshot::balancing_version`] at which it was read.
+    /// The load balancer state, with the [`Snapshot::balancing_version`] at which it was read.
     balancing: Option<(u64, Balancing)>,
     workloads: Option<Workloads>,
     picture: Picture,
@@ -148,9 +150,9 @@ impl Builder {
         }
     }
 
-    /// Returns how long it has computed.
+    /// Recomputes the picture, and returns the time that this took.
     async fn update(&mut self, snapshot: Snapshot) -> anyhow::Result<Duration> {
-        // What was read last is better than the empty lists that failures would give.
+        // Keep the last result: failed requests would return empty lists.
         let is_reachable = snapshot.failure("services").is_none();
         let routes = routing_objects(&snapshot);
         let balancing = match self.balancing.take() {
@@ -199,7 +201,7 @@ impl Builder {
         Ok(objects)
     }
 
-    /// Returns how long it has computed.
+    /// Recomputes the observations, and returns the time that this took.
     async fn update_observations(&mut self) -> anyhow::Result<Duration> {
         if self.display == Display::Terminal {
             return Ok(Duration::ZERO);
@@ -246,23 +248,23 @@ fn copy_workloads(from: &Cluster, to: &mut Cluster) {
     to.events.clone_from(&from.events);
 }
 
-/// What is missing from the picture. Fails if there can be none.
+/// Describes what is missing from the picture. Fails if essential objects are missing.
 fn notices(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
     let mut notices = BTreeMap::new();
     for listing in &snapshot.listings {
         let plural = listing.kind.plural;
         match (&listing.failure, listing.kind.purpose) {
             (Some(Failure::Refused(why)), WatchPriority::Essential) => {
-                bail!("The API server refuses to list {plural}: {why}")
+                bail!("The API server denied the request to list {plural}: {why}")
             }
             (Some(Failure::NotServed), WatchPriority::Essential) => {
                 bail!("The API server does not serve {plural}.")
             }
             (Some(Failure::Unreachable(why)), WatchPriority::Essential) if !listing.is_listed => {
-                bail!("The API server does not answer: {why}")
+                bail!("The API server is not responding: {why}")
             }
             (Some(Failure::Unreachable(why)), WatchPriority::Essential | WatchPriority::Shown) => {
-                let text = format!("This is the last known state. The API server does not answer: {why}");
+                let text = format!("This is the last known state. The API server is not responding: {why}");
                 notices.entry(String::new()).or_insert(text);
             }
             (Some(Failure::Refused(why)), WatchPriority::Shown) => {

@@ -1,7 +1,7 @@
-//! Serves the page on loopback, with the credentials of the user who started it.
+//! Serves the dashboard on loopback, with the credentials of the user who started it.
 //!
-//! Other users of the machine reach that port too, and so do the sites that the user's browser visits. So data needs a key, which
-//! is new for each run, and `Host` and `Origin` must name loopback.
+//! Other local users can reach that port, and so can the sites that the user's browser visits. Data requests
+//! therefore need a key that is generated for each run, and `Host` and `Origin` must be loopback.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,10 +15,10 @@ use http::{HeaderMap, StatusCode};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpListener;
 
-use crate::requests::{ClusterName, PAGE_HEADER, refusal, respond};
+use crate::requests::{ClusterName, PAGE_HEADER, error_response, respond};
 
-/// The same for all users, so that a link also works on a colleague's machine.
-const USUAL_PORT: u16 = 10280;
+/// The default port. It is fixed, so that a link also works on a colleague's machine.
+const DEFAULT_PORT: u16 = 10280;
 
 #[derive(Debug)]
 pub struct LocalServer {
@@ -29,10 +29,10 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Without a port, it takes the usual one, or any if that is in use.
+    /// Binds to `port`. Without one, uses the default port, or any free port if that is in use.
     pub async fn bind(port: Option<u16>) -> anyhow::Result<Self> {
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        let wanted = port.unwrap_or(USUAL_PORT);
+        let wanted = port.unwrap_or(DEFAULT_PORT);
         let listener = match bind(wanted).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && port.is_none() => bind(0).await,
             bound => bound,
@@ -46,14 +46,16 @@ impl LocalServer {
         })
     }
 
-    /// Without a name, the page identifies the cluster by the address of its API server.
+    /// Sets the cluster name. Without one, the dashboard identifies the cluster by the address of its API
+    /// server.
     #[must_use]
     pub fn with_cluster_name(mut self, name: Option<String>) -> Self {
         self.cluster_name = name.map(ClusterName);
         self
     }
 
-    /// Browsers send the key in the fragment to no server: the page's script takes it from there.
+    /// The dashboard URL. The key is in the fragment, which browsers never send to a server; the script reads
+    /// it from there.
     pub fn url(&self) -> String {
         format!("http://{}/#key={}", self.address, self.key)
     }
@@ -68,28 +70,28 @@ impl LocalServer {
             let path = request.uri().path().trim_start_matches('/').to_string();
             match check(request.headers(), &key, path.is_empty()) {
                 Ok(()) => respond(client, path, request).await,
-                Err(message) => refusal(StatusCode::FORBIDDEN, message),
+                Err(message) => error_response(StatusCode::FORBIDDEN, message),
             }
         });
         svcnet_runtime::serve::serve(self.listener, router).await;
     }
 }
 
-/// The document holds no data, and needs no key. Any port may be named, for `ssh -L`.
+/// Validates a request. The document holds no data, and needs no key. Any port is accepted, for `ssh -L`.
 fn check(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), &'static str> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text(HOST).unwrap_or_default();
     let is_loopback = |host: Authority| ["127.0.0.1", "localhost", "[::1]"].contains(&host.host());
     if !host.parse().is_ok_and(is_loopback) {
-        return Err("This page is only served as 127.0.0.1 and localhost.");
+        return Err("The dashboard is only served at 127.0.0.1 and localhost.");
     }
     if text(ORIGIN).is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
-        return Err("Requests of other sites are refused.");
+        return Err("Cross-site requests are not allowed.");
     }
-    // Comparing digests takes a time that says nothing about the key.
+    // Compare digests, so that the timing reveals nothing about the key.
     if !is_document && text(PAGE_HEADER).map(Sha256::digest) != Some(Sha256::digest(key)) {
         return Err(
-            "This browser lacks the key. Open the address that `svcnet ui` or `svcnet lab ui` printed.",
+            "This browser has no access key. Open the URL that `svcnet ui` or `svcnet lab ui` printed.",
         );
     }
     Ok(())

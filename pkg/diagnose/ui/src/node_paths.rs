@@ -14,15 +14,16 @@ use svcnet_status::NodeReport;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AgentRow {
-    /// Why nothing else is known.
+    /// Why the agent's report is unavailable.
     pub(crate) error: Option<String>,
-    /// Towards the other nodes.
+    /// The interface towards the other nodes.
     link: Option<String>,
     mtu: Option<u32>,
-    /// The mode.
+    /// The proxy mode.
     proxy: Option<String>,
     frontends: Option<usize>,
-    /// To all nodes but those in `other_paths`. `None` with WireGuard, which has a path of its own for each.
+    /// The path to all nodes that are not in `other_paths`. `None` with WireGuard, which has a separate path
+    /// for each peer.
     usual_path: Option<NodePath>,
     other_paths: BTreeMap<String, NodePath>,
 }
@@ -30,9 +31,9 @@ pub(crate) struct AgentRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 struct NodePath {
     kind: String,
-    /// Between the nodes; with WireGuard, for pods.
+    /// The MTU between the nodes; with WireGuard, the MTU for pods.
     mtu: Option<u32>,
-    /// Whether it is smaller, longer or less safe than it should be.
+    /// Whether the path is degraded: a smaller MTU, a detour, or no encryption.
     limited: bool,
     /// WireGuard's last handshake, and why the path is not the best one.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -140,7 +141,7 @@ impl NodePath {
             self.problem = Some(cause.unwrap_or("WireGuard has no path").to_string());
         }
         self.mtu = peer["mtu"].as_u64().and_then(|mtu| mtu.try_into().ok());
-        // In minutes, so that the row does not change with each report. WireGuard renews a session every two.
+        // Use minutes, so that the row does not change with each report. WireGuard rekeys every two minutes.
         let handshake = peer["handshakeSecondsAgo"]
             .as_u64()
             .map(|seconds| format!("handshake within {} min", seconds / 60 + 1));

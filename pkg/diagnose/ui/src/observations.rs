@@ -1,4 +1,5 @@
-//! What only the dashboard asks the agents for: responses, flows and policy drops. A missing answer is a gap, never a zero.
+//! The agent data that only the dashboard queries: responses, flows and policy drops. Missing data is
+//! reported as a gap, never as zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,15 +13,16 @@ use crate::conntrack_flows::FlowTable;
 use crate::flows::{FlowRow, Flows, ROWS_MAX};
 use crate::route_stats::{RouteStats, route_stats};
 
-/// Nodes that a gap names.
+/// The maximum number of nodes that a gap lists.
 const NAMED_MAX: usize = 3;
 
 pub(crate) type Answer<T> = Result<Arc<T>, AskError>;
 
-/// The latest answers of one agent. Cheap to clone.
+/// The latest responses of one agent. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeObservations {
-    /// `None` until the first answer. A node that has nothing to report, such as one without the role, has an empty one.
+    /// `None` until the agent first responds. It is empty if the node has nothing to report, for example
+    /// because it does not run the role.
     pub(crate) responses: Option<Answer<RecentResponses>>,
     pub(crate) flows: Option<Answer<FlowTable>>,
     pub(crate) drops: Option<Answer<RecentDrops>>,
@@ -34,7 +36,7 @@ pub(crate) struct Observed {
     pub(crate) gaps: BTreeMap<String, String>,
 }
 
-/// The nodes whose answers are missing or incomplete, by reason.
+/// The nodes whose data is missing or incomplete, by reason.
 #[derive(Default)]
 struct Gap<'a>(BTreeMap<String, BTreeSet<&'a str>>);
 
@@ -48,7 +50,8 @@ impl NodeObservations {
     }
 }
 
-/// `book` is `None` if the viewer may not list Pods or NetworkPolicies, which the rows name.
+/// Aggregates the observations. `book` is `None` if the viewer may not list Pods or NetworkPolicies, which
+/// the rows would reveal.
 pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<&AddressBook>) -> Observed {
     let mut gap = Gap::default();
     let answers = nodes.iter().filter_map(|(node, answers)| {
@@ -61,8 +64,8 @@ pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<
     observed.gaps.extend(gap.text("responses", "Status codes"));
 
     let Some(book) = book else {
-        let text =
-            "Traffic between workloads and policy drops need the right to list pods and networkpolicies.";
+        let text = "Traffic between workloads and policy drops require permission to list pods and \
+             networkpolicies.";
         observed.gaps.insert("flows".to_string(), text.to_string());
         return observed;
     };
@@ -158,6 +161,6 @@ mod tests {
 
     #[test]
     fn flows_need_the_right_to_list_pods() {
-        assert!(observed(&nodes(), None).gaps["flows"].contains("the right to list pods"));
+        assert!(observed(&nodes(), None).gaps["flows"].contains("permission to list pods"));
     }
 }

@@ -1,4 +1,5 @@
-//! All that a viewer sees, as tables. The browser gets them as JSON, and from then on the rows that change.
+//! The state that a viewer sees, as tables. The browser receives them as JSON once, and then only the rows
+//! that change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,37 +16,37 @@ use crate::route_stats::RouteStats;
 use crate::services::{NodeRow, ServiceRow};
 use crate::traffic::ServiceTraffic;
 
-/// Pictures share the tables that are the same.
+/// A table. Successive pictures share unchanged tables.
 pub(crate) type Table<T> = Arc<BTreeMap<String, T>>;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Picture {
-    /// By `namespace/name`.
+    /// The Services, by `namespace/name`.
     pub(crate) services: Table<ServiceRow>,
-    /// By the Service that they lead to, which may not exist.
+    /// The entry points, by the Service that they route to, which may not exist.
     pub(crate) entrances: Table<Vec<Entrance>>,
-    /// By Service; only of those that have any.
+    /// The traffic, by Service. Services without traffic are omitted.
     pub(crate) traffic: Table<ServiceTraffic>,
-    /// By Service and route; only of those with recent requests.
+    /// The responses, by Service and route. Routes without recent requests are omitted.
     pub(crate) responses: Table<RouteStats>,
     /// Traffic between workloads, and policy drops.
     pub(crate) flows: Table<FlowRow>,
-    /// Why the last two are incomplete.
+    /// Why `responses` or `flows` are incomplete.
     pub(crate) gaps: Table<String>,
     pub(crate) nodes: Table<NodeRow>,
-    /// By node.
+    /// The agent reports, by node.
     pub(crate) agents: Table<AgentRow>,
     pub(crate) problems: Table<ProblemRow>,
     /// What is missing from the picture, and why.
     pub(crate) notices: Table<String>,
     /// The only row is `matrix`.
     pub(crate) policies: Table<PolicyMatrix>,
-    /// Counts how often the agents were asked.
+    /// The number of times that the agents were sampled.
     pub(crate) sample: u64,
 }
 
 impl Picture {
-    /// The rows that differ, by table and key; `null` for one that is gone.
+    /// The rows that differ, by table and key; `null` for a removed row.
     pub(crate) fn changes_since(&self, old: Option<&Self>) -> Value {
         let empty = Self::default();
         let old = old.unwrap_or(&empty);

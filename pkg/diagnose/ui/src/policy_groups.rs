@@ -10,15 +10,15 @@ use svcnet_api::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Block, Direction, Peer, PodSelector, PortMatch, Rule};
 use svcnet_policy::view::{NamedPort, PodFacts, View};
 
-/// Stands for addresses that no `ipBlock` names (TEST-NET-3, RFC 5737).
-const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
+/// Represents the addresses that are in no `ipBlock` (TEST-NET-3, RFC 5737).
+const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Group {
     /// Empty for addresses outside the cluster.
     pub(crate) namespace: String,
-    /// Of workloads, of pods without one, or of an `ipBlock`.
+    /// The names of workloads, of standalone pods, or of an `ipBlock`.
     pub(crate) names: BTreeSet<String>,
     /// One member, as the source of `svcnet why`.
     pub(crate) example: String,
@@ -26,7 +26,8 @@ pub(crate) struct Group {
     /// The first TCP port that this member declares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<u16>,
-    /// Policies know the ingress by the labels of its Pod, but only as a client: it uses the host's network.
+    /// Whether this is the ingress. Policies match it by the labels of its Pod, but only as a client, because
+    /// it uses the host network.
     pub(crate) is_ingress: bool,
     #[serde(skip)]
     pub(crate) pod: Option<ObjectKey>,
@@ -50,18 +51,18 @@ impl Group {
     }
 }
 
-/// All that decides how policies treat a pod.
+/// Everything that determines how policies treat a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Signature {
     namespace: String,
     is_ingress: bool,
     isolated_by: Vec<ObjectKey>,
-    /// The places of the peers that include it.
+    /// The indexes of the peers that match the pod.
     peers: Vec<usize>,
     named_ports: Vec<NamedPort>,
 }
 
-/// What the rules of all policies refer to, each once.
+/// The selectors, blocks and port names that the rules of all policies refer to.
 #[derive(Default)]
 struct References<'a> {
     selectors: Vec<&'a PodSelector>,
@@ -118,7 +119,7 @@ impl<'a> References<'a> {
     }
 }
 
-/// Pods by namespace and name, then addresses outside.
+/// Returns the pod groups by namespace and name, followed by external addresses.
 pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
     let references = References::of(view);
     let mut groups: BTreeMap<Signature, Group> = BTreeMap::new();
@@ -162,7 +163,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
     groups
 }
 
-/// The name of its Deployment or other controller, or its own.
+/// The name of a pod's Deployment or other controller, or else the pod's name.
 pub(crate) fn workload_name(pod: &Pod) -> String {
     let meta = &pod.metadata;
     let mut owners = meta.owner_references.iter().flatten();
@@ -187,7 +188,7 @@ fn outside(blocks: &[&Block]) -> Vec<Group> {
         .iter()
         .flat_map(|block| block.except.iter().chain([&block.net]));
     let edges = nets.flat_map(|net| [first_host(net), after(net.broadcast())]);
-    let candidates: Vec<IpAddr> = [ELSEWHERE].into_iter().chain(edges).collect();
+    let candidates: Vec<IpAddr> = [OTHER_ADDRESSES].into_iter().chain(edges).collect();
     let blocks_with = |address: &&IpAddr| blocks.iter().filter(|block| contains(block, **address)).count();
     let named = blocks.iter().filter_map(|block| {
         let inside = candidates.iter().filter(|address| contains(block, **address));

@@ -1,4 +1,4 @@
-//! Who may talk to whom. Each cell is decided by the evaluator that the kernel's tables are tested against.
+//! The connectivity matrix. Each cell comes from the evaluator that the kernel's rules are tested against.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,15 +13,15 @@ use svcnet_why::Cluster;
 use crate::policy_groups::{Group, groups};
 use crate::services::port_text;
 
-/// The work grows with the square of this.
+/// The maximum number of groups. The cost is quadratic in it.
 const GROUPS_MAX: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct PolicyMatrix {
     pub(crate) groups: Vec<Group>,
-    /// Groups beyond the limit; isolated ones are kept first.
+    /// The number of groups beyond the limit. Isolated groups are kept first.
     omitted: usize,
-    /// By source and destination: a place in `verdicts`, or none if there are no such connections.
+    /// An index into `verdicts` for each source and destination, or `None` if no such connection is possible.
     cells: Vec<Vec<Option<usize>>>,
     verdicts: Vec<Access>,
     pub(crate) policies: Vec<PolicyRow>,
@@ -29,11 +29,11 @@ pub(crate) struct PolicyMatrix {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Access {
-    /// `None` for all.
+    /// The allowed ports; `None` for all.
     ports: Option<Vec<String>>,
-    /// Those that allow these ports, or that deny all.
+    /// The policies that allow these ports, or that deny all.
     policies: BTreeSet<String>,
-    /// An allowed port, to ask `why` about.
+    /// An allowed port, to pass to `svcnet why`.
     example: Option<String>,
 }
 
@@ -41,14 +41,15 @@ struct Access {
 pub(crate) struct PolicyRow {
     name: String,
     selects: String,
-    /// How many it selects.
+    /// The number of pods that the policy selects.
     pods: usize,
-    /// Its rules in words; `None` if it does not isolate.
+    /// The policy's rules as text; `None` if it does not isolate this direction.
     ingress: Option<Vec<String>>,
     egress: Option<Vec<String>>,
 }
 
-/// `None` without policies. Most changes of a cluster leave the cells of the `last` matrix valid.
+/// Computes the matrix, or `None` if there are no policies. Reuses the cells of `last`, which most changes
+/// leave valid.
 pub(crate) fn policy_matrix(cluster: &Cluster, last: Option<&PolicyMatrix>) -> Option<PolicyMatrix> {
     if cluster.policies.is_empty() {
         return None;
@@ -116,7 +117,8 @@ fn ends<'a>(view: &'a View, from: &Group, to: &Group) -> Option<(ConnectionEnd<'
     Some((source, end(to.pod.as_ref(), to.address, source.address)))
 }
 
-/// Between two ports that some rule names, all ports are treated alike. So one evaluation for each such range is exact.
+/// Evaluates the policies between two ends. All ports between two ports that rules mention are treated alike,
+/// so one evaluation per range is exact.
 fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access {
     let evaluate = |protocol, port| view.evaluate(from, to, Target { protocol, port });
     let names = |policies: Vec<ObjectKey>| policies.iter().map(ToString::to_string).collect();
@@ -165,7 +167,7 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
     access
 }
 
-/// For each protocol that the policies of both ends name, the ports at which their decision may change.
+/// The ports at which the decision may change, for each protocol that the policies of both ends mention.
 fn range_starts(
     view: &View,
     from: ConnectionEnd<'_>,

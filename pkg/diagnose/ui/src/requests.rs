@@ -1,4 +1,4 @@
-//! Answers the requests of the page: the document, the stream of changes, and questions to `why`.
+//! Handles the dashboard's requests: the document, the stream of changes, and `why` queries.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,37 +19,38 @@ use crate::document::Document;
 use crate::live::{Display, Live};
 use crate::picture::Picture;
 
-/// Sent by the page with each request for data. Pages of other sites cannot send it without the server's consent (CORS), so they
-/// cannot start probes through a user's `kubectl proxy`.
+/// A header that the dashboard sends with each data request. Other sites cannot send it without the server's
+/// consent (CORS), so they cannot start probes through a user's `kubectl proxy`.
 pub(crate) const PAGE_HEADER: HeaderName = HeaderName::from_static("svcnet-page");
-/// Each visible page has its own copy of the cluster's objects in this process.
+/// The maximum number of open dashboards. Each has its own copy of the cluster's objects in this process.
 const VIEWERS_MAX: usize = 8;
-/// Only a write shows that a client has gone.
+/// The heartbeat interval. Only a write reveals that a client has disconnected.
 const HEARTBEAT: Duration = Duration::from_secs(15);
-/// The longest host name and a long path.
-const QUESTION_BYTES_MAX: usize = 4096;
+/// The maximum query length, enough for the longest host name and a long path.
+const QUERY_BYTES_MAX: usize = 4096;
 
 static VIEWERS: Semaphore = Semaphore::const_new(VIEWERS_MAX);
 
-/// An extension of requests. Kubernetes clusters have no name of their own, so it comes from the user's kubeconfig or lab.
+/// The cluster name, as a request extension. Kubernetes clusters have no name, so it comes from the user's
+/// kubeconfig or lab.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterName(pub(crate) String);
 
-/// Answers a request for `path`, which is relative to the page, with the rights of `client`.
+/// Handles a request for `path`, which is relative to the dashboard's URL, with the permissions of `client`.
 pub fn respond(client: kube::Client, path: String, request: Request) -> BoxFuture<'static, Response> {
     let (request, _) = request.into_parts();
     let response = async move {
         let mut response = match path.as_str() {
             _ if !matches!(request.method, Method::GET | Method::HEAD) => {
-                refusal(StatusCode::METHOD_NOT_ALLOWED, "The page only reads.")
+                error_response(StatusCode::METHOD_NOT_ALLOWED, "The dashboard is read-only.")
             }
             "" => document(),
             "changes" | "why" if !request.headers.contains_key(PAGE_HEADER) => {
-                refusal(StatusCode::FORBIDDEN, "The header Svcnet-Page is missing.")
+                error_response(StatusCode::FORBIDDEN, "The Svcnet-Page header is missing.")
             }
             "changes" => changes(client, request.extensions.get().cloned()),
             "why" => why(client, request.uri.query().unwrap_or_default()).await,
-            _ => refusal(StatusCode::NOT_FOUND, "There is no such page."),
+            _ => error_response(StatusCode::NOT_FOUND, "Page not found."),
         };
         let headers = response.headers_mut();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -59,8 +60,8 @@ pub fn respond(client: kube::Client, path: String, request: Request) -> BoxFutur
     response.boxed()
 }
 
-/// With a `message`, as refusals of the API server have.
-pub(crate) fn refusal(status: StatusCode, message: &str) -> Response {
+/// An error response with a `message` field, like those of the API server.
+pub(crate) fn error_response(status: StatusCode, message: &str) -> Response {
     json_response(status, &json!({ "message": message }))
 }
 
@@ -79,19 +80,21 @@ fn document() -> Response {
 
 struct Viewer {
     live: Live,
-    /// Sent with the first picture.
+    /// The cluster name, which is sent with the first picture.
     cluster_name: Option<ClusterName>,
-    /// What the browser has.
+    /// The last picture that was sent to the browser.
     sent: Option<Arc<Picture>>,
     _permit: SemaphorePermit<'static>,
 }
 
-/// One line of JSON for each change. A slow browser skips pictures instead of queueing them.
+/// Streams one line of JSON for each change. A slow browser skips updates instead of queueing them.
 fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response {
     let Ok(permit) = VIEWERS.try_acquire() else {
-        let message =
-            format!("{VIEWERS_MAX} pages are open, the limit for this server. `svcnet ui` serves your own.");
-        return refusal(StatusCode::TOO_MANY_REQUESTS, &message);
+        let message = format!(
+            "This server has reached its limit of {VIEWERS_MAX} open dashboards. Run `svcnet ui` to \
+                 serve your own."
+        );
+        return error_response(StatusCode::TOO_MANY_REQUESTS, &message);
     };
     let viewer = Viewer {
         live: Live::start_for(client, Display::Browser),
@@ -119,9 +122,9 @@ fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response 
 }
 
 async fn why(client: kube::Client, query: &str) -> Response {
-    if query.len() > QUESTION_BYTES_MAX {
-        let message = format!("The question is longer than {QUESTION_BYTES_MAX} bytes.");
-        return refusal(StatusCode::URI_TOO_LONG, &message);
+    if query.len() > QUERY_BYTES_MAX {
+        let message = format!("The query is longer than {QUERY_BYTES_MAX} bytes.");
+        return error_response(StatusCode::URI_TOO_LONG, &message);
     }
     let given = |name: &str| {
         let mut pairs = form_urlencoded::parse(query.as_bytes());
@@ -132,11 +135,11 @@ async fn why(client: kube::Client, query: &str) -> Response {
     let (from, to) = (given("from").unwrap_or_default(), given("to").unwrap_or_default());
     match answer(&Agents::new(client), &from, &to, given("probe").is_some()).await {
         Ok(answer) => json_response(StatusCode::OK, &answer),
-        Err(error) => refusal(StatusCode::BAD_REQUEST, &svcnet_runtime::reason(&*error)),
+        Err(error) => error_response(StatusCode::BAD_REQUEST, &svcnet_runtime::reason(&*error)),
     }
 }
 
-/// As `svcnet why -o json` prints it.
+/// Runs a query, and returns the same JSON as `svcnet why -o json`.
 async fn answer(agents: &Agents, from: &str, to: &str, probe: bool) -> anyhow::Result<serde_json::Value> {
     let report = svcnet_why::gather::report(agents, from, to, probe).await?;
     Ok(serde_json::to_value(report)?)

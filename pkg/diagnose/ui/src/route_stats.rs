@@ -52,7 +52,8 @@ struct LastError {
     text: Option<String>,
 }
 
-/// By `SERVICE COUNTER`, or by `ORIGIN COUNTER` where no backend was chosen: see [`Entrance`](crate::entrances::Entrance).
+/// Computes the statistics, keyed by `SERVICE COUNTER`, or by `ORIGIN COUNTER` if no backend was chosen; see
+/// [`Entrance`](crate::entrances::Entrance).
 pub(crate) fn route_stats<'a>(
     nodes: impl Iterator<Item = &'a RecentResponses>,
 ) -> BTreeMap<String, RouteStats> {

@@ -1,4 +1,4 @@
-//! Asks the agents, each in its own rhythm, so that a silent one delays no other.
+//! Polls each agent independently, so that an unresponsive one delays no other.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,22 +18,22 @@ use crate::observations::{Answer, NodeObservations};
 use crate::traffic::{REQUESTS, RequestCounts, RequestRates, ServiceTraffic, traffic};
 
 pub(crate) const INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// Makes the interval longer in large clusters: all agents together are sampled at most 20 times a second.
-const INTERVAL_FOR_EACH_NODE: Duration = Duration::from_millis(50);
-/// A report compares the whole ruleset, so it comes only with some samples.
-const SAMPLES_FOR_EACH_REPORT: u32 = 3;
-/// An agent that takes long to answer rests this many times as long.
-const REST_FACTOR: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(20);
-/// Each refusal is a line in the audit log.
+/// The interval per node. It bounds the total rate in large clusters to 20 samples per second.
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
+/// The number of samples per report. A report is expensive, because it compares the whole ruleset.
+const SAMPLES_PER_REPORT: u32 = 3;
+/// The pause after polling a slow agent, as a multiple of its response time.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// The retry interval after a 403. It is long, because each denial is a line in the audit log.
 const RETRY_FORBIDDEN: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct Answers {
-    /// The nodes to ask, with the questions for the findings.
+    /// The nodes to poll, each with its query for the findings.
     nodes: HashMap<String, Inquiry>,
     evidence: BTreeMap<String, Evidence>,
-    /// Whether any host or path leads to a Service. Otherwise no requests are counted.
+    /// Whether any host or path routes to a Service. Otherwise no requests are counted.
     has_routes: bool,
     reports: Reports,
     has_new_reports: bool,
@@ -46,7 +46,7 @@ struct Answers {
 /// What the dashboard needs besides status codes.
 #[derive(Clone)]
 pub(crate) struct Wanted {
-    /// `None` if the viewer lacks the rights. Then drops are not requested either.
+    /// `None` if the viewer lacks the permissions. In that case drops are not requested either.
     pub(crate) flows: Option<Arc<FlowQuery>>,
     pub(crate) has_policies: bool,
 }
@@ -60,7 +60,7 @@ impl Shared {
     }
 }
 
-/// Stops asking when it is dropped.
+/// The samples of all agents. Dropping it stops the polling.
 pub(crate) struct Samples {
     agents: Agents,
     shared: Shared,
@@ -78,7 +78,7 @@ impl Samples {
         }
     }
 
-    /// Asks the nodes of this cluster from now on.
+    /// Updates the set of polled nodes from the cluster.
     pub(crate) fn follow(&mut self, cluster: &Cluster, has_routes: bool) {
         let nodes = Inquiry::for_nodes(cluster, has_routes);
         for (_, task) in self.by_node.extract_if(|name, _| !nodes.contains_key(name)) {
@@ -99,7 +99,7 @@ impl Samples {
                     node: name.clone(),
                     requests: None,
                 };
-                delay += INTERVAL_FOR_EACH_NODE;
+                delay += INTERVAL_PER_NODE;
                 self.tasks.spawn(sampler.run(delay))
             });
         }
@@ -110,7 +110,7 @@ impl Samples {
         self.shared.lock().wanted = Some(wanted);
     }
 
-    /// Has an entry for every node.
+    /// Returns an entry for every node.
     pub(crate) fn observations(&self) -> BTreeMap<String, NodeObservations> {
         let answers = self.shared.lock();
         let of_node = |node: &String| answers.observations.get(node).cloned().unwrap_or_default();
@@ -146,13 +146,13 @@ struct Sampler {
     agents: Agents,
     shared: Shared,
     node: String,
-    /// At the last sample.
+    /// The request counts at the last sample.
     requests: Option<(Instant, RequestCounts)>,
 }
 
 impl Sampler {
     async fn run(mut self, mut pause: Duration) {
-        for sample in (0..SAMPLES_FOR_EACH_REPORT).cycle() {
+        for sample in (0..SAMPLES_PER_REPORT).cycle() {
             tokio::time::sleep(pause).await;
             let begun = Instant::now();
             if sample == 0 {
@@ -169,11 +169,11 @@ impl Sampler {
             }
             self.observe(sample == 0, error.as_ref()).await;
             let nodes = u32::try_from(self.shared.lock().nodes.len()).unwrap_or(u32::MAX);
-            let rest = (begun.elapsed() * REST_FACTOR).min(REST_MAX);
+            let rest = (begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             pause = match error {
-                Some(AskError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_FOR_EACH_REPORT,
-                Some(_) => INTERVAL_MIN.max(INTERVAL_FOR_EACH_NODE * nodes),
-                None => INTERVAL_MIN.max(INTERVAL_FOR_EACH_NODE * nodes).max(rest),
+                Some(AskError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_PER_REPORT,
+                Some(_) => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes),
+                None => INTERVAL_MIN.max(INTERVAL_PER_NODE * nodes).max(rest),
             };
         }
     }
@@ -190,7 +190,8 @@ impl Sampler {
         answers.has_new_reports = true;
     }
 
-    /// Flows need a pass over conntrack, so they come only `with_flows`, as do drops. `error` is that of the latest report.
+    /// Queries the dashboard's observations. Flows need a pass over conntrack, so flows and drops are only
+    /// queried if `with_flows` is set. `error` is the error of the latest report.
     async fn observe(&self, with_flows: bool, error: Option<&AskError>) {
         let (wanted, has_routes, mut known) = {
             let answers = self.shared.lock();
@@ -206,18 +207,18 @@ impl Sampler {
         if let Some(error) = error {
             known = NodeObservations::failed(error);
         } else {
-            known.responses = Some(self.ask_role("ingress", RESPONSES, has_routes).await);
+            known.responses = Some(self.query_role("ingress", RESPONSES, has_routes).await);
             if let Some(query) = wanted.flows.filter(|_| with_flows) {
                 known.flows = Some(self.agents.post(&self.node, FLOWS, &*query).await.map(Arc::new));
-                known.drops = Some(self.ask_role("policy", DROPS, wanted.has_policies).await);
+                known.drops = Some(self.query_role("policy", DROPS, wanted.has_policies).await);
             }
         }
         self.shared.lock().observations.insert(self.node.clone(), known);
     }
 
-    /// The answer is empty if it is not needed or the agent does not run the role. That leaves older releases as the only
-    /// cause of a missing handler.
-    async fn ask_role<T: DeserializeOwned + Default>(
+    /// Queries a role's handler. The result is empty if it is not needed or the agent does not run the role,
+    /// so a missing handler always means an older release.
+    async fn query_role<T: DeserializeOwned + Default>(
         &self,
         role: &str,
         path: &str,
@@ -233,7 +234,8 @@ impl Sampler {
         self.agents.get(&self.node, path).await.map(Arc::new)
     }
 
-    /// An agent may lack the proxy or the ingress. If it is silent, its next report says so.
+    /// Samples the traffic counters. An agent may lack the proxy or the ingress. If it does not respond, its
+    /// next report shows that.
     async fn sample_traffic(&mut self) {
         let connections = self.agents.get(&self.node, answers::CONNECTIONS).await;
         let has_routes = self.shared.lock().has_routes;

@@ -1,4 +1,4 @@
-//! The picture as lines of a terminal.
+//! Renders the picture as lines for a terminal.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::picture::Picture;
 use crate::problems::ProblemRow;
 use crate::services::{EndpointState, ServiceRow};
 
-/// Lists in a cell are cut after this many entries.
+/// Lists in a cell are truncated after this many entries.
 const NAMED_MAX: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,12 +24,13 @@ pub(crate) enum Style {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Line {
     pub(crate) style: Style,
-    /// Without control characters.
+    /// The text, without control characters.
     pub(crate) text: String,
 }
 
 impl Line {
-    /// Messages of conditions and Events are anyone's text, and must not steer the terminal.
+    /// Removes control characters: messages of conditions and Events are untrusted, and must not control the
+    /// terminal.
     pub(crate) fn new(style: Style, text: &str) -> Self {
         let text = text.replace(char::is_control, " ");
         Self { style, text }
@@ -70,7 +71,7 @@ pub(crate) fn summary(picture: &Picture) -> String {
     )
 }
 
-/// Sentences are wrapped at `width`. Rows of tables may be longer.
+/// Renders the picture. Sentences are wrapped at `width`; table rows may be longer.
 pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
     let mut lines = vec![Line::new(Style::Bold, &summary(picture))];
     if picture.agents.values().any(|agent| agent.error.is_none()) {

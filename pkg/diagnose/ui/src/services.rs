@@ -24,10 +24,10 @@ pub(crate) struct ServiceRow {
     pub(crate) selector: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) external_name: Option<String>,
-    /// What answers in place of endpoints.
+    /// What serves the Service instead of endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) served_by: Option<String>,
-    /// Those that affect which endpoint a client gets.
+    /// The settings that affect endpoint selection.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) settings: Vec<String>,
 }
@@ -45,9 +45,9 @@ pub(crate) struct Port {
 pub(crate) struct Endpoint {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pod: Option<String>,
-    /// With dual stack, one of each family.
+    /// The addresses: one per family with dual stack.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Its first port, as `svcnet why` takes it.
+    /// The endpoint's first port, in the syntax of `svcnet why`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,9 +70,9 @@ pub(crate) struct NodeRow {
     pub(crate) ready: bool,
     pub(crate) address: String,
     pub(crate) pod_cidrs: Vec<String>,
-    /// Without those on the host's network.
+    /// The number of pods, excluding those on the host network.
     pub(crate) pods: usize,
-    /// The address of one of them, to ask `why` about.
+    /// The address of one of these pods, to pass to `svcnet why`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pod: Option<String>,
 }
@@ -155,7 +155,7 @@ fn type_of(service: &Service) -> &'static str {
     }
 }
 
-/// A pod is one endpoint, in however many slices it is.
+/// Lists the endpoints. A pod counts once, even if it is in several slices.
 fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<Endpoint> {
     let mut all: BTreeMap<String, Endpoint> = BTreeMap::new();
     for slice in slices {

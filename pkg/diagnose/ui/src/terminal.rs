@@ -1,4 +1,4 @@
-//! `svcnet status --watch`: the picture on the whole screen, or a line for each problem that begins or ends.
+//! `svcnet status --watch`: a full-screen view, or one line for each problem that appears or is resolved.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
@@ -22,13 +22,13 @@ const DEFAULT_SIZE: (usize, usize) = (80, 24);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WatchFormat {
-    /// The whole screen of a terminal; lines anywhere else.
+    /// Full screen on a terminal, and lines otherwise.
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Runs until the user ends it, or the output is closed.
+/// Runs until the user quits or the output is closed.
 pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<()> {
     let live = Live::start(client);
     let has_screen =
@@ -113,7 +113,7 @@ async fn fill_screen(mut live: Live) -> anyhow::Result<()> {
             Some(picture) => screen::lines(picture, width),
             None => vec![Line::new(Style::Dim, "Reading the cluster…")],
         };
-        // The last row names the keys.
+        // The last row lists the key bindings.
         let rows = height.saturating_sub(1);
         top = top.min(lines.len().saturating_sub(rows));
         draw(&lines, top, rows, width)?;
@@ -168,7 +168,7 @@ fn draw(lines: &[Line], top: usize, rows: usize, width: usize) -> io::Result<()>
 
 /// Restores the terminal when it is dropped.
 struct Screen {
-    /// `None` if the input is no terminal.
+    /// The original settings; `None` if stdin is not a terminal.
     settings: Option<Termios>,
 }
 
@@ -176,7 +176,7 @@ impl Screen {
     fn enter() -> io::Result<Self> {
         let settings = tcgetattr(io::stdin()).ok();
         if let Some(mut raw) = settings.clone() {
-            // Ctrl-Z would leave the shell on this screen, so no key sends a signal.
+            // Disable signal keys: Ctrl-Z would leave the shell on the alternate screen.
             raw.local_flags -= LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG;
             tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
         }
@@ -188,7 +188,7 @@ impl Screen {
     /// A byte, or an escape sequence, for each key.
     fn keys(&self) -> mpsc::Receiver<Vec<u8>> {
         let (sender, receiver) = mpsc::channel(16);
-        // Not a task: the runtime would wait for its read when the program ends.
+        // Use a thread, not a task: the runtime would wait for the blocking read at exit.
         let read = move || {
             let mut buffer = [0; 64];
             while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {

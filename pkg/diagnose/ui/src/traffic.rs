@@ -9,14 +9,14 @@ use svcnet_proxy::inspect::{EndpointConnections, RECENT};
 
 use crate::entrances::{address_label, counter};
 
-/// Where an agent answers with its [`RequestCounts`].
+/// The agent's handler that returns its [`RequestCounts`].
 pub const REQUESTS: &str = "/inspect/requests";
 const REQUESTS_METRIC: &str = "nginx_ingress_controller_requests{";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
 pub(crate) struct Load {
     pub(crate) open: usize,
-    /// Connections or requests a second.
+    /// Connections or requests per second.
     pub(crate) rate: f64,
 }
 
@@ -24,10 +24,11 @@ pub(crate) struct Load {
 pub(crate) struct ServiceTraffic {
     #[serde(flatten)]
     pub(crate) connections: Load,
-    /// A second, through the ingress. It connects to endpoints directly, so these are not among the connections.
+    /// Requests per second through the ingress. It connects to endpoints directly, so these are not counted
+    /// as connections.
     pub(crate) requests: f64,
     endpoints: BTreeMap<IpAddr, Load>,
-    /// By host and path, or by address and port.
+    /// The load by host and path, or by address and port.
     entrances: BTreeMap<String, Load>,
 }
 
@@ -35,12 +36,12 @@ pub(crate) struct ServiceTraffic {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RequestCounts(HashMap<String, HashMap<String, f64>>);
 
-/// Requests a second.
+/// Requests per second.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RequestRates(Vec<((String, String), f64)>);
 
 impl RequestCounts {
-    /// From Prometheus' text format.
+    /// Parses the Prometheus text format.
     pub fn parse(metrics: &str) -> Self {
         let mut counts: HashMap<String, HashMap<String, f64>> = HashMap::new();
         let series = metrics
@@ -61,7 +62,7 @@ impl RequestCounts {
         Self(counts)
     }
 
-    /// A counter that has fallen belongs to a new process, and gives no rate.
+    /// Computes the rates. A counter that has decreased was reset by a restart, and gives no rate.
     pub(crate) fn rates_since(&self, earlier: &Self, elapsed: Duration) -> RequestRates {
         let all = self
             .0
@@ -90,7 +91,7 @@ fn parse_labels(mut text: &str) -> HashMap<&str, String> {
     labels
 }
 
-/// By Service.
+/// Aggregates the traffic by Service.
 pub(crate) fn traffic<'a>(
     nodes: impl Iterator<Item = (&'a [EndpointConnections], &'a RequestRates)>,
 ) -> BTreeMap<String, ServiceTraffic> {

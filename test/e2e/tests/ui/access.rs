@@ -106,7 +106,7 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
         "{picture}"
     );
 
-    limited.prints("need the right to list pods");
+    limited.prints("require permission to list pods");
 
     let created = lab.exec(
         "n1",

@@ -176,7 +176,7 @@ fn the_keyboard_is_enough(browser: &mut Browser) {
     browser.sees(".followed .verdict.good", "cart1 on n1");
 
     browser.press("5");
-    browser.sees("#question:not([hidden])", "Why does it connect");
+    browser.sees("#question:not([hidden])", "Explain a connection");
     browser.tab_to("input[name=from]", "");
     browser.type_text("cart1");
     browser.press("Tab");
@@ -185,7 +185,7 @@ fn the_keyboard_is_enough(browser: &mut Browser) {
     browser.sees(".verdict.bad", "is not a port");
     browser.evaluate("document.activeElement.select()");
     browser.type_text("web:80");
-    browser.tab_to("button", "Ask and try");
+    browser.tab_to("button", "Check and probe");
     browser.press("Enter");
     browser.sees(".steps .ok", "probe");
     browser.sees(".verdict.good mark", "Works");
@@ -282,7 +282,7 @@ fn a_lost_node_stands_out(lab: &Lab, browser: &mut Browser) {
 
 fn the_page_outlasts_the_server(lab: &Lab, browser: &mut Browser) {
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
-    browser.sees(".notice", "The API server does not answer");
+    browser.sees(".notice", "The API server is not responding");
     lab.lab(&["node", "start"], &["n1", "--no-wait"]).text();
     browser.no_longer_sees(".notice", "");
     lab.kubectl(&["delete", "service", "cart"]).text();
