@@ -195,6 +195,14 @@ impl IngressRole {
         self.server.inherit(inherited.unwrap_or_default());
     }
 
+    fn update_forwarded_ports(&mut self) {
+        if self.host_ports {
+            let view = &self.feed.view;
+            let forwarded = gateway_ports(view, &attach(view)).forwarded;
+            self.forwarded.update(forwarded);
+        }
+    }
+
     /// Whether the previous process should keep serving, because this one has no NetworkPolicies yet and
     /// would deny all connections.
     fn awaits_policies(&mut self) -> bool {
@@ -293,11 +301,7 @@ impl Reconciler for IngressRole {
             .use_host_ports(&self.server, self.host_ports && uses_shared_ports);
         self.ports.use_gateway_ports(&self.server, &table.ports);
         self.server.inherit(Inherited::default());
-        if self.host_ports {
-            let view = &self.feed.view;
-            self.forwarded
-                .update(gateway_ports(view, &attach(view)).forwarded);
-        }
+        self.update_forwarded_ports();
         let ports = self.ports.named();
         self.component.tell(serde_json::json!({
             "ingresses": served,

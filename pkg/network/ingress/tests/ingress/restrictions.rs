@@ -225,7 +225,8 @@ fn the_config_map_restricts_all_ingresses() {
     assert_eq!(get(&cluster, &["/", "/o"]), "a 503");
     assert_eq!(
         cluster.problems("o"),
-        "whitelist-source-range: refused, so the paths return 503: annotation-value-word-blocklist of the controller's ConfigMap forbids \"2.7\""
+        "whitelist-source-range: refused, so the paths return 503: annotation-value-word-blocklist of the \
+         controller's ConfigMap forbids \"2.7\""
     );
 }
 

@@ -592,7 +592,8 @@ fn snippets_change_headers_or_are_refused() {
     assert_eq!(cluster.get(&["http://w.test/"]), "a");
     assert_eq!(
         cluster.problems("w"),
-        "configuration-snippet: refused: only header changes and access restrictions are supported, not `content_by_lua_block`"
+        "configuration-snippet: refused: only header changes and access restrictions are supported, not \
+         `content_by_lua_block`"
     );
 }
 

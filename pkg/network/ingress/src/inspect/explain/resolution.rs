@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use svcnet_api::types::ObjectKey;
 
 use super::Explanation;
-use crate::gateway::{EntryPoint, gateway_ports};
+use crate::gateway::{EntryPoint, ports};
 use crate::routing::request::Request;
 use crate::routing::table::{Backend, Endpoints, Table};
 use crate::routing::{Answer, Reason};

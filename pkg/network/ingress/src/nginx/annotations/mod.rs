@@ -252,7 +252,8 @@ mod tests {
                 "proxy-buffering: no effect: bodies are streamed and never buffered",
                 "proxy-read-timeout: served",
                 "server-snippet: refused: `gzip` is not supported here",
-                "whitelist-source-range: refused, so the paths return 503: \"10.0.0.0/33\" is not a network like 10.0.0.0/8",
+                "whitelist-source-range: refused, so the paths return 503: \"10.0.0.0/33\" is not a \
+                 network like 10.0.0.0/8",
                 "whitelist-source-rnge: refused: unknown annotation: did you mean whitelist-source-range?",
             ]
         );
