@@ -197,7 +197,7 @@ fn parse_greeting(line: &str) -> Result<Reply, String> {
     })
 }
 
-/// Runs a step with a timeout. `timeout_message` is the error message for a timeout.
+/// Runs a step with a timeout. `timeout_message` describes what a timeout means.
 async fn with_timeout<T>(
     timeout_message: &str,
     step: impl Future<Output = io::Result<T>>,

@@ -10,7 +10,7 @@ use serde::Serialize;
 pub enum Severity {
     /// Something does not work. Only errors fail `svcnet status`.
     Error,
-    /// Traffic passes, but probably not as intended, or a check could not be made.
+    /// Traffic passes, but probably not as intended, or a check could not run.
     Warning,
     Note,
 }
@@ -45,7 +45,7 @@ pub(crate) enum Section {
 
 macro_rules! catalogue {
     ($($id:ident: $severity:ident, $section:ident, $title:literal, $remedy:literal;)*) => {
-        /// Causes sort before their effects.
+        /// The identifier of a finding. Causes sort before their effects.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         #[non_exhaustive]
         pub enum FindingId {
@@ -71,13 +71,13 @@ struct Entry {
     severity: Severity,
     section: Section,
     title: &'static str,
-    /// For findings without a more specific one.
+    /// The default remedy, for findings without a more specific one.
     remedy: &'static str,
 }
 
 catalogue! {
     ApiUnreachable: Error, Host, "API server is unreachable",
-        "check that a server is running, and that its port and the kubeconfig are right";
+        "check that a server is running, and that its port and the kubeconfig are correct";
     LinkDown: Error, Node, "Network interface is down", "bring the interface up, or check its cable";
     ForwardingDisabled: Error, Node, "IP forwarding is disabled", "enable forwarding";
     RoutingRuleConflict: Error, Node, "Routing rule breaks cluster traffic", "delete the rule, or exempt the cluster's networks";
@@ -85,7 +85,7 @@ catalogue! {
     HostRouteMissing: Error, Node, "No route to another node", "restore the route in the host's network configuration";
     ReversePathFilter: Error, Node, "Reverse path filter drops packets", "use loose reverse path filtering";
     FirewallDrop: Error, Host, "Firewall drops pod traffic", "accept the pod network in the firewall";
-    ConflictingSoftware: Error, Host, "Other software breaks the pod network", "remove what the other program left";
+    ConflictingSoftware: Error, Host, "Other software breaks the pod network", "remove the other program's leftovers";
     NodeAddressConflict: Error, Host, "Nodes share an address", "give each node its own --node-ip";
     PodNetworkOverlap: Error, Host, "Pod network overlaps a host network", "choose another --cluster-cidr";
     OverlayRouteMissing: Error, Host, "No route to a node's pods", "correct the other node's address or pod CIDR";
@@ -93,21 +93,21 @@ catalogue! {
         "open the WireGuard UDP port between the nodes, or to a relay";
     NodePathBroken: Error, Node, "Nodes cannot exchange pod traffic", "check the network between the nodes";
     ProbeFailed: Error, Host, "Pods cannot reach Services or DNS", "check the agent's log on the node";
-    PodNetworkNotReady: Error, Node, "Pod network is not ready", "run `svcnet status` with the right to query agents";
+    PodNetworkNotReady: Error, Node, "Pod network is not ready", "run `svcnet status` with permission to query agents";
     AgentDown: Error, Node, "Agent does not respond", "start or restart svcnet on the node, and check its log";
     RoleNotReady: Error, Host, "Agent is not ready", "check the agent's log on the node";
     NodeNotReady: Error, Node, "Node is not ready", "check that the host is up, runs svcnet and reaches the API server";
     PodIpv6Unavailable: Error, Host, "Pods have no IPv6", "enable IPv6 on the node, or raise the MTU";
-    WatchRefused: Error, Host, "Agent may not watch a resource", "grant the agent the right to list and watch it";
+    WatchRefused: Error, Host, "Agent may not watch a resource", "grant the agent permission to list and watch it";
     ObjectUndecodable: Error, Host, "Agent cannot decode an object", "correct or delete the object";
     PodAddressesExhausted: Error, Host, "No free pod address", "delete pods on the node, or start new ones on another";
-    ProxyOutOfSync: Error, Host, "Kernel differs from the proxy", "check the agent's log for the operations that the kernel refuses";
+    ProxyOutOfSync: Error, Host, "Kernel differs from the proxy", "check the agent's log for the operations that the kernel rejects";
     DiskFull: Error, Host, "Disk is full", "free space in the data directory's file system";
     PodNetworkLost: Error, Host, "Pod has lost its network", "restart the pod";
     PodLinkDown: Error, Node, "Pod's interface is down", "restart the pod";
-    AgentUnchecked: Warning, Node, "Agent was not queried", "run the command with the right to query agents, and check that they run";
+    AgentUnchecked: Warning, Node, "Agent was not queried", "run the command with permission to query agents, and check that they are running";
     HostRouteRejects: Warning, Node, "Host rejects part of its network", "delete the route or rule if those hosts are clients";
-    InterferingSoftware: Warning, Host, "Other software interferes", "remove what the other program left";
+    InterferingSoftware: Warning, Host, "Other software interferes", "remove the other program's leftovers";
     TrafficUnencrypted: Warning, Host, "Node traffic is not encrypted", "start all nodes with --overlay wireguard";
     PodCidrMismatch: Warning, Host, "Pod CIDR outside the cluster CIDR", "give all nodes the cluster's --cluster-cidr";
     ProxyModeFallback: Warning, Node, "Proxy runs in another mode", "load the kernel modules of the requested mode, or request the one in use";
@@ -149,11 +149,11 @@ catalogue! {
     RouteBackendMissing: Error, Route, "Route backend does not exist", "create the Service, or correct the backend";
     RouteNoEndpoints: Error, Route, "Route has no ready endpoint", "see the finding of the Service";
     RouteDenied: Error, Route, "NetworkPolicy closes a route", "allow the ingress in a NetworkPolicy";
-    RouteFailing: Error, Route, "Route responds with errors", "follow a request with `svcnet why`";
+    RouteFailing: Error, Route, "Route responds with errors", "trace a request with `svcnet why`";
     CertificateUnusable: Error, Certificate, "Certificate is missing or invalid", "create or renew the Secret";
     RouteDegraded: Warning, Route, "Route is partly broken", "correct the backend or the policy";
     RouteUnclaimed: Warning, Route, "No controller serves the route", "check the Gateway's class and its controller";
-    RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with the right to list them";
+    RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with permission to list them";
 
     ClaimSplit: Error, Claim, "Volume claim has data on several nodes", "merge the directories, and remove the copies";
 }

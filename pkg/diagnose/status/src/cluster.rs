@@ -1,4 +1,4 @@
-//! The cluster beside one node: this host, or the one that the user names.
+//! The status of the cluster together with one node: this host, or the node that the user specifies.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::checks::paths;
 use crate::cluster_findings::{ClusterFindings, write_lines};
 use crate::cluster_view::ClusterView;
 use crate::count;
-use crate::evidence::{AGENT_TIMEOUT, ask_all};
+use crate::evidence::{AGENT_TIMEOUT, query_all};
 use crate::finding::{self, Finding, ObjectRef};
 use crate::host::findings::of_report;
 use crate::host::{HostStatus, StatusSource};
@@ -29,30 +29,30 @@ use crate::node_report::{NodeReport, REPORT, ReportQuestion};
 #[derive(Debug)]
 pub struct ClusterStatus {
     shown: HostSection,
-    /// None without a proxy on the node that is shown.
+    /// `None` if the displayed node runs no proxy.
     pub(crate) proxy: Option<ProxyStatus>,
     /// A full disk, and pods without their network.
     pub(crate) missing_resources: Vec<String>,
     pub(crate) cluster: anyhow::Result<ClusterFindings>,
-    /// Those of the cluster and of the host that is shown.
+    /// The findings of the cluster and of the displayed host.
     findings: Vec<Finding>,
     /// Whether this host has joined a cluster with a token.
     has_joined: bool,
 }
 
-/// What is described before the cluster.
+/// The host that is described before the cluster.
 #[derive(Debug)]
 enum HostSection {
     ThisHost,
     Node(Box<HostStatus>),
-    /// This host is no node.
+    /// This host is not a node.
     Nothing,
 }
 
 #[derive(Debug)]
 pub(crate) struct ProxyStatus {
     pub(crate) facts: Facts,
-    /// Operations by which the kernel differs from what the proxy wants.
+    /// The number of operations by which the kernel differs from the proxy's desired state.
     pub(crate) missing_operations: Result<usize, String>,
     refused_clients: Option<String>,
 }
@@ -63,7 +63,7 @@ impl ClusterStatus {
         Self::read_beside(host, None, kubeconfig)
     }
 
-    /// The same, with the details of `node` in place of this host's.
+    /// Like [`Self::read`], with the details of `node` instead of this host's.
     pub fn read_beside(
         host: &HostStatus,
         node: Option<&str>,
@@ -93,7 +93,7 @@ impl ClusterStatus {
             status.shown = match (&name, &answer) {
                 (Some(name), _) if node.is_some() => HostSection::of_node(name, answer.as_ref()),
                 _ if host.has_answered() => HostSection::ThisHost,
-                // Its agent has another port, as in a Pod.
+                // The node's agent uses another port, as it does in a Pod.
                 (Some(name), Some(Ok(_))) => HostSection::of_node(name, answer.as_ref()),
                 (None, _) if !status.has_joined => HostSection::Nothing,
                 _ => HostSection::ThisHost,
@@ -121,7 +121,7 @@ impl ClusterStatus {
         if let (None, HostSection::ThisHost, StatusSource::Here(address), Some(own)) =
             (&answer, &status.shown, &host.source, own)
         {
-            answer = status.ask_directly(own, *address);
+            answer = status.query_directly(own, *address);
         }
         finding::sort(&mut status.findings);
 
@@ -157,7 +157,7 @@ impl ClusterStatus {
     }
 
     /// Without the API server, only this host's agent can find what cuts it off.
-    fn ask_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
+    fn query_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
         let (report_question, host_question) = (ReportQuestion::default(), HostQuestion::default());
         let requests = async {
             let both = futures::future::join(
@@ -185,12 +185,13 @@ impl ClusterStatus {
         Some(report)
     }
 
-    /// Errors come first.
+    /// The findings, errors first.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
     }
 
-    /// What to describe before the cluster, given the status of this host: nothing on a machine that is no node.
+    /// The host to describe before the cluster, given this host's status. `None` on a machine that is not a
+    /// node.
     pub fn host<'a>(&'a self, this: &'a HostStatus) -> Option<&'a HostStatus> {
         match &self.shown {
             HostSection::ThisHost => Some(this),
@@ -211,7 +212,7 @@ async fn read(host: &HostStatus, own: Option<&str>, kubeconfig: &Path) -> anyhow
         agents = agents.with_local(node, *address);
     }
     let mut view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
-    view.add(ask_all(&agents, view.inquiries(), AGENT_TIMEOUT).await);
+    view.add(query_all(&agents, view.inquiries(), AGENT_TIMEOUT).await);
     Ok(view)
 }
 
@@ -220,7 +221,7 @@ impl HostSection {
         let roles = match answer {
             Some(Ok(report)) => Ok(report.roles.clone()),
             Some(Err(error)) => Err(error.to_string()),
-            None => Err("there is no such node (--node)".to_string()),
+            None => Err("node not found (--node)".to_string()),
         };
         Self::Node(Box::new(HostStatus::of_node(node, roles)))
     }

@@ -22,7 +22,7 @@ pub(crate) struct ClusterFindings {
     split_claims: Vec<SplitClaim>,
     /// The node that the text describes before the cluster.
     pub(crate) shown_above: Option<String>,
-    /// Which program does which work on nodes with a kubelet.
+    /// Which program provides which function on nodes with a kubelet.
     programs: String,
 }
 
@@ -124,7 +124,7 @@ impl ClusterFindings {
                 .map(|finding| finding.text.as_str())
                 .collect()
         };
-        // `nodes` has the readiness, and notes are no problems.
+        // `nodes` already reports readiness, and notes are not problems.
         let of_nodes = self
             .of_nodes()
             .filter(|finding| finding.id != FindingId::NodeNotReady && finding.severity != Severity::Note);
@@ -181,7 +181,7 @@ impl fmt::Display for ClusterFindings {
             (Section::Claim, "Volume claims with data on several nodes:"),
             (Section::Certificate, "Certificates that are missing or invalid:"),
             (Section::UndeclaredPort, "Ports that no container declares:"),
-            (Section::WithoutEffect, "Settings without effect:"),
+            (Section::WithoutEffect, "Settings with no effect:"),
         ] {
             if self.section(section).next().is_some() {
                 writeln!(f, "\n{title}")?;

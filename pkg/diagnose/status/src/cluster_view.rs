@@ -20,11 +20,11 @@ pub(crate) struct ClusterView {
     pub(crate) objects: Objects,
     pub(crate) routing: RoutingObjects,
     pub(crate) reports: Reports,
-    /// By node.
+    /// The evidence by node.
     pub(crate) evidence: BTreeMap<String, Evidence>,
     /// Certificates that the ingress lacks.
     pub(crate) certificate_problems: Vec<String>,
-    /// Addresses of the cluster DNS, that agents answer themselves.
+    /// The cluster DNS addresses that agents serve directly.
     pub(crate) dns: Vec<IpAddr>,
     /// Nodes that joined with the server's own token; only administrators can list them.
     pub(crate) with_server_token: Vec<String>,

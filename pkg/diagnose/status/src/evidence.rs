@@ -15,14 +15,14 @@ use tokio::time::timeout;
 use crate::host_inspection::{HOST, HostInspection, HostQuestion, PODS_MAX};
 use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
 
-/// A report takes about a second at most, plus the comparison of the proxy's rules.
+/// The timeout for an agent. A report takes at most about a second, plus the comparison of the proxy's rules.
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Agents that are queried at the same time.
+/// The maximum number of concurrent agent queries.
 const CONCURRENCY: usize = 16;
-/// Endpoints of an EndpointSlice whose sockets are read. The pods of a Service are usually alike.
+/// The number of endpoints per EndpointSlice whose sockets are read. The pods of a Service are usually alike.
 const ENDPOINTS_SAMPLED: usize = 3;
 
-/// What to ask the agent of one node.
+/// The queries for the agent of one node.
 #[derive(Debug, Clone, Default)]
 pub struct Inquiry {
     report: ReportQuestion,
@@ -40,7 +40,7 @@ pub struct Evidence {
 }
 
 impl Inquiry {
-    /// By node. `has_routes` is whether the cluster has any Ingress or route.
+    /// Builds the queries for each node. `has_routes` is whether the cluster has any Ingress or route.
     pub fn for_nodes(cluster: &Cluster, has_routes: bool) -> HashMap<String, Self> {
         let mut services = cluster.services.iter();
         let has_addresses = services.any(|found| service::load_balancer_ips(found).next().is_some());
@@ -76,10 +76,10 @@ impl Inquiry {
 
     /// Queries the agent of a node. Returns within 10 seconds.
     pub async fn ask(&self, agents: &Agents, node: &str) -> (Result<NodeReport, AskError>, Evidence) {
-        self.ask_within(agents, node, AGENT_TIMEOUT).await
+        self.query_with_timeout(agents, node, AGENT_TIMEOUT).await
     }
 
-    async fn ask_within(
+    async fn query_with_timeout(
         &self,
         agents: &Agents,
         node: &str,
@@ -90,10 +90,10 @@ impl Inquiry {
         let report = report.unwrap_or_else(|_| {
             Err(AskError::Silent {
                 node: node.to_string(),
-                why: "no answer in time".to_string(),
+                why: "timed out".to_string(),
             })
         });
-        // Each refused request would be another line in the audit log.
+        // Each denied request would add a line to the audit log.
         let Ok(NodeReport { roles, .. }) = &report else {
             return (report, Evidence::default());
         };
@@ -126,13 +126,13 @@ async fn until<T>(
     tokio::time::timeout_at(deadline, request?).await.ok()?.ok()
 }
 
-pub(crate) async fn ask_all(
+pub(crate) async fn query_all(
     agents: &Agents,
     inquiries: HashMap<String, Inquiry>,
     limit: Duration,
 ) -> (Reports, BTreeMap<String, Evidence>) {
     let requests = inquiries.into_iter().map(|(node, inquiry)| async move {
-        let (report, evidence) = inquiry.ask_within(agents, &node, limit).await;
+        let (report, evidence) = inquiry.query_with_timeout(agents, &node, limit).await;
         ((node.clone(), report), (node, evidence))
     });
     let requests: Vec<_> = requests.collect();

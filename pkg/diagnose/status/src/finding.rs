@@ -25,11 +25,11 @@ pub struct ObjectRef {
 pub struct Finding {
     pub id: FindingId,
     pub severity: Severity,
-    /// A few words, the same for all findings with this identifier.
+    /// A short title, which is the same for all findings with this identifier.
     pub title: &'static str,
     pub object: ObjectRef,
     pub cause: String,
-    /// Complete in itself: it contains `command`.
+    /// The complete remedy, including `command`.
     pub remedy: String,
     /// The shell command of the remedy. Commands other than `kubectl` and `svcnet` are run on `node`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -99,7 +99,7 @@ impl Finding {
         }
     }
 
-    /// The text starts with the node's name.
+    /// A finding whose text starts with the node's name.
     pub(crate) fn of_node(id: FindingId, node: &str, cause: impl Into<String>) -> Self {
         let mut finding = Self::new(id, ObjectRef::new("Node", node), cause);
         finding.text = format!("{node}: {}", finding.cause);

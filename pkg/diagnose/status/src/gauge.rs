@@ -1,7 +1,7 @@
 //! The findings as a Prometheus gauge, on the operations port of an agent.
 //!
-//! They are computed when they are scraped, from lists of the whole cluster and the reports of all agents. That is too
-//! expensive for `/metrics`, which is scraped on every node, so they have a path of their own.
+//! They are computed at scrape time, from lists of the whole cluster and the reports of all agents. That is
+//! too expensive for `/metrics`, which is scraped on every node, so they have a separate path.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,26 +24,27 @@ use crate::catalogue::FindingId;
 use crate::checks;
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
-use crate::evidence::ask_all;
+use crate::evidence::query_all;
 use crate::finding::{Finding, ObjectRef};
 use crate::host::HostStatus;
 
 const PATH: &str = "/metrics/findings";
-/// Scrapes within this time share a result, so that no local user can cause more load than that.
-const FRESH_FOR: Duration = Duration::from_secs(10);
+/// How long a result is cached. This bounds the load that a local user can cause.
+const CACHE_TTL: Duration = Duration::from_secs(10);
 /// A scrape that cannot wait for the new result gets the previous one, up to this age.
-const USABLE_FOR: Duration = Duration::from_secs(600);
+const STALE_TTL: Duration = Duration::from_secs(600);
 /// Prometheus' default scrape timeout is 10 seconds.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(8);
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// Short enough that the first scrape after an agent hangs already reports it.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(6);
-/// Series with their own object, for each identifier. The rest share the object `other`.
+/// The maximum number of series per identifier with their own object label. The rest share the object
+/// `other`.
 const OBJECTS_MAX: usize = 20;
 
 type Source = Box<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
-/// Cheap to clone. It runs no task between scrapes.
+/// The gauge's state. It is cheap to clone, and runs no task between scrapes.
 #[derive(Clone, Default)]
 pub struct FindingsGauge(Arc<Inner>);
 
@@ -58,7 +59,7 @@ struct Inner {
 }
 
 impl FindingsGauge {
-    /// For the operations port, which listens on `address`.
+    /// The routes for the operations port, which listens on `address`.
     pub fn router(&self, address: SocketAddr) -> Router {
         _ = self.0.address.set(address);
         let gauge = self.clone();
@@ -73,7 +74,7 @@ impl FindingsGauge {
         Router::new().route(PATH, get(scrape))
     }
 
-    /// From now on, scrapes are answered with the credentials of this agent.
+    /// Enables scrapes, which use the credentials of this agent.
     pub fn enable(&self, ctx: &Context) {
         let mut agents = Agents::new(ctx.client.clone());
         if let Some(address) = self.0.address.get() {
@@ -91,10 +92,10 @@ impl FindingsGauge {
                 "this process runs no agent, or is still starting\n".to_string(),
             );
         };
-        if self.latest(FRESH_FOR).is_none() {
+        if self.latest(CACHE_TTL).is_none() {
             _ = timeout(SCRAPE_TIMEOUT, self.refresh(source).changed()).await;
         }
-        match self.latest(USABLE_FOR) {
+        match self.latest(STALE_TTL) {
             Some(text) => (StatusCode::OK, text),
             None => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -145,7 +146,7 @@ async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     if checks::is_guest(&view.objects.cluster) {
         inquiries.retain(|name, _| *name == node);
     }
-    view.add(ask_all(&agents, inquiries, AGENT_TIMEOUT).await);
+    view.add(query_all(&agents, inquiries, AGENT_TIMEOUT).await);
 
     // The roles share two worker threads.
     let findings = tokio::task::spawn_blocking(move || ClusterFindings::of(&view).findings).await;
@@ -227,7 +228,7 @@ mod tests {
             _ => std::future::pending().boxed(),
         };
         assert!(gauge.0.source.set(Box::new(source)).is_ok());
-        tokio::time::sleep(USABLE_FOR).await;
+        tokio::time::sleep(STALE_TTL).await;
         assert_eq!(runs.load(Ordering::Relaxed), 0);
 
         let (first, second) = tokio::join!(gauge.scrape(), gauge.scrape());
@@ -238,9 +239,9 @@ mod tests {
         assert_eq!((&second, &gauge.scrape().await), (&first, &first));
         assert_eq!(runs.load(Ordering::Relaxed), 1);
 
-        tokio::time::sleep(FRESH_FOR).await;
+        tokio::time::sleep(CACHE_TTL).await;
         assert_eq!(gauge.scrape().await, first);
-        tokio::time::sleep(USABLE_FOR).await;
+        tokio::time::sleep(STALE_TTL).await;
         assert_eq!(gauge.scrape().await.0, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(runs.load(Ordering::Relaxed), 2);
     }

@@ -35,7 +35,7 @@ pub struct HostStatus {
     pub(crate) leftover_token: Option<String>,
 }
 
-/// Where the process was asked.
+/// How the process was queried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StatusSource {
     /// On this host, at its operations port.
@@ -45,14 +45,14 @@ pub(crate) enum StatusSource {
 }
 
 impl HostStatus {
-    /// Asks the process at this address.
+    /// Queries the process at this address.
     pub fn read(address: SocketAddr) -> Self {
         let answer = ops::status(address);
         let problem = problem(address, &answer);
         Self::new(StatusSource::Here(address), problem, answer.unwrap_or_default())
     }
 
-    /// From the answer of a node's agent, or why there is none.
+    /// Builds the status from the response of a node's agent, or from its error.
     pub(crate) fn of_node(node: &str, answer: Result<Status, String>) -> Self {
         let problem = answer.as_ref().map_or_else(|why| Some(why.clone()), not_ready);
         Self::new(
@@ -62,7 +62,7 @@ impl HostStatus {
         )
     }
 
-    /// Whether the process has answered.
+    /// Whether the process responded.
     pub fn has_answered(&self) -> bool {
         !self.roles.is_empty()
     }
@@ -86,7 +86,7 @@ impl HostStatus {
         !self.findings("").iter().any(Finding::is_error)
     }
 
-    /// What this host can tell without the reports of other nodes.
+    /// The findings that need no reports from other nodes.
     pub(crate) fn findings(&self, node: &str) -> Vec<Finding> {
         let mut found = of_roles(node, self);
         let faults = self.probes.iter().flat_map(|probes| &probes.faults);
@@ -174,7 +174,7 @@ fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Re
         let checksums = match overlay.checksums {
             Checksums::Untested => "not tested",
             Checksums::Right => "right",
-            Checksums::Corrupted => "WRONG with hardware offload, so computed in software (slower)",
+            Checksums::Corrupted => "INCORRECT with hardware offload, so computed in software (slower)",
             Checksums::Off => "computed in software, as configured on the interface",
         };
         write!(f, "; checksums in VXLAN: {checksums}")?;

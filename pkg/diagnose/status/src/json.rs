@@ -17,15 +17,15 @@ use crate::host::findings::fault_text;
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report<'a> {
-    /// As the exit status: false if any finding is an error.
+    /// Whether no finding is an error. This determines the exit status.
     healthy: bool,
     findings: &'a [Finding],
-    /// Absent on a machine that is no node.
+    /// Absent on a machine that is not a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     host: Option<Host<'a>>,
     #[serde(flatten)]
     cluster: Option<Sections<'a>>,
-    /// Why there is nothing about the cluster.
+    /// Why the cluster's status is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     api_error: Option<String>,
 }
@@ -77,7 +77,8 @@ struct Proxy {
     frontends: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_sync: Option<Timestamp>,
-    /// Operations by which the kernel differs from what the API asks for; absent if they cannot be compared.
+    /// The number of operations by which the kernel differs from the desired state; absent if they cannot be
+    /// compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing_operations: Option<usize>,
 }

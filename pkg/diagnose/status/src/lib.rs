@@ -1,17 +1,17 @@
 //! The findings about a cluster: one source for `svcnet status`, `status --watch`, the dashboard and the metrics.
 //!
-//! | module | what |
+//! | module | job |
 //! |---|---|
 //! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
-//! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the answers of the agents |
+//! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
 //! | `evidence` | queries the agents |
 //! | `node_report`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
 //! | `checks` | derives the findings: pure |
 //! | `host` | what the svcnet process of one host reports about its roles |
 //! | `survey` | the findings of a cluster; `cluster_findings` prints them |
-//! | `cluster`, `json` | the same beside one node, as the command prints it |
+//! | `cluster`, `json` | the findings together with one node's status, as the command prints them |
 //! | `gauge` | the findings for Prometheus |
-//! | `route_audit` | the routes that new NetworkPolicies would close |
+//! | `route_audit` | the routes that new NetworkPolicies would block |
 
 mod catalogue;
 mod checks;
@@ -49,7 +49,7 @@ pub use route_audit::RouteAudit;
 pub use routing_objects::RoutingObjects;
 pub use survey::{Survey, survey};
 
-/// Limit of the names in one message.
+/// The maximum number of names in one message.
 const NAMED_MAX: usize = 3;
 
 /// `1 operation`, `2 operations`.
@@ -59,7 +59,7 @@ fn count(number: usize, what: &str) -> String {
 }
 
 /// `a, b, c and 2 more`
-fn some_of<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+fn abbreviated_list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let named: Vec<String> = items
         .by_ref()

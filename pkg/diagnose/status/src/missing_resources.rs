@@ -1,4 +1,4 @@
-//! What this host lacks although its roles are ready: space on the disk, and the network of some pods.
+//! Resources that this host lacks although its roles are ready: disk space, and the network of some pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,8 +8,8 @@ use std::time::Duration;
 use ipnet::IpNet;
 use svcnet_netlink::Rtnl;
 
-/// A pod that starts or ends has no interface for less than this.
-const PASSING: Duration = Duration::from_secs(1);
+/// The grace period for a starting or terminating pod that has no interface.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) const DISK_PREFIX: &str = "Disk: ";
 
 pub(crate) fn disk(data_dir: &Path) -> Option<String> {
@@ -29,7 +29,7 @@ pub(crate) fn pods(data_dir: &Path, networks: &[IpNet]) -> Vec<String> {
         look()
     };
     if !found.is_empty() {
-        thread::sleep(PASSING);
+        thread::sleep(GRACE_PERIOD);
         let still = look();
         found.retain(|pod, _| still.contains_key(pod));
     }

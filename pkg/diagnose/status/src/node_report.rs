@@ -11,25 +11,26 @@ use svcnet_runtime::{Status, reported};
 
 use crate::{claim_directories, missing_resources, refused_udp_clients};
 
-/// Where an agent answers with its [`NodeReport`].
+/// The path of the agent's handler that returns its [`NodeReport`].
 pub const REPORT: &str = "/inspect/report";
 
-/// The answers of agents, by node.
+/// The reports of agents, by node.
 pub type Reports = BTreeMap<String, Result<NodeReport, AskError>>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ReportQuestion {
-    /// Those of the Node object. Without them, the node's pods are not checked.
+    /// The pod CIDRs of the Node object. Without them, the node's pods are not checked.
     pub pod_cidrs: Vec<IpNet>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeReport {
-    /// As at `/status`.
+    /// The status of the roles, as served at `/status`.
     pub roles: Status,
-    /// Operations by which the kernel differs from what the proxy wants, or why that is unknown. None without a proxy.
+    /// The number of operations by which the kernel differs from the proxy's desired state, or why that is
+    /// unknown. `None` without a proxy.
     pub missing_operations: Option<Result<usize, String>>,
     /// A note on UDP clients that the relays could not serve.
     pub refused_clients: Option<String>,
@@ -38,7 +39,7 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Runs in the agent, and blocks. `metrics` renders those of its process.
+    /// Builds the report. This runs in the agent, and blocks. `metrics` renders the metrics of its process.
     pub fn read(
         question: &ReportQuestion,
         mut roles: Status,

@@ -8,9 +8,9 @@ use crate::finding::Finding;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Problem {
     pub kind: ProblemKind,
-    /// A node's name, a Service's `namespace/name`, or empty if only the text names it.
+    /// A node's name, a Service's `namespace/name`, or empty if only the text identifies the object.
     pub object: String,
-    /// As `svcnet status` prints it.
+    /// The text that `svcnet status` prints.
     pub text: String,
     /// False for a note, which does not change the exit status.
     pub fault: bool,

@@ -17,8 +17,8 @@ fn note(metrics: &str) -> Option<String> {
     let refused = lines.find_map(|line| line.strip_prefix(REFUSED)?.trim().parse::<u64>().ok())?;
     (refused > 0).then(|| {
         format!(
-            "{refused} UDP clients got no answer since the agent started, because it reached its limit of \
-                open files: raise LimitNOFILE in its unit, or use nftables mode (--proxy-mode)"
+            "{refused} UDP clients got no response since the agent started, because it reached its open \
+             file limit: raise LimitNOFILE in its unit, or use nftables mode (--proxy-mode)"
         )
     })
 }
@@ -36,7 +36,7 @@ mod tests {
         assert!(
             note(&metrics(3))
                 .unwrap()
-                .starts_with("3 UDP clients got no answer")
+                .starts_with("3 UDP clients got no response")
         );
     }
 }

@@ -1,4 +1,5 @@
-//! Which program does which work on each node of a cluster with kubelets, where svcnet may have replaced only some of them.
+//! Which program provides which function on each node of a cluster with kubelets, where svcnet may have
+//! replaced only some programs.
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_api::flannel::Announcement;

@@ -1,13 +1,13 @@
-//! The routes that NetworkPolicies close, for `svcnet policy audit`.
+//! The routes that NetworkPolicies block, for `svcnet policy audit`.
 
 use std::collections::BTreeSet;
 
 use svcnet_policy::view::View;
 
+use crate::abbreviated_list;
 use crate::checks::policies::Policies;
 use crate::checks::{ServiceIndex, routes};
 use crate::cluster_view::ClusterView;
-use crate::some_of;
 
 /// The routes of a cluster, with their endpoints.
 pub struct RouteAudit(ClusterView);
@@ -43,7 +43,7 @@ impl RouteAudit {
                 .collect();
             let Some(first) = denials.first() else { continue };
 
-            let (route, policies) = (&backend.route, some_of(&first.policies));
+            let (route, policies) = (&backend.route, abbreviated_list(&first.policies));
             lines.insert(format!(
                 "{} ({} {}) -> {}:{}, {} of {} endpoints: {} of {policies}",
                 backend.label,

@@ -24,7 +24,7 @@ pub(crate) struct SplitClaim {
     claim: String,
     /// The node of its PersistentVolume, where new pods run. `None` if that volume is deleted or cannot be read.
     volume_node: Option<String>,
-    /// Paths by node.
+    /// The directory on each node.
     directories: BTreeMap<String, PathBuf>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, P
         }
     }
 
-    // Running pods reveal the directories of nodes whose agent is older, or did not answer.
+    // Running pods reveal the directories of nodes whose agent is older, or did not respond.
     let mut consumers: BTreeMap<ObjectKey, Vec<&str>> = BTreeMap::new();
     for running in cluster.pods.iter().filter(|found| pod::phase(found) == "Running") {
         let namespace = running.metadata.namespace.as_deref().unwrap_or_default();
@@ -113,7 +113,7 @@ fn add<'a>(
 }
 
 impl SplitClaim {
-    /// One for each directory.
+    /// Returns one finding for each directory.
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
         self.directories.iter().map(|(node, path)| {
             let remedy = match &self.volume_node {

@@ -10,7 +10,7 @@ use svcnet_why::gather::Objects;
 
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
-use crate::evidence::{AGENT_TIMEOUT, Evidence, ask_all};
+use crate::evidence::{AGENT_TIMEOUT, Evidence, query_all};
 use crate::finding::Finding;
 use crate::node_report::Reports;
 use crate::problems::Problem;
@@ -22,15 +22,15 @@ pub struct Survey {
     findings: ClusterFindings,
 }
 
-/// Reads the API and asks every agent.
+/// Reads the API and queries every agent.
 pub async fn survey(agents: &Agents) -> anyhow::Result<Survey> {
     let mut view = ClusterView::read(agents.client()).await?;
-    view.add(ask_all(agents, view.inquiries(), AGENT_TIMEOUT).await);
+    view.add(query_all(agents, view.inquiries(), AGENT_TIMEOUT).await);
     Ok(Survey::of_view(view))
 }
 
 impl Survey {
-    /// From objects, reports and evidence that the caller keeps up to date itself.
+    /// Builds a survey from objects, reports and evidence that the caller keeps up to date.
     pub fn new(
         objects: Objects,
         routing: RoutingObjects,
@@ -68,7 +68,7 @@ impl Survey {
         &self.cluster
     }
 
-    /// Errors come first.
+    /// The findings, errors first.
     pub fn findings(&self) -> &[Finding] {
         &self.findings.findings
     }

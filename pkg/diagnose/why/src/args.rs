@@ -9,12 +9,13 @@ use svcnet_proxy::Protocol;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArgError {
     #[error(
-        "the source is empty: a pod (NAME or NAMESPACE/NAME), a workload (deploy/NAME), a node, an address, or `outside`"
+        "the source is empty: specify a pod (NAME or NAMESPACE/NAME), a workload (deploy/NAME), a node, \
+         an address, or `outside`"
     )]
     NoSource,
     #[error("{0:?} is not NAME:PORT, as in web:80, shop/web:http, 10.96.0.10:53/udp or n2:30080")]
     NoName(String),
-    #[error("{port:?} in {target:?} is not a port: use a number from 1 to 65535 or the name of a port")]
+    #[error("{port:?} in {target:?} is not a port: use a number from 1 to 65535 or a port name")]
     Port { target: String, port: String },
 }
 
@@ -59,13 +60,13 @@ impl fmt::Display for SourceArg {
     }
 }
 
-/// Any target of the command.
+/// The parsed target argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Destination {
-    /// It may also turn out to be the host of an Ingress.
+    /// A name or address with a port. It may also turn out to be the host of an Ingress.
     Connection(TargetArg),
-    /// With a scheme, or a host and a path.
+    /// A URL: it has a scheme, or a host and a path.
     Url(String),
 }
 
@@ -89,9 +90,9 @@ impl FromStr for Destination {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetArg {
     pub host: Host,
-    /// Optional for a Service with one port.
+    /// The port, which is optional for a Service with one port.
     pub port: Option<PortArg>,
-    /// TCP by default if the Service has the port in several protocols.
+    /// The protocol. It defaults to TCP if the Service has the port in several protocols.
     pub protocol: Option<Protocol>,
 }
 
@@ -252,7 +253,7 @@ mod tests {
         assert!(wrong(":80").contains("NAME:PORT"), "{}", wrong(":80"));
         assert!(wrong("web:0").contains("1 to 65535"));
         assert!(wrong("web:70000").contains("\"70000\""));
-        assert!(wrong("web:a b").contains("name of a port"));
+        assert!(wrong("web:a b").contains("port name"));
         assert!("".parse::<SourceArg>().is_err());
     }
 

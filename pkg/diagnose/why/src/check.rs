@@ -6,14 +6,15 @@ use serde::ser::{SerializeStruct as _, Serializer};
 use crate::explain::{Mark, Step, StepKind};
 use crate::reason::Reason;
 
-/// What a step is about. Unlike [`StepKind`], no two kinds of step share one.
+/// The stage of a connection that a step checks. It is finer than [`StepKind`]: each kind of step has its own
+/// stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
     Source,
     Name,
     Frontend,
-    /// The node that answers for a LoadBalancer address.
+    /// The node that announces a LoadBalancer address.
     Announce,
     /// Traffic policies, the scheduler and source ranges.
     Balance,
@@ -157,7 +158,7 @@ impl Check {
     }
 
     pub(crate) fn not_tried(why: &str) -> Self {
-        Self::unseen(Stage::Probe, format!("not tried: {why}"))
+        Self::unseen(Stage::Probe, format!("skipped: {why}"))
     }
 
     pub(crate) fn inferred(self) -> Self {
@@ -171,7 +172,7 @@ impl Check {
         self
     }
 
-    /// A step of a [`crate::Trace`], which comes from the API.
+    /// Converts a step of a [`crate::Trace`], which is inferred from the API.
     pub(crate) fn of(step: Step) -> Self {
         Self {
             mark: step.mark,

@@ -20,9 +20,9 @@ use svcnet_readiness::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 
 use crate::workload::{Controller, Workload};
 
-/// Added to the duration of a Lease, since clocks differ.
+/// The grace period added to a Lease's duration, to allow for clock skew.
 const LEASE_GRACE_SECONDS: i64 = 10;
-/// Duration of a Lease without one.
+/// The default duration of a Lease.
 const LEASE_SECONDS: i32 = 40;
 
 #[derive(Debug, Clone)]
@@ -31,15 +31,16 @@ pub struct Cluster {
     pub slices: Vec<Arc<EndpointSlice>>,
     pub pods: Vec<Pod>,
     pub nodes: Vec<Node>,
-    /// For their labels.
+    /// The namespaces, which are needed for their labels.
     pub namespaces: Vec<Namespace>,
     pub policies: Vec<NetworkPolicy>,
     pub leases: Vec<Lease>,
-    /// What creates the pods. Like claims and Events, only of namespaces with a Service without endpoints.
+    /// The workloads that create pods. Like claims and Events, they are read only for namespaces that have a
+    /// Service without endpoints.
     pub workloads: Vec<Workload>,
     /// The phase of each PersistentVolumeClaim, if known.
     pub claims: Option<BTreeMap<ObjectKey, String>>,
-    /// The latest first.
+    /// The Events, newest first.
     pub events: Vec<Event>,
     /// The announcing node of each LoadBalancer Service, by `namespace/service`.
     pub announcers: BTreeMap<String, String>,
@@ -49,7 +50,7 @@ pub struct Cluster {
     pub unassigned: BTreeMap<String, (String, String)>,
     /// The settings of the proxies. All nodes have the same, apart from their own addresses.
     pub proxy: svcnet_proxy::Config,
-    /// The domain of the cluster's names.
+    /// The cluster domain.
     pub domain: String,
     /// When the objects were read.
     pub now: Timestamp,
@@ -136,7 +137,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Reason and message of the Events about an object, the latest first.
+    /// The reason and message of each Event about an object, newest first.
     pub(crate) fn events<'a>(
         &'a self,
         kind: &'a str,
@@ -179,7 +180,8 @@ impl Cluster {
         self.pods.iter().find(|pod| is(&pod.metadata, namespace, name))
     }
 
-    /// Without pods on the host network, which share the address of the node.
+    /// The pod with this address. Pods on the host network are excluded, because they share the node's
+    /// address.
     pub fn pod_at(&self, address: IpAddr) -> Option<&Pod> {
         self.pods
             .iter()
@@ -208,7 +210,7 @@ impl Cluster {
     /// Why a node is considered down.
     pub fn node_down(&self, called: &str) -> Option<String> {
         let Some(node) = self.node(called) else {
-            return Some("there is no such Node".to_string());
+            return Some("the Node does not exist".to_string());
         };
         // Such a node is up: see `pod_network_fault` for the reason.
         let network = node::condition(node, CONDITION_POD_NETWORK);
@@ -217,8 +219,8 @@ impl Cluster {
         };
         if let Some(ready) = node::ready(node).filter(|ready| ready.status != "True" && !lives(ready)) {
             let why = ready.message.as_deref().filter(|text| !text.is_empty());
-            let why = why.or(ready.reason.as_deref()).unwrap_or("without a reason");
-            return Some(format!("its condition Ready is {}: {why}", ready.status));
+            let why = why.or(ready.reason.as_deref()).unwrap_or("no reason given");
+            return Some(format!("its Ready condition is {}: {why}", ready.status));
         }
         self.lease_stale(called)
     }
@@ -243,13 +245,13 @@ impl Cluster {
             let node = name(&node.metadata);
             node != called && words().any(|word| word == node)
         };
-        // A message without names concerns all nodes.
+        // A message that mentions no node applies to all nodes.
         let concerns = !self.nodes.iter().any(is_named) || words().any(|word| word == other);
         concerns.then_some(why)
     }
 
     /// The pod CIDR of a node, if it has no free addresses.
-    pub(crate) fn used_up(&self, called: &str) -> Option<PodCidr> {
+    pub(crate) fn exhausted_pod_cidr(&self, called: &str) -> Option<PodCidr> {
         let pods = self.pods.iter().filter(|pod| pod::node_name(pod) == Some(called));
         let taken: HashSet<IpAddr> = pods.flat_map(pod::addresses).collect();
         let mut networks = node::pod_cidrs(self.node(called)?).into_iter();
@@ -263,7 +265,9 @@ impl Cluster {
         let age = self.now.duration_since(renewed).as_secs();
         let lasts = i64::from(spec.lease_duration_seconds.unwrap_or(LEASE_SECONDS));
         (age > lasts + LEASE_GRACE_SECONDS).then(|| {
-            format!("its agent last renewed the node's Lease {age} s ago, and a Lease lasts {lasts} s")
+            format!(
+                "its agent last renewed the node's Lease {age} s ago, and the Lease duration is {lasts} s"
+            )
         })
     }
 }

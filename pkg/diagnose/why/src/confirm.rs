@@ -1,4 +1,4 @@
-//! Compares the expected path of a connection with the observations. Pure.
+//! Compares the expected path of a connection with the observations. This module is pure.
 
 mod announcement;
 mod client;
@@ -28,12 +28,13 @@ use crate::trace::{ConnectionPath, Origin, Plan, PlanFacts, Trace, TraceResult};
 use client::reply_lost;
 pub(crate) use journeys::journey_checks;
 
-/// Without observations, the result is based on the API only.
+/// Confirms a trace. Without observations, the result is based on the API only.
 pub fn confirm(cluster: &Cluster, trace: Trace, seen: Option<&Observations>) -> Explanation {
     assess(cluster, Plan::of(trace), seen, None).explanation()
 }
 
-/// Like [`confirm`], with the evidence of simulated packets. These decide where they disagree with the API or the agents' probes.
+/// Like [`confirm`], with the evidence of simulated packets. The simulation takes precedence over the API and
+/// the agents' probes.
 pub(crate) fn assess(
     cluster: &Cluster,
     plan: Plan,
@@ -119,7 +120,7 @@ struct Confirmer<'a> {
 }
 
 impl Confirmer<'_> {
-    /// Adds the answer of the DNS server to the step for the name.
+    /// Adds the DNS server's response to the name step.
     fn dns(
         &mut self,
         expected: Option<&crate::trace::DnsExpected>,
@@ -130,7 +131,7 @@ impl Confirmer<'_> {
         let (Some(expected), Some(node)) = (expected, origin.and_then(Origin::node)) else {
             return Ok(());
         };
-        // A fault in the client's pod is the cause of whatever became of its query.
+        // A fault in the client's pod explains any failure of its DNS query.
         if Self::client_fault(origin, seen).is_some() && matches!(seen.dns, Some(DnsAnswer::Silent { .. })) {
             return Ok(());
         }
@@ -139,7 +140,7 @@ impl Confirmer<'_> {
                 let why = seen
                     .unasked
                     .get(node)
-                    .map_or("no agent with the role dns answers there", String::as_str);
+                    .map_or("no agent with the dns role responds there", String::as_str);
                 let at = self.checks.iter().rposition(|check| check.stage == Stage::Name);
                 let check = Check::unseen(
                     Stage::Name,
@@ -156,7 +157,7 @@ impl Confirmer<'_> {
                 let reason = reason!(
                     "DnsDiffers",
                     {name, wanted, answered: addresses},
-                    "the DNS server of {node} resolves {name} to {}, but the API says {}",
+                    "the DNS server of {node} resolves {name} to {}, but the API has {}",
                     list(addresses),
                     list(wanted)
                 );
@@ -166,9 +167,9 @@ impl Confirmer<'_> {
                 let reason = reason!(
                     "DnsSilent",
                     {server, why},
-                    "the DNS server {server} of {node} does not answer: {why}"
+                    "the DNS server {server} of {node} is not responding: {why}"
                 );
-                let hint = format!("svcnet status --node {node} shows whether the role dns is ready");
+                let hint = format!("svcnet status --node {node} shows whether the dns role is ready");
                 Some(self.unanswered_query(reason.hint(hint)))
             }
         };
@@ -252,7 +253,9 @@ impl Confirmer<'_> {
         let node = connection.node.as_deref().unwrap_or(self.node);
         if let Some(why) = self.cluster.node_down(node).filter(|_| self.journeys.is_none()) {
             let reason = reason!("NodeDown", {node, why}, "the node {node} is down: {why}");
-            let reason = reason.hint(format!("check svcnet agent and the cable on {node}"));
+            let reason = reason.hint(format!(
+                "check the svcnet agent and the network connection of {node}"
+            ));
             self.checks.push(Check::no(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
@@ -272,7 +275,7 @@ impl Confirmer<'_> {
         if broken.len() == connection.endpoints.len() && self.journeys.is_some() {
             return reaches(connection, broken);
         }
-        self.told_of_the_source(connection, origin, None);
+        self.describe_source(connection, origin, None);
         match self.probe(connection, seen, &broken) {
             Some(reason) if broken.len() < connection.endpoints.len() => Outcome::NotReached(reason),
             _ => reaches(connection, broken),
@@ -290,9 +293,9 @@ impl Confirmer<'_> {
         self.routes(connection, seen, &mut broken);
         self.round_trips(connection, seen, &mut broken);
         if self.journeys.is_none() {
-            self.unasked_nodes(seen);
+            self.unqueried_nodes(seen);
         }
-        // The result of a real connection counts more than the agent's last probe.
+        // The result of a real connection takes precedence over the agent's last probe.
         if seen.obstacle.is_none() {
             let is_connected = matches!(seen.probe, Some(ProbeResult::Connected { .. }));
             let is_settled =
@@ -307,7 +310,7 @@ impl Confirmer<'_> {
         if broken.len() == connection.endpoints.len() {
             return reaches(connection, broken);
         }
-        self.told_of_the_source(connection, origin, Some(seen));
+        self.describe_source(connection, origin, Some(seen));
         self.connections(seen);
         let failed = self.probe(connection, seen, &broken);
         // A cause found by the agent's probes is more specific than a timeout.
@@ -324,7 +327,7 @@ impl Confirmer<'_> {
     fn frontend(&mut self, connection: &ConnectionPath, seen: &Observations) -> Result<(), Reason> {
         if let (AgentState::Runs { not_ready, .. }, false) = (&seen.agent, self.has_walked(connection)) {
             for (role, why) in not_ready {
-                let text = format!("the role {role} of {} is not ready: {why}", seen.node);
+                let text = format!("the {role} role of {} is not ready: {why}", seen.node);
                 self.checks.push(Check::unseen(Stage::Kernel, text));
             }
         }
@@ -357,7 +360,7 @@ impl Confirmer<'_> {
                     {node, frontend, mode: mode.name(), why},
                     "the proxy on {node} runs in mode {mode}, which does not serve {frontend}: {why}"
                 )
-                .hint("use the mode nftables (--proxy-mode)"))
+                .hint("use nftables mode (--proxy-mode)"))
             }
             Some(FrontendState::Unknown(why)) => {
                 self.checks
@@ -388,7 +391,7 @@ impl Confirmer<'_> {
         }
     }
 
-    /// `broken`: the endpoints that are known to be unreachable.
+    /// Evaluates the probe. `broken` holds the endpoints that are known to be unreachable.
     fn probe(
         &mut self,
         connection: &ConnectionPath,
@@ -440,7 +443,7 @@ impl Confirmer<'_> {
     }
 }
 
-/// `endpoints` are those that the node's proxy has for the frontend, if it has that.
+/// Reports a proxy that lags behind the API. `endpoints` is `None` if the proxy lacks the frontend.
 fn outdated(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -> Reason {
     let frontend = frontend.key.to_string();
     let state = match endpoints {
@@ -448,7 +451,10 @@ fn outdated(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -
         None => format!("it does not know {frontend}"),
     };
     reason!("ProxyOutdated", {node, frontend, endpoints}, "the proxy of {node} lags behind the API: {state}")
-        .hint(format!("ask again; if it stays, svcnet status --node {node} and the agent's log show why its watches fail"))
+        .hint(format!(
+            "try again; if this persists, svcnet status --node {node} and the agent's log show why its \
+             watches fail"
+        ))
 }
 
 /// Reports something that the agent should have programmed.

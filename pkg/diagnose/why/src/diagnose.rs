@@ -1,6 +1,6 @@
-//! Finds out why a Service has no usable endpoint. `svcnet why` and `svcnet status` share the answer.
+//! Determines why a Service has no usable endpoint, for both `svcnet why` and `svcnet status`.
 //!
-//! Its text continues a sentence that begins with the Service: see [`Reason::about`].
+//! The text continues a sentence that begins with the Service; see [`Reason::about`].
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,12 @@ use svcnet_api::types::{Family, Pod, Protocol};
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::missing_pods::missing_pods;
-use crate::names::distance;
 use crate::pod_problem::pod_problem;
 use crate::reason::{PodProblem, Reason, labels_text, list, reason};
 
-/// Limit of suggested pods.
-const NEAR_MAX: usize = 3;
-/// Limit of different causes in one text.
+/// The maximum number of suggested pods.
+const SUGGESTIONS_MAX: usize = 3;
+/// The maximum number of distinct causes in one message.
 const CAUSES_MAX: usize = 3;
 
 /// Why a Service port has no endpoint of a family.
@@ -33,7 +32,7 @@ pub(crate) fn no_endpoints(
     let shown = key(&service.metadata);
     let selector = selector(service);
     if selector.is_empty() {
-        return written(cluster, service, port, v6).unwrap_or_else(|| {
+        return manual_endpoints(cluster, service, port, v6).unwrap_or_else(|| {
             reason!(
                 "NoEndpointsWritten",
                 {service: shown},
@@ -50,7 +49,7 @@ pub(crate) fn no_endpoints(
         return reason;
     }
     if matching.is_empty() {
-        let (labels, near) = (labels_text(&selector), almost(cluster, service, &selector));
+        let (labels, near) = (labels_text(&selector), near_matches(cluster, service, &selector));
         let hint = if near.is_empty() {
             "run a pod with these labels, or correct spec.selector".to_string()
         } else {
@@ -59,7 +58,7 @@ pub(crate) fn no_endpoints(
         return reason!(
             "NoPodMatches",
             {service: shown, selector: labels, near},
-            "has no endpoints: no pod of its namespace has the labels {labels}"
+            "has no endpoints: no pod in its namespace has the labels {labels}"
         )
         .hint(hint);
     }
@@ -69,7 +68,7 @@ pub(crate) fn no_endpoints(
         .filter(|pod| problem_of(cluster, service, pod, "it").is_none())
         .collect();
     if ready.is_empty() {
-        // Pods that are over explain nothing while others should run.
+        // Terminated pods explain nothing while other pods should be running.
         let (over, active): (Vec<&Pod>, Vec<&Pod>) = matching.into_iter().partition(is_over);
         return none_ready(cluster, service, if active.is_empty() { &over } else { &active });
     }
@@ -90,10 +89,11 @@ pub(crate) fn no_endpoints(
         "has no endpoints although {} {are} ready: the controller has not created them",
         list(&pods)
     )
-    .hint("check that svcnet server (or svcnet controller) is running, and what its log says")
+    .hint("check that svcnet server (or svcnet controller) is running, and read its log")
 }
 
-/// Why none of these pods takes connections. The pods of a Deployment usually share the cause, which is named once.
+/// Why none of these pods accepts connections. The pods of a Deployment usually share a cause, which is
+/// reported once.
 fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
     let mut causes: Vec<Reason> = Vec::new();
     for pod in pods {
@@ -117,8 +117,13 @@ fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
     reason
 }
 
-/// Why endpoints written by users do not serve a port. `None` if there are none.
-fn written(cluster: &Cluster, service: &Service, port: Option<ServicePort<'_>>, v6: bool) -> Option<Reason> {
+/// Why manually managed endpoints do not serve a port. Returns `None` if there are none.
+fn manual_endpoints(
+    cluster: &Cluster,
+    service: &Service,
+    port: Option<ServicePort<'_>>,
+    v6: bool,
+) -> Option<Reason> {
     let shown = key(&service.metadata);
     let slices = cluster.slices_of(service);
     let filled = slices.filter(|slice| endpoint_slice::endpoints(slice).next().is_some());
@@ -140,7 +145,7 @@ fn written(cluster: &Cluster, service: &Service, port: Option<ServicePort<'_>>, 
         ports.sort();
         ports.dedup();
         let (called, hint) = if wanted.is_empty() {
-            let hint = "remove the name of the port in the EndpointSlice or Endpoints".to_string();
+            let hint = "remove the port name in the EndpointSlice or Endpoints".to_string();
             (format!("{protocol} port without a name"), hint)
         } else {
             let hint = format!("name the port {wanted} in the EndpointSlice or Endpoints as well");
@@ -149,7 +154,7 @@ fn written(cluster: &Cluster, service: &Service, port: Option<ServicePort<'_>>, 
         return Some(reason!(
             "EndpointPortName",
             {service: shown, port: wanted, protocol, ports},
-            "has no endpoints for its {called}: ports are matched by name, and those written in its EndpointSlices are {}",
+            "has no endpoints for its {called}: ports are matched by name, and its EndpointSlices have {}",
             list(&ports)
         ).hint(hint));
     }
@@ -167,7 +172,7 @@ fn written(cluster: &Cluster, service: &Service, port: Option<ServicePort<'_>>, 
     let pods = endpoints.filter_map(|endpoint| {
         Some(PodProblem {
             pod: endpoint.address()?.to_string(),
-            why: "its EndpointSlice says that it is not ready".to_string(),
+            why: "its EndpointSlice marks it as not ready".to_string(),
         })
     });
     let pods: Vec<PodProblem> = pods.collect();
@@ -221,7 +226,7 @@ fn matching<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
 }
 
 /// Pods with almost the right labels: a similar value, or the right labels in another namespace.
-fn almost(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, String>) -> Vec<String> {
+fn near_matches(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, String>) -> Vec<String> {
     let of_namespace = namespace(&service.metadata);
     let mut near: Vec<(usize, String)> = Vec::new();
     for pod in &cluster.pods {
@@ -237,7 +242,7 @@ fn almost(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, String
             let Some(meant) = wanted.get(label).filter(|meant| *meant != value) else {
                 continue;
             };
-            let far = distance(meant, value);
+            let far = strsim::levenshtein(meant, value);
             if far > 1 + meant.chars().count() / 3 {
                 continue;
             }
@@ -245,7 +250,10 @@ fn almost(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, String
         }
     }
     near.sort();
-    near.into_iter().take(NEAR_MAX).map(|(_, text)| text).collect()
+    near.into_iter()
+        .take(SUGGESTIONS_MAX)
+        .map(|(_, text)| text)
+        .collect()
 }
 
 /// Checks whether any ready pod has the named `targetPort`.

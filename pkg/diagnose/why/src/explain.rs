@@ -12,7 +12,7 @@ use crate::reason::Reason;
 #[serde(rename_all = "lowercase")]
 pub enum StepKind {
     Source,
-    /// The meaning of the name, and the answer of DNS.
+    /// Name resolution, and the DNS response.
     Name,
     /// The address and port of the Service.
     Frontend,
@@ -55,7 +55,7 @@ impl StepKind {
 pub enum Mark {
     Ok,
     No,
-    /// It could not be checked.
+    /// The step could not be checked.
     Unseen,
 }
 
@@ -94,7 +94,7 @@ impl Step {
     }
 
     pub fn not_tried(why: &str) -> Self {
-        Self::unseen(StepKind::Probe, format!("not tried: {why}"))
+        Self::unseen(StepKind::Probe, format!("skipped: {why}"))
     }
 
     pub fn unseen(step: StepKind, why: impl Into<String>) -> Self {
@@ -128,7 +128,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// An endpoint that does not get the connections sent to it.
+/// An endpoint that does not receive the connections sent to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokenEndpoint {
     pub endpoint: Endpoint,
@@ -137,14 +137,14 @@ pub struct BrokenEndpoint {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// To one of these; connections to the broken ones are lost.
+    /// The connection reaches one of these endpoints. Connections to the broken ones fail.
     Reaches {
         endpoints: Vec<Endpoint>,
         broken: Vec<BrokenEndpoint>,
-        /// Open connections of the client that lead elsewhere.
+        /// The client's open connections that go elsewhere.
         stale: Vec<Reason>,
     },
-    /// To something outside the Services and pods of the cluster.
+    /// The connection goes to something other than the cluster's Services and pods.
     Leads(String),
     NotReached(Reason),
 }
@@ -192,7 +192,7 @@ pub(crate) fn write_outcome(f: &mut fmt::Formatter<'_>, outcome: &Outcome) -> fm
                 write_hint(f, reason)
             })
         }
-        Outcome::Leads(to) => writeln!(f, "leads to {to}"),
+        Outcome::Leads(to) => writeln!(f, "routes to {to}"),
         Outcome::NotReached(reason) => {
             writeln!(f, "not reached: {reason}")?;
             write_hint(f, reason)
@@ -205,7 +205,7 @@ fn write_reached(
     endpoints: &[Endpoint],
     broken: &[BrokenEndpoint],
 ) -> fmt::Result {
-    /// Limit of endpoints listed one by one.
+    /// The maximum number of endpoints to list individually.
     const NAMED_MAX: usize = 4;
     let total = endpoints.len() + broken.len();
     let named: Vec<String> = endpoints

@@ -1,5 +1,5 @@
-//! Problems that are visible in the API's objects alone. `svcnet status` prints them, and `svcnet why` names them as
-//! causes.
+//! Problems that are visible in API objects alone. `svcnet status` prints them, and `svcnet why` reports them
+//! as causes.
 
 mod endpoints;
 mod nodes;

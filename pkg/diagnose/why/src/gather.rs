@@ -1,4 +1,4 @@
-//! Collects the state of the API, and through their agents that of the nodes: kernel, DNS server and pods.
+//! Collects the state of the API and, through the agents, of the nodes: kernel, DNS server and pods.
 
 mod agents;
 mod api;
@@ -62,7 +62,7 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// From the status of an agent that may run no proxy.
+    /// Builds the settings from the status of an agent that may run no proxy.
     pub fn of_roles(node: &str, data_dir: &Path, status: Status) -> Self {
         let facts = svcnet_runtime::reported::<inspect::Facts>(&status, "proxy");
         let dns = status.get("dns").map(|part| part.facts["addresses"].clone());
@@ -77,7 +77,7 @@ impl LocalNode {
         }
     }
 
-    /// From the status of an agent that runs a proxy.
+    /// Builds the settings from the status of an agent that runs a proxy.
     pub fn of_agent(status: Status) -> Option<(Self, inspect::Facts)> {
         let facts: inspect::Facts = serde_json::from_value(status.get("proxy")?.facts.clone()).ok()?;
         Some((Self::of_roles(&facts.node, &facts.data_dir, status), facts))
@@ -134,8 +134,8 @@ pub fn pod_namespace(data_dir: &Path, pod: &str) -> Result<NetNs, String> {
     NetNs::open_path(&lease.netns).map_err(|error| error.to_string())
 }
 
-/// Explains a connection without agents, with what this host's kernel shows. `try_it` also makes a real connection if the client is
-/// here. [`answer`] knows more.
+/// Explains a connection without agents, from this host's kernel. With `try_it`, also opens a real connection
+/// if the client is on this host. [`answer`] has more evidence.
 ///
 /// Blocks for up to several seconds.
 pub fn explain(
@@ -160,9 +160,9 @@ pub fn explain(
     confirm::confirm(cluster, trace, seen.as_ref())
 }
 
-/// The observations for a connection that leads to no endpoint.
+/// The observations for a connection that reaches no endpoint.
 fn not_tried(node: &str, probe: bool) -> Observations {
-    let why = "only connections to endpoints are tried".to_string();
+    let why = "only connections to endpoints can be probed".to_string();
     Observations {
         probe: probe.then_some(ProbeResult::Impossible(why)),
         ..Observations::on(node, AgentState::Silent(String::new()))

@@ -1,5 +1,5 @@
-//! What became of simulated connections and of the announcement of their address, as plain data: [`crate::gather`] collects it,
-//! [`crate::confirm`] evaluates it.
+//! The results of simulated connections and the announcement state of their address, as plain data:
+//! [`crate::gather`] collects it, and [`crate::confirm`] evaluates it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -23,12 +23,12 @@ pub(crate) struct Journey {
     pub(crate) server_node: Option<String>,
 }
 
-/// One direction.
+/// One direction of a journey.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trip {
     /// Hosts and links, in order.
     pub(crate) hops: Vec<String>,
-    /// Whether it crosses a network or host that nothing was read from.
+    /// Whether the trip crosses a network or host that was not inspected.
     pub(crate) is_inferred: bool,
     /// What may stop the packet although the trip continues.
     pub(crate) doubts: Vec<Reason>,
@@ -37,10 +37,10 @@ pub(crate) struct Trip {
 #[derive(Debug, Clone)]
 pub(crate) struct Interruption {
     pub(crate) is_in_reply: bool,
-    /// Whether the packet is lost, possibly only by suspicion. Otherwise it could not be followed further.
+    /// Whether the packet is dropped, or suspected to be. Otherwise it could not be simulated further.
     pub(crate) is_lost: bool,
     pub(crate) reason: Reason,
-    /// The packet as a rule dropped it.
+    /// The packet at the time that a rule dropped it.
     pub(crate) packet: Option<Packet>,
 }
 
@@ -49,7 +49,7 @@ impl Journey {
         self.end.as_ref().filter(|end| end.is_lost).map(|end| &end.reason)
     }
 
-    /// Why an agent on the path could not be asked, if it should be running.
+    /// Why an agent on the path could not be queried, if it should be running.
     pub(crate) fn silent_agent(&self) -> Option<&Reason> {
         let reason = &self.end.as_ref()?.reason;
         (reason.kind == "AgentSilent").then_some(reason)
@@ -60,12 +60,12 @@ impl Journey {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Announcers {
     pub(crate) states: BTreeMap<String, State>,
-    /// Nodes that could not be asked.
+    /// The nodes that could not be queried.
     pub(crate) unasked: BTreeMap<String, Reason>,
 }
 
 impl Announcers {
-    /// The nodes that answer for the address, with their links.
+    /// The nodes that announce the address, with their links.
     pub(crate) fn holders(&self, address: IpAddr) -> impl Iterator<Item = (&String, &Vec<String>)> {
         let states = self.states.iter();
         let links =
@@ -77,11 +77,11 @@ impl Announcers {
 /// All evidence about a connection besides the [`crate::Observations`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Journeys {
-    /// By endpoint.
+    /// The journey to each endpoint.
     pub(crate) to: BTreeMap<SocketAddr, Journey>,
-    /// To whatever the kernel chooses, if the API has no endpoint for the connection.
+    /// The journey to whatever the kernel selects, if the API has no endpoint for the connection.
     pub(crate) attempt: Option<Journey>,
-    /// Of a DNS query that got no answer.
+    /// The journey of an unanswered DNS query.
     pub(crate) dns: Option<Journey>,
     pub(crate) announcers: Option<Announcers>,
 }

@@ -1,8 +1,8 @@
-//! Explains why a connection arrives or not: `svcnet why SOURCE NAME:PORT`.
+//! Explains why a connection works or fails: `svcnet why SOURCE NAME:PORT`.
 //!
-//! | module | what |
+//! | module | job |
 //! |---|---|
-//! | [`args`] | the question, parsed |
+//! | [`args`] | the parsed query |
 //! | [`cluster`] | the API's objects, and the settings of a node's proxy |
 //! | [`trace`] | the path that the connection should take: pure |
 //! | [`observations`] | the nodes' state for that path, as plain data |
@@ -12,7 +12,7 @@
 //! | [`report`] | the result: steps ([`Check`]) and a [`Verdict`] |
 //! | `diagnose` | why a Service has no endpoints: its pods, and what should create them: pure |
 //! | [`findings`] | problems that are visible in the API's objects alone: pure |
-//! | [`gather`] | reads the API and asks the agents, which read the kernel, query DNS and make a real connection |
+//! | [`gather`] | reads the API and queries the agents, which read the kernel, query DNS and make a real connection |
 //!
 //! A [`Reason`] says why a connection does not arrive. It is created where the cause is found, with text, hint and JSON.
 //!

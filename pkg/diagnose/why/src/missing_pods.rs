@@ -1,4 +1,4 @@
-//! Finds out why a Service has no pods: what should create them does not, or gives them other labels.
+//! Determines why a Service has no pods: its workload does not create them, or gives them other labels.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,9 @@ use crate::workload::{NoPodsReason, Workload};
 
 type Labels = BTreeMap<String, String>;
 
-/// Why no pod with the labels that a Service selects should run, or why none was created. `None` if nothing in its namespace creates
-/// such pods, or the pods themselves say why they do not run. `is_empty`: there is not even one that has ended.
+/// Why no pod with the labels that a Service selects is meant to run, or why none was created. Returns `None`
+/// if nothing in the namespace creates such pods, or if the pods' own status explains it. `is_empty` is true
+/// if not even a terminated pod exists.
 pub(crate) fn missing_pods(
     cluster: &Cluster,
     service: &Service,
@@ -34,7 +35,7 @@ pub(crate) fn missing_pods(
     match workloads.iter().find(has_labels) {
         Some(workload) => {
             let reason = no_pods_of(cluster, service, selector, workload);
-            reason.or_else(|| is_empty.then(|| not_yet(service, selector, workload)))
+            reason.or_else(|| is_empty.then(|| no_pods_yet(service, selector, workload)))
         }
         None if is_empty => other_labels(service, selector, &workloads),
         None => None,
@@ -62,32 +63,32 @@ fn no_pods_of(
         ),
         Some(NoPodsReason::Finished) => (
             "Finished",
-            format!("its {kind} {called} has ended"),
+            format!("its {kind} {called} has finished"),
             "a Service needs pods that keep running, such as those of a Deployment".to_string(),
         ),
         Some(NoPodsReason::SelectsNoNode) => (
             "SelectsNoNode",
-            format!("its {kind} {called} may not run on any node"),
-            "its nodeSelector, affinity and tolerations choose the nodes".to_string(),
+            format!("its {kind} {called} cannot run on any node"),
+            "check its nodeSelector, affinity and tolerations".to_string(),
         ),
         None => {
             let why = refusal(cluster, workload)?;
             let hint = if why.contains("quota") {
                 format!("raise the quota, or delete other pods: kubectl -n {of_namespace} describe quota")
             } else {
-                format!("correct the pod's template: kubectl -n {of_namespace} edit {resource}")
+                format!("correct the pod template: kubectl -n {of_namespace} edit {resource}")
             };
-            let why = format!("the API server refuses the pods of its {kind} {called}: {why}");
+            let why = format!("the API server rejects the pods of its {kind} {called}: {why}");
             ("PodsRefused", why, hint)
         }
     };
     Some(no_endpoints(service, selector, workload, cause, &why).hint(hint))
 }
 
-fn not_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
+fn no_pods_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
     let why = format!("its {} {} has created no pods yet", workload.kind, workload.name);
     no_endpoints(service, selector, workload, "NoPodsYet", &why)
-        .hint("if that lasts, check that svcnet server (or kube-controller-manager) is running")
+        .hint("if this persists, check that svcnet server (or kube-controller-manager) is running")
 }
 
 fn no_endpoints(service: &Service, selector: &Labels, workload: &Workload, cause: &str, why: &str) -> Reason {
@@ -100,7 +101,7 @@ fn no_endpoints(service: &Service, selector: &Labels, workload: &Workload, cause
     )
 }
 
-/// What the API server said when it refused the last pod.
+/// The API server's message when it rejected the last pod.
 fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<&'a str> {
     let mut events = cluster.events(workload.kind, &workload.namespace, &workload.name);
     let reported = events.find_map(|(reported, message)| (reported == "FailedCreate").then_some(message));
@@ -108,7 +109,7 @@ fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<&'a str> 
     Some(told.split_once("is forbidden: ").map_or(told, |(_, why)| why))
 }
 
-/// The workload that a Service probably means, if its pods have other labels.
+/// The workload that a Service is probably meant to select, if its pods have other labels.
 fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -> Option<Reason> {
     let is_named = |workload: &Workload| {
         workload.name == name(&service.metadata) || selector.values().any(|value| *value == workload.name)
@@ -135,7 +136,7 @@ fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -
     let reason = reason!(
         "NoPodMatches",
         {service: shown, selector: labels, near, cause: "OtherLabels", workload},
-        "has no endpoints: it selects pods with {labels}, but those of the {} {} have {}",
+        "has no endpoints: it selects pods with {labels}, but the pods of the {} {} have {}",
         meant.kind,
         meant.name,
         differing.join(" and ")

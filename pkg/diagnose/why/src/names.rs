@@ -7,8 +7,8 @@ use svcnet_api::names;
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::Reason;
 
-/// Limit of suggestions.
-const NEAR_MAX: usize = 3;
+/// The maximum number of suggestions.
+const SUGGESTIONS_MAX: usize = 3;
 
 /// A DNS name, split like a pod's resolver would.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<ServiceName>, Re
         return Ok(None);
     }
     let wrong = |meant: Option<String>| {
-        let wrong = format!("{text} is not a name in this cluster: those end in svc.{domain}");
+        let wrong = format!("{text} is not a name in this cluster: cluster names end in svc.{domain}");
         let mut reason = Reason::new(
             "NotInZone",
             wrong,
@@ -89,12 +89,12 @@ pub(crate) fn sources_like(cluster: &Cluster, of_namespace: &str, called: &str) 
         .map(|pod| candidate(&pod.metadata, of_namespace, called));
     let nodes = cluster.nodes.iter().map(|node| {
         let there = name(&node.metadata);
-        (distance(there, called), 0, there.to_string())
+        (strsim::levenshtein(there, called), 0, there.to_string())
     });
     nearest(called, pods.chain(nodes))
 }
 
-/// Distance of the name, whether the namespace differs (then 1), and the name to show.
+/// Returns the edit distance of the name, 1 if the namespace differs, and the name to display.
 fn candidate(object: &ObjectMeta, of_namespace: &str, called: &str) -> (usize, usize, String) {
     let here = namespace(object) == of_namespace;
     let shown = if here {
@@ -102,7 +102,11 @@ fn candidate(object: &ObjectMeta, of_namespace: &str, called: &str) -> (usize, u
     } else {
         key(object)
     };
-    (distance(name(object), called), usize::from(!here), shown)
+    (
+        strsim::levenshtein(name(object), called),
+        usize::from(!here),
+        shown,
+    )
 }
 
 fn nearest(called: &str, candidates: impl Iterator<Item = (usize, usize, String)>) -> Vec<String> {
@@ -110,29 +114,9 @@ fn nearest(called: &str, candidates: impl Iterator<Item = (usize, usize, String)
     let mut near: Vec<_> = candidates.filter(|(far, _, _)| *far <= limit).collect();
     near.sort();
     near.into_iter()
-        .take(NEAR_MAX)
+        .take(SUGGESTIONS_MAX)
         .map(|(_, _, shown)| shown)
         .collect()
-}
-
-/// Levenshtein distance.
-pub(crate) fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = i;
-        let mut left = i + 1;
-        for (cell, y) in row.iter_mut().skip(1).zip(&b) {
-            let replaced = diagonal + usize::from(x != *y);
-            diagonal = *cell;
-            left = replaced.min(diagonal + 1).min(left + 1);
-            *cell = left;
-        }
-        if let Some(first) = row.first_mut() {
-            *first = i + 1;
-        }
-    }
-    row.last().copied().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -178,12 +162,5 @@ mod tests {
             Some("web.shop.svc.cluster.local")
         );
         assert_eq!(meant("a..b"), None);
-    }
-
-    #[test]
-    fn distance_counts_edits() {
-        assert_eq!(distance("nginx", "ngnix"), 2);
-        assert_eq!(distance("", "abc"), 3);
-        assert_eq!(distance("abc", "abc"), 0);
     }
 }

@@ -18,7 +18,7 @@ pub struct Observations {
     pub agent: AgentState,
     /// The answer of the DNS server on the client's node, if queried.
     pub dns: Option<DnsAnswer>,
-    /// Only if this node translates the connection.
+    /// The frontend's state, if this node translates the connection.
     pub frontend: Option<FrontendState>,
     /// The path to each endpoint, in their order.
     pub paths: Vec<Path>,
@@ -36,13 +36,13 @@ pub struct Observations {
     pub probe: Option<ProbeResult>,
     /// What dropped its packets.
     pub obstacle: Option<Obstacle>,
-    /// Where that is, if not on this node.
+    /// The node of the obstacle, if it is not this one.
     pub obstacle_node: Option<String>,
-    /// By `namespace/name` of the client or an endpoint.
+    /// The faults by `namespace/name` of the client or an endpoint.
     pub pod_faults: Vec<(String, PodFault)>,
-    /// Nodes to which the path carries smaller packets than the links do, in bytes.
+    /// The path MTUs, in bytes, of nodes for which they are below the link MTU.
     pub path_mtus: BTreeMap<String, u32>,
-    /// Nodes on the path that have not answered, and why. This one may be among them.
+    /// The nodes on the path that did not respond, and why. This node may be one of them.
     pub unasked: BTreeMap<String, String>,
     /// Faults of the pod network that the agent's probes found.
     pub faults: Vec<Fault>,
@@ -75,7 +75,7 @@ impl Observations {
         }
     }
 
-    /// The same with the path to only one endpoint.
+    /// A copy that has the path to only one endpoint.
     pub(crate) fn only(&self, index: usize) -> Self {
         Self {
             paths: self.paths.get(index).cloned().into_iter().collect(),
@@ -86,7 +86,7 @@ impl Observations {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AgentState {
-    /// No answer, and why.
+    /// The agent did not respond, for this reason.
     Silent(String),
     Runs {
         roles: Vec<String>,
@@ -96,7 +96,7 @@ pub enum AgentState {
 }
 
 impl AgentState {
-    /// Why the agent does not answer.
+    /// Why the agent does not respond.
     pub fn silence(&self) -> Option<String> {
         match self {
             Self::Silent(why) => Some(why.clone()),
@@ -107,7 +107,7 @@ impl AgentState {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DnsAnswer {
-    /// Empty if the name does not exist.
+    /// The resolved addresses; empty if the name does not exist.
     Answered(Vec<IpAddr>),
     Silent {
         server: IpAddr,
@@ -118,17 +118,18 @@ pub enum DnsAnswer {
 /// The state of a frontend in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrontendState {
-    /// As expected, with details if there are any.
+    /// The frontend is as expected, with optional details.
     Held(Option<String>),
     /// Something that all frontends need is missing or wrong.
     Missing(String),
-    /// With the operations that would repair it.
+    /// The frontend differs. Holds the operations that would repair it.
     Differs(Vec<String>),
     /// The proxy cannot serve it in its mode, and why.
     Impossible(Mode, String),
-    /// The kernel is as its proxy wants it, but the proxy has other endpoints than the API, or lacks the frontend.
+    /// The kernel matches the proxy's desired state, but the proxy's endpoints differ from the API's, or it
+    /// lacks the frontend.
     Outdated(Option<Vec<SocketAddr>>),
-    /// It could not be checked.
+    /// The frontend could not be checked.
     Unknown(String),
 }
 
@@ -167,13 +168,13 @@ pub struct LinkState {
 /// What the kernel does with a packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Route {
-    /// Delivers it to this node.
+    /// The packet is delivered locally.
     Here,
     Along(Box<Hop>),
     NoRoute,
-    /// A route rejects it.
+    /// A route rejects the packet.
     Refused,
-    /// It could not be determined.
+    /// The route could not be determined.
     Unknown(String),
 }
 
@@ -183,7 +184,7 @@ pub struct ReplyRoute {
     /// The link with the network of the address that the client connects to.
     pub arrives_on: String,
     pub leaves_through: String,
-    /// None if the client is on that link.
+    /// `None` if the client is on that link.
     pub gateway: Option<IpAddr>,
 }
 
@@ -195,16 +196,16 @@ pub struct Hop {
     pub source: Option<IpAddr>,
     /// The gateway, or else the destination.
     pub next: IpAddr,
-    /// Its link-layer address.
+    /// The link-layer address of the next hop.
     #[serde(with = "resolution")]
     pub resolution: Option<Resolution>,
-    /// For a link of the overlay.
+    /// The tunnel, if the link belongs to the overlay.
     pub tunnel: Option<Tunnel>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tunnel {
-    /// From the forwarding entry of the neighbour.
+    /// The remote address from the neighbour's forwarding entry.
     pub destination: Option<IpAddr>,
     /// The route to that destination.
     pub below: Route,
@@ -218,10 +219,10 @@ pub enum ProbeResult {
         took_us: u128,
         endpoint: Option<SocketAddr>,
     },
-    /// Something answered.
+    /// The connection was refused.
     Refused,
     Failed(String),
-    /// It could not be tried from here, and why.
+    /// The connection could not be probed from here, for this reason.
     Impossible(String),
 }
 

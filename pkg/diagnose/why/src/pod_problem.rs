@@ -1,4 +1,5 @@
-//! Finds out why a pod takes no connections: from its status, and from what the scheduler, its kubelet and others report in Events.
+//! Determines why a pod accepts no connections, from its status and from the Events of the scheduler, its
+//! kubelet and others.
 
 use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
@@ -66,22 +67,22 @@ impl<'a> PodCheck<'a> {
     fn finished(&self) -> Reason {
         let (called, phase) = (self.called, pod::phase(self.pod));
         let mut ended =
-            pod::containers(self.pod).filter_map(|container| ended(container).map(|(_, how)| how));
+            pod::containers(self.pod).filter_map(|container| last_termination(container).map(|(_, how)| how));
         let code = ended
             .find(|ended| ended.exit_code != 0)
             .map(|ended| ended.exit_code);
         let how = code.map_or_else(String::new, |code| format!(" with exit code {code}"));
-        reason!("Finished", {pod: self.key(), phase, exitCode: code}, "{called} has ended{how}")
+        reason!("Finished", {pod: self.key(), phase, exitCode: code}, "{called} has exited{how}")
             .hint("a Service needs pods that keep running, such as those of a Deployment")
     }
 
     /// Why no node runs the pod.
     fn unscheduled(&self) -> Reason {
         let called = self.called;
-        let told =
+        let full_message =
             pod::condition(self.pod, "PodScheduled").and_then(|condition| condition.message.as_deref());
-        let told = told.unwrap_or_default();
-        if told.to_lowercase().contains("persistentvolumeclaim")
+        let full_message = full_message.unwrap_or_default();
+        if full_message.to_lowercase().contains("persistentvolumeclaim")
             && let Some(reason) = self.claim()
         {
             return reason;
@@ -90,16 +91,20 @@ impl<'a> PodCheck<'a> {
             return reason!(
                 "NoKubelet",
                 {pod: self.key()},
-                "no node can run {called}, because none has a kubelet, which starts containers"
+                "no node can run {called}, because no node has a kubelet to start containers"
             )
             .hint(
                 "join a host with install.sh agent --with-kubelet, or run a process as a pod: svcnet pod run",
             );
         }
         // kube-scheduler adds what preemption would change.
-        let why = told.split(". ").next().unwrap_or_default().trim_end_matches('.');
+        let why = full_message
+            .split(". ")
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('.');
         if why.is_empty() {
-            return reason!("NotScheduled", {pod: self.key()}, "{called} has no node yet")
+            return reason!("NotScheduled", {pod: self.key()}, "{called} is not scheduled yet")
                 .hint("check that a scheduler is running: svcnet server, or kube-scheduler");
         }
         let remedies = [
@@ -131,7 +136,9 @@ impl<'a> PodCheck<'a> {
             let Some(phase) = claims.get(&key) else {
                 return Some(self.lacks("PersistentVolumeClaim", claim));
             };
-            let mut events = self.cluster.events("PersistentVolumeClaim", self.namespace(), claim);
+            let mut events = self
+                .cluster
+                .events("PersistentVolumeClaim", self.namespace(), claim);
             let (reported, why) = events.next().unwrap_or(("", "it is not bound to a volume"));
             // Such a claim is bound once its pod has a node.
             let is_bound = phase == "Bound" || reported == "WaitForFirstConsumer";
@@ -139,9 +146,12 @@ impl<'a> PodCheck<'a> {
                 reason!(
                     "ClaimWaits",
                     {pod: self.key(), claim, why},
-                    "{called} waits for the PersistentVolumeClaim {claim}: {why}"
+                    "{called} is waiting for the PersistentVolumeClaim {claim}: {why}"
                 )
-                .hint("give the claim a storageClassName of kubectl get storageclass, or create a PersistentVolume for it")
+                .hint(
+                    "set the claim's storageClassName to a class from kubectl get storageclass, or create \
+                     a PersistentVolume for it",
+                )
             })
         })
     }
@@ -168,8 +178,12 @@ impl<'a> PodCheck<'a> {
             Some(why) if why != "CrashLoopBackOff" => {
                 Some(self.cannot_start(waiting?.message.as_deref().unwrap_or(why)))
             }
-            // An init container that has done its work, or a container that runs.
-            None if ended(container).is_none_or(|(is_over, ended)| !is_over || ended.exit_code == 0) => None,
+            // A completed init container, or a running container.
+            None if last_termination(container)
+                .is_none_or(|(is_over, ended)| !is_over || ended.exit_code == 0) =>
+            {
+                None
+            }
             _ => Some(self.exits(container)),
         }
     }
@@ -177,12 +191,12 @@ impl<'a> PodCheck<'a> {
     fn image(&self, container: &ContainerStatus, waiting: &Waiting) -> Reason {
         let (called, namespace) = (self.called, self.namespace());
         let image = container.image.as_deref().unwrap_or("of its container");
-        // Later attempts only say that they wait.
+        // Later Events only report the back-off.
         let mut events = self.cluster.events("Pod", namespace, self.name());
         let reported =
             events.find_map(|(_, message)| message.starts_with("Failed to pull image").then_some(message));
-        let told = reported.or(waiting.message.as_deref()).unwrap_or_default();
-        let why = pull_error(told);
+        let full_message = reported.or(waiting.message.as_deref()).unwrap_or_default();
+        let why = pull_error(full_message);
         let node = pod::node_name(self.pod).unwrap_or("its node");
         let target = match self.cluster.creator(self.pod) {
             Some(creator) => format!("{}/{}", creator.kind.to_lowercase(), creator.name),
@@ -196,8 +210,8 @@ impl<'a> PodCheck<'a> {
         ];
         let hint = if waiting.reason.as_deref() == Some("ErrImageNeverPull") {
             format!("load it on {node}, or change imagePullPolicy: Never")
-        } else if is_unknown.iter().any(|text| told.contains(text)) {
-            let login = if told.contains("authoriz") {
+        } else if is_unknown.iter().any(|text| full_message.contains(text)) {
+            let login = if full_message.contains("authoriz") {
                 "; a private image needs imagePullSecrets"
             } else {
                 ""
@@ -218,11 +232,11 @@ impl<'a> PodCheck<'a> {
         .hint(hint)
     }
 
-    /// A container that ended, and is started again after a while.
+    /// Explains a container that exited and is restarted after a back-off.
     fn exits(&self, container: &ContainerStatus) -> Reason {
         let (called, container_name) = (self.called, &container.name);
-        let Some((is_over, ended)) = ended(container) else {
-            return self.cannot_start("its containers end soon after each start");
+        let Some((is_over, ended)) = last_termination(container) else {
+            return self.cannot_start("its containers exit soon after each start");
         };
         let previous = if is_over { "" } else { " --previous" };
         let log = format!(
@@ -235,7 +249,7 @@ impl<'a> PodCheck<'a> {
             Some("OOMKilled") => reason!(
                 "OutOfMemory",
                 {pod: self.key(), container: container_name},
-                "{called} needs more memory than its limit, so its container {container_name} is killed"
+                "{called} exceeds its memory limit, so its container {container_name} is OOM-killed"
             )
             .hint("raise resources.limits.memory"),
             Some("StartError" | "ContainerCannotRun") => {
@@ -244,23 +258,23 @@ impl<'a> PodCheck<'a> {
             _ => {
                 let hint = match code {
                     0 => format!("give it a command that keeps running; its log: {log}"),
-                    _ => format!("its log has the cause: {log}"),
+                    _ => format!("check its log for the cause: {log}"),
                 };
                 reason!(
                     "Exits",
                     {pod: self.key(), container: container_name, exitCode: code},
-                    "{called} keeps ending with exit code {code} (container {container_name})"
+                    "{called} keeps exiting with code {code} (container {container_name})"
                 )
                 .hint(hint)
             }
         }
     }
 
-    fn cannot_start(&self, told: &str) -> Reason {
-        if let Some((kind, missing)) = missing_object(told) {
+    fn cannot_start(&self, full_message: &str) -> Reason {
+        if let Some((kind, missing)) = missing_object(full_message) {
             return self.lacks(kind, missing);
         }
-        let (called, why) = (self.called, start_error(told));
+        let (called, why) = (self.called, start_error(full_message));
         reason!("CannotStart", {pod: self.key(), why}, "{called} cannot start: {why}")
     }
 
@@ -269,7 +283,7 @@ impl<'a> PodCheck<'a> {
         let called = self.called;
         let is_new = pod::containers(self.pod).all(|container| {
             let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
-            waiting.is_some() && ended(container).is_none()
+            waiting.is_some() && last_termination(container).is_none()
         });
         let has_address = !pod::addresses(self.pod).is_empty();
         if has_address || !is_new {
@@ -277,14 +291,14 @@ impl<'a> PodCheck<'a> {
         }
         if let Some(network) = self
             .cluster
-            .used_up(node)
+            .exhausted_pod_cidr(node)
             .filter(|_| !pod::is_on_host_network(self.pod))
         {
             return Some(
                 reason!(
                     "NoFreeAddress",
                     {pod: self.key(), node, network: network.to_string()},
-                    "{called} has no address, because all of {network} on {node} are in use"
+                    "{called} has no address, because all addresses of {network} on {node} are in use"
                 )
                 .hint("delete pods there, or run this one on another node"),
             );
@@ -303,7 +317,7 @@ impl<'a> PodCheck<'a> {
             let why = if has_kubelet {
                 "its containers are being created"
             } else {
-                "this node has no kubelet, which starts containers"
+                "this node has no kubelet to start containers"
             };
             Some(reason!("NoAddress", {pod: self.key(), node, why}, "{called} has no address yet on {node}: {why}"))
         })
@@ -327,7 +341,7 @@ impl<'a> PodCheck<'a> {
                 "{called} fails its {probe} probe: {why}"
             )
             .hint(format!(
-                "correct the probe, or see why the process does not answer: kubectl -n {} logs {}",
+                "correct the probe, or check why the process does not respond: kubectl -n {} logs {}",
                 self.namespace(),
                 self.name()
             ));
@@ -343,8 +357,8 @@ impl<'a> PodCheck<'a> {
     }
 }
 
-/// How a container ended last, and whether it has not been started since.
-fn ended(container: &ContainerStatus) -> Option<(bool, &Terminated)> {
+/// The container's last termination, and whether it has not been restarted since.
+fn last_termination(container: &ContainerStatus) -> Option<(bool, &Terminated)> {
     let now = container
         .state
         .as_ref()
@@ -357,27 +371,27 @@ fn ended(container: &ContainerStatus) -> Option<(bool, &Terminated)> {
         .or(before.map(|ended| (false, ended)))
 }
 
-/// Reasons of `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
+/// Whether a reason is one of those in `k8s.io/kubernetes/pkg/kubelet/images/types.go`.
 fn is_about_image(why: &str) -> bool {
     why.contains("Image") || why == "RegistryUnavailable"
 }
 
-/// The end of a container runtime's message, which repeats the image in each of its parts.
-fn pull_error(told: &str) -> &str {
-    let cause = told.rsplit_once("\": ").map_or("", |(_, cause)| cause);
+/// The last part of a container runtime's pull error. Each of the earlier parts repeats the image.
+fn pull_error(full_message: &str) -> &str {
+    let cause = full_message.rsplit_once("\": ").map_or("", |(_, cause)| cause);
     if cause.ends_with(": not found") {
         return "not found";
     }
     cause.split(": server message").next().unwrap_or(cause)
 }
 
-/// The same for a container that does not start.
-fn start_error(told: &str) -> &str {
+/// The last part of a container runtime's error for a container that does not start.
+fn start_error(full_message: &str) -> &str {
     let parts = ["unable to start container process: ", " desc = "];
     let cause = parts
         .into_iter()
-        .find_map(|part| told.split_once(part))
-        .map_or(told, |(_, cause)| cause);
+        .find_map(|part| full_message.split_once(part))
+        .map_or(full_message, |(_, cause)| cause);
     cause.trim_end_matches(": unknown").trim_end()
 }
 

@@ -29,7 +29,7 @@ pub struct Reason {
     /// Identifies the reason in JSON.
     pub kind: &'static str,
     pub text: String,
-    /// What to do about it.
+    /// The remedy.
     pub hint: Option<String>,
     /// An object with further fields for JSON.
     pub details: Value,
@@ -71,7 +71,7 @@ impl Reason {
         Self::new("NotChecked", why, json!({}))
     }
 
-    /// Puts the subject in front of a text that continues it.
+    /// Prepends the subject to a text that continues it.
     pub(crate) fn about(mut self, subject: &str) -> Self {
         self.text = format!("{subject} {}", self.text);
         self
@@ -134,7 +134,7 @@ impl Reason {
         reason!("NoEndpointOfFamily", {service, family}, "has no {family} endpoint")
     }
 
-    /// `no_carrier` means that the link is up.
+    /// `no_carrier` means that the link is administratively up but has no carrier.
     pub(crate) fn link_down(node: &str, link: &str, no_carrier: bool) -> Self {
         let (state, hint) = if no_carrier {
             ("has no carrier", "check the cable".to_string())
@@ -165,7 +165,7 @@ impl Reason {
     }
 }
 
-/// For state that the overlay programs.
+/// The hint for state that the overlay programs.
 pub(crate) const OVERLAY_HINT: &str = "the overlay manages this route: see svcnet status and the agent's log";
 
 impl fmt::Display for Reason {
@@ -206,13 +206,13 @@ pub(crate) fn list<T: fmt::Display>(items: &[T]) -> String {
     items.join(", ")
 }
 
-/// As in a selector: `app=web,tier=front`.
+/// Formats labels like a selector: `app=web,tier=front`.
 pub(crate) fn labels_text(labels: &BTreeMap<String, String>) -> String {
     let labels = labels.iter().map(|(label, value)| format!("{label}={value}"));
     labels.collect::<Vec<_>>().join(",")
 }
 
-/// `did you mean …?`, or another hint without suggestions.
+/// Returns `did you mean …?`, or `otherwise` if there are no suggestions.
 pub(crate) fn suggest(near: &[String], otherwise: &str) -> String {
     if near.is_empty() {
         otherwise.to_string()

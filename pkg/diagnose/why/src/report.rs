@@ -1,4 +1,5 @@
-//! The answer of `svcnet why` for every kind of target: the steps with their evidence, and one of three verdicts.
+//! The result of `svcnet why` for every kind of target: the steps with their evidence, and one of three
+//! verdicts.
 
 use std::fmt;
 
@@ -30,7 +31,7 @@ pub struct Report {
     pub outcome: Outcome,
     /// Whether a real connection has covered the only path, and with it the unchecked steps.
     pub(crate) is_proven: bool,
-    /// For a URL, the ingress's own account of the request.
+    /// For a URL, the ingress's own explanation of the request.
     pub(crate) sentences: Option<Vec<String>>,
 }
 
@@ -60,7 +61,7 @@ impl Report {
         fault.or(stale).or_else(|| self.doubts().next())
     }
 
-    /// Without evidence and verdict.
+    /// The report without its evidence and verdict.
     pub fn explanation(&self) -> Explanation {
         Explanation {
             from: self.from.clone(),
@@ -146,7 +147,7 @@ impl fmt::Display for Report {
                 writeln!(f, "unchecked: {doubt}")?;
                 write_hint(f, doubt)?;
                 match outcome {
-                    Outcome::Leads(to) => writeln!(f, "leads to {to}"),
+                    Outcome::Leads(to) => writeln!(f, "routes to {to}"),
                     _ => Ok(()),
                 }
             }
@@ -178,7 +179,7 @@ impl Serialize for Report {
             set("partial", json!(true));
         }
 
-        // Programs that read the answer for a URL expect sentences as its steps.
+        // Programs that read the result for a URL expect its steps to be sentences.
         match &self.sentences {
             Some(sentences) => {
                 set("arrives", json!(!matches!(self.outcome, Outcome::NotReached(_))));

@@ -27,7 +27,7 @@ pub enum Origin {
     Pod {
         /// `namespace/name`
         key: String,
-        /// At least one.
+        /// The pod's addresses. The list is never empty.
         addresses: Vec<IpAddr>,
         node: String,
     },
@@ -41,7 +41,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The node where its packets start or arrive first.
+    /// The node where the client's packets start or first arrive.
     pub fn node(&self) -> Option<&str> {
         match self {
             Self::Pod { node, .. } | Self::Node { name: node, .. } => Some(node),
@@ -49,7 +49,7 @@ impl Origin {
         }
     }
 
-    /// Its address of a family, if known.
+    /// The client's address of a family, if known.
     pub fn address(&self, v6: bool) -> Option<IpAddr> {
         let of_family = |ip: &&IpAddr| ip.is_ipv6() == v6;
         match self {
@@ -78,14 +78,14 @@ impl Origin {
 pub struct DnsExpected {
     /// The full name.
     pub name: String,
-    /// Of both families, in order.
+    /// The addresses of both families, sorted.
     pub addresses: Vec<IpAddr>,
 }
 
 /// The client address that an endpoint sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientAddress {
-    /// The client's own.
+    /// The client's own address.
     Itself,
     /// An address of the node that translates, so that replies return through it.
     Node,
@@ -110,7 +110,7 @@ pub struct ConnectionPath {
 }
 
 impl ConnectionPath {
-    /// The same for a client that gets only one endpoint.
+    /// A copy for a client that is pinned to one endpoint.
     pub(crate) fn only(&self, index: usize) -> Self {
         Self {
             endpoints: self.endpoints.get(index).cloned().into_iter().collect(),
@@ -119,7 +119,7 @@ impl ConnectionPath {
         }
     }
 
-    /// Whether open connections may lead to an endpoint. Terminating endpoints keep theirs.
+    /// Whether open connections may go to an endpoint. Terminating endpoints keep their connections.
     pub(crate) fn may_lead_to(&self, at: SocketAddr) -> bool {
         let Some(frontend) = &self.frontend else {
             return true;
@@ -158,7 +158,7 @@ impl ConnectionPath {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TraceResult {
     Stop(Reason),
-    /// To something outside the cluster's objects.
+    /// The connection goes to something that is not a cluster object.
     Leads(String),
     Path(Box<ConnectionPath>),
 }
@@ -171,7 +171,7 @@ pub struct Trace {
     /// The client, if it exists.
     pub origin: Option<Origin>,
     pub steps: Vec<Step>,
-    /// The expected answer of DNS for the name in the question.
+    /// The expected DNS response for the target's name.
     pub dns: Option<DnsExpected>,
     pub end: TraceResult,
 }
@@ -181,8 +181,8 @@ pub fn trace(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Trace
     Tracer::new(cluster, false).plan(source, target).trace
 }
 
-/// The path for a comparison with the nodes. What the API says against an endpoint is only a suspicion then: a node without an
-/// agent still forwards, and a pod that is not ready may still accept connections.
+/// Plans the path for a comparison with the nodes. A fault in the API is then only a suspicion: a node
+/// without an agent still forwards, and a pod that is not ready may still accept connections.
 pub(crate) fn plan(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
     Tracer::new(cluster, true).plan(source, target)
 }
@@ -205,7 +205,8 @@ pub(crate) struct PlanFacts {
     pub(crate) service: Option<String>,
     /// The LoadBalancer address that a client outside the cluster connects to.
     pub(crate) announced: Option<IpAddr>,
-    /// Whether the client is a VPN client. Its origin is that of a pod on its relay, which routes and filters it like one.
+    /// Whether the client is a VPN client. It is treated as a pod on its relay, which routes and filters it
+    /// like one.
     pub(crate) is_vpn: bool,
 }
 
@@ -235,7 +236,7 @@ type Stopped = (Stage, Reason);
 
 struct Tracer<'a> {
     cluster: &'a Cluster,
-    /// Whether endpoints that the API speaks against stay on the path, with a suspicion.
+    /// Whether endpoints with a fault in the API stay on the path as suspects.
     is_lenient: bool,
     checks: Vec<Check>,
     dns: Option<DnsExpected>,
@@ -293,7 +294,7 @@ impl<'a> Tracer<'a> {
         });
     }
 
-    /// Notes what speaks against an endpoint, and returns it if that removes the endpoint from the path.
+    /// Records a fault of an endpoint, and returns it if it removes the endpoint from the path.
     fn suspect(&mut self, at: SocketAddr, reason: Reason) -> Option<Reason> {
         if !self.is_lenient {
             return Some(reason);

@@ -1,13 +1,17 @@
-//! Simulates one packet on one node, against the kernel's actual configuration. Nothing is sent but neighbour solicitations.
+//! Simulates one packet on one node, against the kernel's actual configuration. Only neighbour solicitations
+//! are sent.
 //!
-//! The packet passes every nftables chain of every program (`machine`), with connection tracking and NAT (`hooks`). Routing
-//! decisions come from the kernel, for the packet's addresses, ports, mark and input link at that point (`routing`). `host` puts
-//! these in the kernel's order for one network namespace, and this module follows the packet between a node and its pods.
+//! The packet passes every nftables chain of every program (`machine`), with connection tracking and NAT
+//! (`hooks`). Routing decisions come from the kernel, for the packet's addresses, ports, mark and input link
+//! at that point (`routing`). `host` runs these in the kernel's order for one network namespace, and this
+//! module follows the packet between a node and its pods.
 //!
-//! A [`Leg`] ends where the packet is delivered, is lost, or leaves the node. The command then continues on the next node
-//! (`gather::journey`). Agents keep no state: what a request leaves behind for its reply travels in [`Memory`].
+//! A [`Leg`] ends where the packet is delivered, is dropped, or leaves the node. The command then continues
+//! on the next node (`gather::follow`). Agents are stateless: the state that a request creates for its reply
+//! is carried in [`Memory`].
 //!
-//! Not simulated: tc and XDP programs, IPsec policies, IPVS, and legacy iptables, whose presence is reported as a doubt.
+//! Not simulated: tc and XDP programs, IPsec policies, IPVS, and legacy iptables, whose presence is reported
+//! as a doubt.
 
 mod hooks;
 mod host;
@@ -39,7 +43,7 @@ pub(crate) use self::loss::{Detour, Loss};
 pub const WALK: &str = "/inspect/why/walk";
 /// The source port of simulated connections: within the ephemeral ranges of Linux and of IANA.
 pub(crate) const CLIENT_PORT: u16 = 54_321;
-/// Limit of namespaces that a packet passes on one node.
+/// The maximum number of namespaces that a packet passes on one node.
 const NAMESPACES_MAX: usize = 8;
 
 /// The first packet of a connection, or the first reply.
@@ -75,7 +79,7 @@ pub struct Leg {
     pub(crate) start: Start,
     pub(crate) packet: Packet,
     pub(crate) options: Options,
-    /// By namespace: the address of a pod, or empty for the node.
+    /// The state of each namespace, keyed by the pod's address, or by the empty string for the node.
     pub(crate) memory: BTreeMap<String, Memory>,
 }
 
@@ -84,7 +88,7 @@ pub struct Leg {
 pub(crate) struct Options {
     /// The endpoint that svcnet's proxy is assumed to choose.
     pub(crate) endpoint: Option<SocketAddr>,
-    /// The pod network, which a remedy lets through as a whole, since addresses of pods change.
+    /// The pod network. Remedies allow all of it, because pod addresses change.
     pub(crate) pods: Option<IpNet>,
     /// A client that may not exist, so that its link-layer address is not resolved.
     pub(crate) assumed_client: Option<IpAddr>,
@@ -110,9 +114,9 @@ pub(crate) struct Arrival {
     /// The link, if known. Otherwise the one with `mac`, or the one that the addresses suggest.
     pub(crate) link: Option<String>,
     pub(crate) mac: Option<Mac>,
-    /// The links on which the node answers for the destination, if that is a LoadBalancer address.
+    /// The links on which the node announces the destination, if that is a LoadBalancer address.
     pub(crate) candidates: Vec<String>,
-    /// What the packet carries, if it is VXLAN.
+    /// The inner packet, if this is VXLAN.
     pub(crate) inner: Option<(Packet, Mac)>,
 }
 
@@ -152,13 +156,13 @@ pub(crate) struct Notes {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum End {
-    /// To a socket of the pod with this address, or of the node.
+    /// Delivered to a socket of the pod with this address, or of the node.
     Delivered {
         pod: Option<IpAddr>,
         packet: Packet,
     },
     Left(Departure),
-    /// In the pod with this name, or on the node.
+    /// Dropped in the pod with this name, or on the node.
     Lost {
         pod: Option<String>,
         loss: Loss,

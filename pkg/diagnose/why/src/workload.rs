@@ -11,17 +11,17 @@ type Labels = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
-    /// As in `Deployment`.
+    /// The kind, such as `Deployment`.
     pub kind: &'static str,
     pub namespace: String,
     pub name: String,
-    /// The object that controls it, as the Deployment of a ReplicaSet.
+    /// The controlling object, such as the Deployment of a ReplicaSet.
     pub controller: Option<Controller>,
-    /// The labels by which it finds its pods.
+    /// The labels by which the workload selects its pods.
     pub selector: Labels,
-    /// The labels that it gives its pods.
+    /// The labels of its pod template.
     pub labels: Labels,
-    /// Why it should have no pod now.
+    /// Why the workload currently wants no pods.
     pub idle: Option<NoPodsReason>,
     /// Why its last pod could not be created.
     pub refusal: Option<String>,
@@ -37,9 +37,9 @@ pub struct Controller {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoPodsReason {
     ScaledToZero,
-    /// A Job.
+    /// A suspended Job.
     Suspended,
-    /// A Job whose pods have ended.
+    /// A Job that has finished.
     Finished,
     /// A DaemonSet whose pods may not run on any node.
     SelectsNoNode,
@@ -87,7 +87,7 @@ impl Workload {
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             controller: Controller::of(metadata),
-            // That of a ReplicationController is a plain map.
+            // The selector of a ReplicationController is a plain map.
             selector: if kind == "ReplicationController" {
                 labels(spec, "selector")
             } else {
@@ -99,7 +99,7 @@ impl Workload {
         }
     }
 
-    /// As in `deployment/web`, for kubectl.
+    /// The workload as kubectl takes it, such as `deployment/web`.
     pub(crate) fn resource(&self) -> String {
         format!("{}/{}", self.kind.to_lowercase(), self.name)
     }

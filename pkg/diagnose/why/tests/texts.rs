@@ -48,8 +48,7 @@ fn a_node_port_from_outside() {
         ),
         "{text}"
     );
-    assert!(text.contains("ok  seen      the endpoint sees 10.244.2.0 or 10.244.2.1, of n3, so that replies return the same \
-     way\n"), "{text}");
+    assert!(text.contains("ok  seen      the endpoint sees 10.244.2.0 or 10.244.2.1, an address of n3, so that replies take the same path\n"), "{text}");
     assert!(
         text.ends_with("\nreaches web1 on n2 or web2 on n3 (one of 2)\n"),
         "{text}"
@@ -70,9 +69,9 @@ to    web:80
   ok  name      the Service default/web: web.default.svc.cluster.local is 10.96.0.80
   ok  frontend  10.96.0.80:80/tcp, cluster IP, port http; translated on n3
   ok  policy    any endpoint, at random
-  NO  endpoint  the Service default/web has no endpoints: no pod of its namespace has the labels app=nginx
+  NO  endpoint  the Service default/web has no endpoints: no pod in its namespace has the labels app=nginx
 
-not reached: the Service default/web has no endpoints: no pod of its namespace has the labels app=nginx
+not reached: the Service default/web has no endpoints: no pod in its namespace has the labels app=nginx
 hint: almost: web1 has app=ngnix
 "
     );
@@ -136,13 +135,13 @@ fn ports_of_written_endpoints_are_matched_by_name() {
     };
     assert_eq!(
         written("{name: mongodb, port: 27017}"),
-        "the Service default/db has no endpoints for its TCP port without a name: ports are matched by name, and those written in \
-         its EndpointSlices are mongodb (27017/TCP)\n\
-         hint: remove the name of the port in the EndpointSlice or Endpoints\n"
+        "the Service default/db has no endpoints for its TCP port without a name: ports are matched by \
+         name, and its EndpointSlices have mongodb (27017/TCP)\n\
+         hint: remove the port name in the EndpointSlice or Endpoints\n"
     );
     assert_eq!(
         written("{port: 27017}"),
-        "the Service default/db has no ready endpoint: 10.244.0.2 (its EndpointSlice says that it is not ready)\n"
+        "the Service default/db has no ready endpoint: 10.244.0.2 (its EndpointSlice marks it as not ready)\n"
     );
 }
 
@@ -154,7 +153,7 @@ fn the_controller_is_behind() {
     assert_eq!(
         end(&world.why("visitor", "web:80")),
         "the Service default/web has no endpoints although default/web1 is ready: the controller has not created them\n\
-         hint: check that svcnet server (or svcnet controller) is running, and what its log says\n"
+         hint: check that svcnet server (or svcnet controller) is running, and read its log\n"
     );
 }
 
@@ -197,7 +196,7 @@ fn an_external_name_leads_outside_or_to_another_service() {
     let text = world.why("visitor", "search:443");
     assert!(
         text.ends_with(
-            "\nleads to www.example.com, outside the cluster: svcnet does not handle this connection\n"
+            "\nroutes to www.example.com, outside the cluster: svcnet does not handle this connection\n"
         ),
         "{text}"
     );
@@ -222,7 +221,7 @@ fn a_headless_service_is_its_pods() {
     );
     assert_eq!(
         end(&world.why("visitor", "web:80")),
-        "the Service default/web has no port 80; it has 8080/tcp (the pods' own: no port is translated)\n"
+        "the Service default/web has no port 80; it has 8080/tcp (the pods' own port, without translation)\n"
     );
 }
 
@@ -231,26 +230,26 @@ fn unknown_names() {
     let world = World::new().service("web", "").pods();
     assert_eq!(
         end(&world.why("visitor", "wbe:80")),
-        "there is no Service \"wbe\" in the namespace default, and no node or pod of that name\n\
+        "there is no Service \"wbe\" in the namespace default, and no node or pod with that name\n\
          hint: did you mean web?\n"
     );
     assert_eq!(
         end(&world.why("visitor", "web.default.cluster.local:80")),
-        "web.default.cluster.local is not a name in this cluster: those end in svc.cluster.local\n\
+        "web.default.cluster.local is not a name in this cluster: cluster names end in svc.cluster.local\n\
          hint: did you mean web.default.svc.cluster.local?\n"
     );
     assert_eq!(
         end(&world.why("vistor", "web:80")),
-        "there is no pod and no node \"vistor\"\nhint: did you mean visitor?\n"
+        "there is no pod or node \"vistor\"\nhint: did you mean visitor?\n"
     );
     assert!(
         world
             .why("visitor", "example.com:80")
-            .contains("\nleads to example.com, outside the cluster")
+            .contains("\nroutes to example.com, outside the cluster")
     );
     assert_eq!(
         end(&world.why("visitor", "wbe.default:80")),
-        "there is no Service \"wbe\" in the namespace default, and no node or pod of that name\n\
+        "there is no Service \"wbe\" in the namespace default, and no node or pod with that name\n\
          hint: did you mean web?\n"
     );
     assert_eq!(
@@ -316,8 +315,10 @@ fn the_node_of_the_endpoints_is_dead() {
     assert!(
         text.ends_with(
             "\nreaches web2 on n3 (one of 2)\n\
-             but not web1 on n2: the node n2 is down: its agent last renewed the node's Lease 100 s ago, and a Lease lasts 6 s\n\
-             hint: check svcnet agent and the cable on n2; Services stop using its pods once these are marked not ready\n"
+             but not web1 on n2: the node n2 is down: its agent last renewed the node's Lease 100 s ago, \
+             and the Lease duration is 6 s\n\
+             hint: check the svcnet agent and the network connection of n2; Services stop using its pods \
+             once they are marked not ready\n"
         ),
         "{text}"
     );
@@ -341,7 +342,7 @@ fn the_kernel_lacks_the_frontend() {
     assert_eq!(
         end(&world.why("visitor", "web:80")),
         "the proxy on n3 runs in mode userspace, which does not serve 10.96.0.80:80 tcp: it relays none\n\
-         hint: use the mode nftables (--proxy-mode)\n"
+         hint: use nftables mode (--proxy-mode)\n"
     );
     world.seen.frontend = Some(FrontendState::Held(Some(
         "IPVS sends it by rr to 10.244.1.2:80 (weight 1)".into(),
@@ -409,8 +410,8 @@ fn the_way_to_the_node_is_broken() {
             );
             w.hop().tunnel.as_mut().unwrap().below = Route::Along(Box::new(failed));
         }),
-        "the node n2 does not answer: no host has 172.30.0.12 on eth0\n\
-         hint: is the node n2 up, and its cable plugged in?\n"
+        "the node n2 is not responding: no host has 172.30.0.12 on eth0\n\
+         hint: is the node n2 is up and connected\n"
     );
     assert_eq!(
         broken(&|w| {
@@ -491,7 +492,7 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
     // The endpoints on another silent node are excluded, too.
     world.seen.faults = vec![fault(ProbeTarget::Peer { node: "n2".into() })];
     world.seen.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
-    assert!(end(&world.why("visitor", "web:80")).starts_with("n2 does not answer pings"));
+    assert!(end(&world.why("visitor", "web:80")).starts_with("n2 does not respond to pings"));
     // Only the other endpoint can have refused it.
     world.seen.probe = Some(ProbeResult::Refused);
     assert!(
@@ -501,7 +502,7 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
     world.seen.probe = None;
     let text = world.why("visitor", "web:80");
     assert!(
-        text.ends_with("\nreaches web2 on n3 (one of 2)\nbut not web1 on n2: n2 does not answer pings from the pod network: \
+        text.ends_with("\nreaches web2 on n3 (one of 2)\nbut not web1 on n2: n2 does not respond to pings from the pod network: \
          run `svcnet status` on n2\n"),
         "{text}"
     );
@@ -539,7 +540,7 @@ fn from_another_node_it_names_what_it_cannot_check() {
         "{text}"
     );
     assert!(
-        text.contains("--  probe     not tried: the client is on n3, and this is n1\n"),
+        text.contains("--  probe     skipped: the client is on n3, and this is n1\n"),
         "{text}"
     );
     assert!(
@@ -598,7 +599,7 @@ fn the_dns_server_disagrees() {
     world.seen.dns = Some(svcnet_why::observations::DnsAnswer::Answered(Vec::new()));
     assert_eq!(
         end(&world.why("visitor", "web:80")),
-        "the DNS server of n3 resolves web.default.svc.cluster.local to none, but the API says 10.96.0.80\n\
+        "the DNS server of n3 resolves web.default.svc.cluster.local to none, but the API has 10.96.0.80\n\
          hint: the DNS role lags behind: see svcnet status and the agent's log\n"
     );
 }

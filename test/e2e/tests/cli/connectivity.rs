@@ -52,7 +52,10 @@ fn every_connection_is_tried_and_a_firewall_is_named() {
         .collect();
     // Two nodes and two families; the pool has one.
     assert_eq!(passed, [16, 4, 16, 4, 8, 4, 12], "{report}");
-    assert_eq!(checks[5]["note"], "172.30.0.200 is also reachable from this machine");
+    assert_eq!(
+        checks[5]["note"],
+        "172.30.0.200 is also reachable from this machine"
+    );
     let pairs = report["throughput"].as_array().unwrap();
     let measured = pairs
         .iter()

@@ -222,7 +222,7 @@ fn errors_of_the_api_are_named() {
         "n3",
         "visitor",
         "web:80",
-        "no pod of its namespace has the labels app=nginx",
+        "no pod in its namespace has the labels app=nginx",
     );
     assert!(
         text.contains("hint: almost: web1 has app=ngnix, web2 has app=ngnix\n"),
@@ -240,7 +240,7 @@ fn errors_of_the_api_are_named() {
         "n3",
         "visitor",
         "head:80",
-        "no pod of its namespace has the labels app=nginx",
+        "no pod in its namespace has the labels app=nginx",
     );
 }
 
@@ -269,7 +269,7 @@ fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
         "n3",
         "visitor",
         "lost:80",
-        &format!("leads to {gone}:80, which no longer belongs to a pod"),
+        &format!("goes to {gone}:80, which no longer belongs to a pod"),
     );
     assert!(text.contains("\nreaches found on n3\n"), "{text}");
 }

@@ -59,17 +59,14 @@ pub(crate) fn only_some_may_ask(lab: &Lab) {
     let why = as_viewer(&["why", "visitor", "web:80", "--probe"]);
     let unchecked = format!("--  kernel    unchecked  the kernel of n3 was not checked: {right}");
     assert!(
-        why.ok && why.out.contains(&unchecked) && why.out.contains("--  probe     unchecked  not tried"),
+        why.ok && why.out.contains(&unchecked) && why.out.contains("--  probe     unchecked  skipped"),
         "{why:?}"
     );
     assert!(why.out.contains("\nverdict: unverified, "), "{why:?}");
     assert!(!as_viewer(&["why", "visitor", "web:80", "--strict"]).ok);
     let status = as_viewer(&["status"]);
     assert!(
-        status.ok
-            && status
-                .out
-                .contains(&format!("4 nodes not checked from the inside: {right}")),
+        status.ok && status.out.contains(&format!("4 nodes not inspected: {right}")),
         "{status:?}"
     );
 }

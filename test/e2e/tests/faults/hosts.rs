@@ -94,7 +94,7 @@ fn in_pods(lab: &Lab, askers: &Askers<'_>) {
         "the process in the pod default/shy listens on 127.0.0.1:80 only",
     );
     let mtu = ["ip link set eth0 mtu 9000", "ip link set eth0 mtu 1450"];
-    let cause = "large packets of the pod default/web are lost: its eth0 has the MTU 9000, but the node's end has 1450";
+    let cause = "large packets of the pod default/web are dropped: its eth0 has MTU 9000, but the node's end has MTU 1450";
     staged(askers, "web", mtu, "visitor web:80", cause);
     lab.pod("broken", "n1", "app=broken");
     // The agent does not repair a pod that has links of its own.

@@ -46,7 +46,7 @@ fn kubectl_proxy_serves_the_page(lab: &Lab) {
     browser.open("http://127.0.0.1:8001/cluster/ui/");
     browser.sees(".problems", "almost: hidden has app=crat");
     browser.click(".problems a", "Why?");
-    browser.sees(".verdict.bad", "no pod of its namespace");
+    browser.sees(".verdict.bad", "no pod in its namespace");
     browser.sees("#cluster", "172.30.0.11");
     // Only the agents know this.
     browser.open("http://127.0.0.1:8001/cluster/ui#/nodes");

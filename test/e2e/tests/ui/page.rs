@@ -96,7 +96,7 @@ fn a_problem_is_explained_and_ends(lab: &Lab, browser: &mut Browser) {
     );
 
     browser.click(".problems a", "Why?");
-    browser.sees(".verdict.bad", "no pod of its namespace has the labels app=cart");
+    browser.sees(".verdict.bad", "no pod in its namespace has the labels app=cart");
     lab.kubectl(&["label", "--overwrite", "pod", "cart1", "app=cart"])
         .text();
     browser.sees(".verdict.good", "Reaches cart1 on n1");

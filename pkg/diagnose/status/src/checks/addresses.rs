@@ -1,4 +1,5 @@
-//! LoadBalancer addresses: whether Services have one, and whether a node answers for it where clients ask.
+//! LoadBalancer addresses: whether Services have one, and whether a node announces it on the clients'
+//! network.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -15,12 +16,12 @@ use svcnet_ingress::gateway_view::LABEL_GATEWAY;
 use svcnet_why::gather::Objects;
 
 use super::ServiceIndex;
+use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
-use crate::some_of;
 
-/// Reasons of an announcer that pass within seconds, or that make the address another implementation's.
+/// Announcer reasons that are transient, or that mean that another implementation handles the address.
 const NO_FAULT: [&str; 3] = ["Settling", "Probing", "OtherClass"];
 
 /// The subnets of all nodes.
@@ -100,7 +101,7 @@ impl Networks {
             .known
             .iter()
             .filter(|net| net.addr().is_ipv6() == like.is_ipv6());
-        match some_of(same_family) {
+        match abbreviated_list(same_family) {
             text if text.is_empty() => "no node has an address of that family".to_string(),
             text => format!("the nodes are in {text}"),
         }
@@ -142,7 +143,7 @@ fn not_advertised(key: &ObjectKey, address: IpAddr, why: &str, networks: &Networ
     }
 }
 
-/// From the announcers' actual state.
+/// Checks an address against the announcers' actual state.
 fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &Networks) -> Option<Finding> {
     let states = view.evidence.iter().filter_map(|(node, evidence)| {
         Some((
@@ -200,8 +201,8 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
 
     // The elected node's reason comes first.
     reasons.sort_by_key(|(_, why)| ["LostElection", "NodeSelector"].contains(&why.name.as_str()));
-    let reasons = some_of(reasons.iter().map(|(node, why)| format!("{node} ({})", why.text)));
-    let predicate = format!("has the address {address}, but no node answers for it: {reasons}");
+    let reasons = abbreviated_list(reasons.iter().map(|(node, why)| format!("{node} ({})", why.text)));
+    let predicate = format!("has the address {address}, but no node announces it: {reasons}");
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
 }
 
@@ -214,8 +215,9 @@ fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
         return None;
     }
 
-    let predicate =
-        format!("is announced by {name}, which is not ready: clients outside the cluster may get no answer");
+    let predicate = format!(
+        "is announced by {name}, which is not ready: clients outside the cluster may get no response"
+    );
     let remedy = format!("repair {name}, or add a ready node that its L2Advertisements select");
     Some(Finding {
         node: Some(name.clone()),
@@ -223,7 +225,8 @@ fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
     })
 }
 
-/// Pools that are announced where no client asks for them. Their Services have findings of their own, if that is certain.
+/// Pools that are announced outside the clients' networks. If that is certain, their Services get separate
+/// findings.
 fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
     let balancing = &view.objects.balancing;
     let is_inspected = view

@@ -44,7 +44,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
 /// Services with their EndpointSlices.
 pub(crate) struct ServiceIndex<'a>(HashMap<ObjectKey, (&'a Service, Vec<&'a EndpointSlice>)>);
 
-/// An endpoint that takes new connections.
+/// An endpoint that accepts new connections.
 pub(crate) struct Endpoint<'a> {
     pub(crate) address: SocketAddr,
     pub(crate) pod: Option<&'a str>,

@@ -42,7 +42,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
             [node] => (ObjectRef::new("Node", node), node.to_string()),
             _ => (ObjectRef::cluster(), count(nodes.len(), "node")),
         };
-        let cause = format!("{whom} not checked from the inside: {why}");
+        let cause = format!("{whom} not inspected: {why}");
         found.push(Finding::new(Id::AgentUnchecked, object, cause));
     }
 
@@ -136,8 +136,8 @@ fn runs_agent(node: &Node) -> bool {
     roles(node).is_some() || !node::has_kubelet(node)
 }
 
-/// Whether svcnet's DNS server runs on a node: it answers at the address of the Service, which has no endpoints then. Older
-/// releases only list the roles where a kubelet runs.
+/// Whether svcnet's DNS server runs on a node. It serves the Service's address directly, so the Service has
+/// no endpoints. Older releases only list the roles where a kubelet runs.
 pub(super) fn answers_dns(node: &Node) -> bool {
     match roles(node) {
         Some(_) => has_role(node, "dns"),

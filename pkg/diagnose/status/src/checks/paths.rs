@@ -8,14 +8,14 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::reported;
 use svcnet_why::Cluster;
 
+use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::Finding;
 use crate::host;
 use crate::host_inspection::{Certainty, Obstacle, ObstacleKind};
-use crate::some_of;
 
-/// Findings of a node that explain why its peers get no answer.
+/// Findings of a node that explain why its peers get no response.
 const CUTS_PATHS: [Id; 13] = [
     Id::LinkDown,
     Id::ForwardingDisabled,
@@ -86,12 +86,12 @@ pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) ->
     let affected: BTreeSet<&str> = owners(cluster, obstacle).collect();
     let cause = match (affected.is_empty(), obstacle.addresses.is_empty()) {
         (_, true) => obstacle.cause.clone(),
-        (true, false) => format!("{} {}", obstacle.cause, some_of(&obstacle.addresses)),
+        (true, false) => format!("{} {}", obstacle.cause, abbreviated_list(&obstacle.addresses)),
         (false, false) => format!(
             "{} {} (on {})",
             obstacle.cause,
-            some_of(&obstacle.addresses),
-            some_of(affected)
+            abbreviated_list(&obstacle.addresses),
+            abbreviated_list(affected)
         ),
     };
 
@@ -149,11 +149,11 @@ fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
     let uninspected: Vec<&str> = ends().filter(|name| !is_inspected(name)).collect();
     let checked = match &uninspected[..] {
         [] => "no route, routing rule or firewall of these hosts explains it".to_string(),
-        names => format!("the routes of {} were not checked", some_of(names)),
+        names => format!("the routes of {} were not checked", abbreviated_list(names)),
     };
     let cause = format!(
-        "pings between its pod network and that of {} are lost; {checked}",
-        some_of(peers)
+        "pings between its pod network and that of {} are dropped; {checked}",
+        abbreviated_list(peers)
     );
 
     let overlay = ends().find_map(|name| {
@@ -169,6 +169,6 @@ fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
         _ => "VXLAN (UDP, --vxlan-port)".to_string(),
     };
     let remedy =
-        format!("check that switches, firewalls and security groups between these hosts pass {traffic}");
+        format!("check that switches, firewalls and security groups between these hosts allow {traffic}");
     Finding::of_node(Id::NodePathBroken, node, cause).remedy(remedy)
 }

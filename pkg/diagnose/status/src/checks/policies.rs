@@ -81,7 +81,11 @@ impl Policies {
     }
 
     /// The policies that isolate an endpoint, if none of their rules allows its port for any client.
-    pub(crate) fn closing(&self, endpoint: SocketAddr, protocol: Protocol) -> Option<BTreeSet<&ObjectKey>> {
+    pub(crate) fn blocking_policies(
+        &self,
+        endpoint: SocketAddr,
+        protocol: Protocol,
+    ) -> Option<BTreeSet<&ObjectKey>> {
         let (key, facts) = self.end(endpoint.ip()).pod?;
         let number = endpoint.port();
         let matches = |port: &Port| match &port.at {

@@ -1,4 +1,4 @@
-//! Ingresses and routes whose requests fail: by their objects, and by the ingress's recent responses.
+//! Ingresses and routes whose requests fail, according to their objects or the ingress's recent responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,11 +16,11 @@ use svcnet_policy::model::Direction;
 
 use super::policies::Policies;
 use super::{ServiceIndex, gateways};
+use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 use crate::routing_objects::RoutingObjects;
-use crate::some_of;
 
 /// The IngressClass that a svcnet server creates.
 const OWN_CLASS: &str = "nginx";
@@ -28,12 +28,12 @@ const OWN_CLASS: &str = "nginx";
 /// One host and path of an Ingress or a route, with one of its backends.
 pub(crate) struct RouteBackend {
     pub(crate) route: ObjectRef,
-    /// As in `shop.test/api`.
+    /// The host and path, such as `shop.test/api`.
     pub(crate) label: String,
     pub(crate) url: Option<String>,
     pub(crate) service: ObjectKey,
     pub(crate) port: String,
-    /// Empty if they are not pods, as for an ExternalName.
+    /// The endpoints. The list is empty if they are not pods, as for an ExternalName.
     pub(crate) endpoints: Result<Vec<SocketAddr>, Unavailable>,
     /// Whether svcnet's ingress makes the connections, as the client that NetworkPolicies see.
     pub(crate) is_proxied: bool,
@@ -114,7 +114,7 @@ struct Defect {
 impl Defect {
     fn finding(self, paths: &[&RouteBackend]) -> Finding {
         let first = paths[0];
-        let labels = some_of(paths.iter().map(|path| &path.label).collect::<BTreeSet<_>>());
+        let labels = abbreviated_list(paths.iter().map(|path| &path.label).collect::<BTreeSet<_>>());
         let verb = if self.id == Id::RouteDegraded {
             "has a broken backend for"
         } else {
@@ -190,8 +190,8 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<(Id, String, 
     };
 
     let why = format!(
-        "NetworkPolicy {} denies the ingress {which} endpoints",
-        some_of(&first.policies)
+        "NetworkPolicy {} denies connections from the ingress to {which} endpoints",
+        abbreviated_list(&first.policies)
     );
     let remedy = match first.direction {
         Direction::Ingress => {
@@ -375,7 +375,7 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
     Some(finding.remedy("set spec.ingressClassName to one of: kubectl get ingressclasses"))
 }
 
-/// Routes for which the ingress of a node has only generated errors lately, although their objects look right.
+/// Routes for which a node's ingress has recently generated only errors, although their objects look correct.
 fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> Vec<Finding> {
     let explained = known.iter().filter(|finding| finding.is_error());
     let explained: BTreeSet<&ObjectRef> = explained.map(|finding| &finding.object).collect();
@@ -409,9 +409,9 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
             object.kind,
             object.name,
             failure.status,
-            some_of(nodes)
+            abbreviated_list(nodes)
         );
-        let remedy = format!("follow a request: svcnet why outside {url}");
+        let remedy = format!("trace a request: svcnet why outside {url}");
         found.push(Finding {
             service: id.service.clone(),
             target: Some(url),
@@ -421,8 +421,8 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
     found
 }
 
-/// Whether no request has reached a backend since the failures began. Causes that the objects show are left to the
-/// checks of objects, whose findings end with the repair instead of a minute later.
+/// Whether no request has reached a backend since the failures began. Causes that are visible in objects are
+/// left to the object checks, whose findings clear immediately after a repair instead of a minute later.
 fn is_failing(row: &RouteResponses) -> bool {
     /// One failure among successes may be a pod that is being replaced.
     const QUIET_MS: u64 = 10_000;
@@ -446,7 +446,7 @@ pub(super) fn label(host: &str, path: &str) -> String {
     format!("{host}{}", if path.is_empty() { "/" } else { path })
 }
 
-/// A URL that matches a rule. Of a regular expression it has the literal prefix, so it is safe in a shell.
+/// A URL that matches a rule. For a regular expression it uses the literal prefix, so it is safe in a shell.
 pub(super) fn url(has_tls: bool, host: &str, path: &str) -> String {
     let host = if host.is_empty() {
         "any.invalid".to_string()

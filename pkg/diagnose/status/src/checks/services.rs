@@ -10,11 +10,11 @@ use svcnet_why::{Reason, findings};
 
 use super::policies::Policies;
 use super::{Endpoint, ServiceIndex, nodes};
+use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 use crate::host_inspection::PodState;
-use crate::some_of;
 
 pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
@@ -70,7 +70,7 @@ fn of_reason(id: Id, reason: Reason) -> Finding {
     Finding::new(id, object, reason.text).maybe_remedy(reason.hint)
 }
 
-/// The agents answer at the address of the cluster's DNS, so its Service needs no endpoints.
+/// The agents serve the cluster DNS address directly, so its Service needs no endpoints.
 fn is_answered_by_agents(view: &ClusterView, service: &Service, key: &ObjectKey) -> bool {
     let is_of_coredns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns");
     service::cluster_ips(service).any(|ip| view.dns.contains(&ip))
@@ -131,10 +131,10 @@ fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Opt
     };
     let mut predicate = format!(
         "forwards to port {} of its pods, where no process listens",
-        some_of(closed)
+        abbreviated_list(closed)
     );
     if !listening.is_empty() {
-        predicate += &format!("; they listen on {}", some_of(listening));
+        predicate += &format!("; they listen on {}", abbreviated_list(listening));
     }
     Some(Finding::of_service(id, key, &predicate).remedy(id.remedy()))
 }
@@ -144,7 +144,7 @@ fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port
     let mut closing = BTreeSet::new();
     for (port, endpoints) in ports {
         for endpoint in endpoints {
-            closing.extend(policies.closing(endpoint.address, port.protocol)?);
+            closing.extend(policies.blocking_policies(endpoint.address, port.protocol)?);
         }
     }
     if closing.is_empty() {
@@ -159,8 +159,8 @@ fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port
         Id::ServiceDenied
     };
     let predicate = format!(
-        "accepts no client: NetworkPolicy {} isolates its pods, and no rule allows its ports",
-        some_of(closing)
+        "accepts no clients: NetworkPolicy {} isolates its pods, and no rule allows its ports",
+        abbreviated_list(closing)
     );
     Some(Finding::of_service(id, key, &predicate).remedy(id.remedy()))
 }

@@ -310,7 +310,7 @@ fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
     let closed = from(json!({"podSelector": {}})).with_route(json!({"name": "web", "port": 80}), json!([]));
     closed.has(
         &[RouteDenied, RouteDenied],
-        "NetworkPolicy default/shut denies the ingress all endpoints",
+        "NetworkPolicy default/shut denies connections from the ingress to all endpoints",
     );
 
     let audit = RouteAudit::from(closed.view());
@@ -382,7 +382,7 @@ fn addresses_that_clients_cannot_reach_are_errors() {
         .has(&[AddressInUse], "02:00:00:00:00:07 on eth0");
 
     let because = |name| holder(json!({"notAnnounced": {"name": name, "text": "no link"}}));
-    because("NoLink").has(&[AddressUnanswered], "no node answers for it: n1 (no link)");
+    because("NoLink").has(&[AddressUnanswered], "no node announces it: n1 (no link)");
     because("Probing").has(&[], "");
     because("NoLink").with("/n3/announcer", Value::Null).has(&[], "");
     World::working()
@@ -424,7 +424,7 @@ fn a_broken_path_is_attributed_to_one_node() {
     };
     let found = cut().has(
         &[NodePathBroken],
-        "n2: pings between its pod network and that of n1, n3 are lost",
+        "n2: pings between its pod network and that of n1, n3 are dropped",
     );
     assert!(!found[0].text.contains("svcnet status"));
 
@@ -449,7 +449,7 @@ fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
         .has(&[AgentDown], "n3");
 
     let forbidden = || World::working().with("/n3", json!("forbidden"));
-    forbidden().has(&[AgentUnchecked], "n3 not checked from the inside");
+    forbidden().has(&[AgentUnchecked], "n3 not inspected");
     let condition = json!({"type": CONDITION_POD_NETWORK, "status": "False", "message": "no packets pass"});
     forbidden()
         .with("/nodes/2/status/conditions/-", condition)
@@ -465,7 +465,7 @@ fn text_and_json_list_the_findings_by_section() {
         .with("/nodes/2/status/conditions", lost);
     let findings = ClusterFindings::of(&world.view());
 
-    let reason = "has no endpoints: no pod of its namespace has the labels app=idle; run a pod with these labels, or correct spec.selector";
+    let reason = "has no endpoints: no pod in its namespace has the labels app=idle; run a pod with these labels, or correct spec.selector";
     let text = format!(
         "
 NODE   STATE             ADDRESS       PODS

@@ -3,15 +3,16 @@
 use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::{Cause, Fault, ProbeTarget};
 
+use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::count;
 use crate::finding::Finding;
 use crate::host::HostStatus;
 use crate::missing_resources::DISK_PREFIX;
 use crate::node_report::NodeReport;
-use crate::some_of;
 
-/// Without the peers that do not answer for an unknown reason: `checks::paths` compares those across nodes.
+/// The findings from the roles' status. Peers that do not respond for an unknown reason are omitted:
+/// `checks::paths` compares those across nodes.
 pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut add = |id, cause: String| found.push(Finding::of_node(id, node, cause));
@@ -64,7 +65,7 @@ pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
     found
 }
 
-/// What the agent checks only on request.
+/// The findings from the checks that the agent runs only on request.
 pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
     let mut found = Vec::new();
     // If the kernel cannot be compared, the proxy may still work.
@@ -101,8 +102,11 @@ pub(crate) fn silent_peers(fault: &Fault) -> Vec<&str> {
 pub(crate) fn fault_text(fault: &Fault) -> String {
     match &silent_peers(fault)[..] {
         [] => fault.to_string(),
-        [peer] => format!("{peer} does not answer pings from the pod network"),
-        peers => format!("{} do not answer pings from the pod network", some_of(peers)),
+        [peer] => format!("{peer} does not respond to pings from the pod network"),
+        peers => format!(
+            "{} do not respond to pings from the pod network",
+            abbreviated_list(peers)
+        ),
     }
 }
 

@@ -20,7 +20,7 @@ use svcnet_runtime::{Context, reported};
 
 /// Takes a [`HostQuestion`], and returns a [`HostInspection`].
 pub(crate) const HOST: &str = "/inspect/host";
-/// Each pod costs a thread that enters its network namespace.
+/// The maximum number of pods to inspect. Each needs a thread that enters its network namespace.
 pub(crate) const PODS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,11 +38,11 @@ pub(crate) struct HostInspection {
     pub(crate) networks: Vec<IpNet>,
     /// Whether an interface is connected to a network whose subnet is unknown.
     pub(crate) has_unnumbered_link: bool,
-    /// Those of the question that svcnet has attached.
+    /// The state of the requested pods that svcnet has attached.
     pub(crate) pods: BTreeMap<String, PodState>,
 }
 
-/// A setting of the host that stops the cluster's packets.
+/// A host setting that blocks cluster traffic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Obstacle {
     pub(crate) kind: ObstacleKind,
@@ -60,7 +60,7 @@ pub(crate) enum ObstacleKind {
     Rule,
     NoRoute,
     ReversePath,
-    /// Also the kinds of newer releases.
+    /// A route. This is also the fallback for kinds from newer releases.
     #[serde(other)]
     Route,
 }
@@ -68,7 +68,7 @@ pub(crate) enum ObstacleKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Certainty {
     Certain,
-    /// It affects only hosts outside the cluster, which may not be clients.
+    /// The obstacle affects only hosts outside the cluster, which may not be clients.
     Harmless,
     /// An unusual path, which is the cause only if probes along it fail.
     #[serde(other)]
@@ -81,7 +81,7 @@ pub(crate) struct PodState {
     /// Ports with a listening socket.
     pub(crate) tcp: BTreeSet<u16>,
     pub(crate) udp: BTreeSet<u16>,
-    /// The name of its interface, if that is down.
+    /// The name of the pod's interface, if it is down.
     pub(crate) link_down: Option<String>,
 }
 

@@ -1,7 +1,9 @@
-//! Asks the kernel where the cluster's packets would go, and finds the rule, route or parameter that stops them.
+//! Queries the kernel for the routes of cluster traffic, and finds the rule, route or parameter that blocks
+//! it.
 //!
-//! The destinations come from the overlay's own routes and forwarding entries, so this works without the API server. Besides
-//! one address of each pod CIDR, it tries one of each prefix that another program's route or rule selects.
+//! The destinations come from the overlay's own routes and forwarding entries, so this works without the API
+//! server. It tests one address of each pod CIDR, and one of each prefix that another program's route or rule
+//! selects.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,9 +19,10 @@ use svcnet_overlay::{OverlayStatus, WireguardPath};
 
 use super::{Certainty, Obstacle, ObstacleKind};
 
-/// Limit of the prefixes of other programs that are tried. A host with a BGP daemon may have a million routes.
+/// The maximum number of other programs' prefixes to test. A host with a BGP daemon may have a million
+/// routes.
 const PREFIXES_MAX: usize = 256;
-/// Limit of the flows that are explained: each explanation lists all routes.
+/// The maximum number of flows to explain. Each explanation lists all routes.
 const EXPLANATIONS_MAX: usize = 24;
 /// The first address of a pod CIDR that a pod can have.
 const FIRST_POD: u32 = 2;
@@ -102,7 +105,7 @@ pub(super) fn obstacles(
     Ok(inspector.finish())
 }
 
-/// What the routes and rules of other programs select.
+/// The prefixes that other programs' routes and rules select.
 fn prefixes(routes: &[AnyRoute], rules: &[AnyRule]) -> Vec<(IpNet, Transport)> {
     let mut found = Vec::new();
     for rule in rules
@@ -246,7 +249,7 @@ impl Inspector<'_> {
                 .map(|link| format!("net/ipv4/conf/{link}/forwarding"));
             names.extend(of_links.filter(is_off));
 
-            // Writing the global parameter sets those of all links, but only theirs have an effect.
+            // Writing the global parameter sets it for all links, but only the per-link values take effect.
             let global = "net/ipv4/ip_forward".to_string();
             if !names.is_empty() && is_off(&global) {
                 names = vec![global];
@@ -257,7 +260,7 @@ impl Inspector<'_> {
         }
 
         for name in names.iter().map(|name| dotted(name)) {
-            let cause = format!("{name} is 0, so the host does not forward the packets of pods");
+            let cause = format!("{name} is 0, so the host does not forward pod traffic");
             self.add(
                 ObstacleKind::Forwarding,
                 Certainty::Certain,

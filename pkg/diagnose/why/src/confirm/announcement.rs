@@ -1,4 +1,4 @@
-//! Whether a node answers for the LoadBalancer address that a client outside the cluster connects to.
+//! Checks whether a node announces the LoadBalancer address that an external client connects to.
 
 use std::net::IpAddr;
 
@@ -12,9 +12,9 @@ use crate::observations::Observations;
 use crate::reason::{Reason, list, reason};
 use crate::trace::{ConnectionPath, Origin, announcer_down};
 
-/// Causes of the announcer that mean that the address is left to another implementation, or to BGP.
-const NOT_OURS: [&str; 2] = ["other_class", "no_pool"];
-/// Those that pass within seconds.
+/// Announcer causes that mean that another implementation, or BGP, handles the address.
+const HANDLED_ELSEWHERE: [&str; 2] = ["other_class", "no_pool"];
+/// Announcer causes that resolve within seconds.
 const TRANSIENT: [&str; 2] = ["settling", "probing"];
 
 impl<'a> Confirmer<'a> {
@@ -42,7 +42,7 @@ impl<'a> Confirmer<'a> {
             return Outcome::NotReached(reason);
         }
 
-        // Whether clients get the node's answer or that of the other device is a race.
+        // The node and the other device race to reply to clients.
         let conflict = address_in_use(address, announcers).map(Reason::suspected);
         let unrouted = outside_networks(address, announcers);
         let holders = announcers.holders(address);
@@ -54,12 +54,12 @@ impl<'a> Confirmer<'a> {
             (_, Some(unrouted), _) => Check::doubt(Stage::Announce, unrouted.clone()),
             _ if !holders.is_empty() => Check::ok(
                 Stage::Announce,
-                format!("{address} is answered by {}", list(&holders)),
+                format!("{address} is announced by {}", list(&holders)),
             ),
             (.., Some(unasked)) => Check::doubt(Stage::Announce, unasked.clone()),
             _ => Check::unseen(
                 Stage::Announce,
-                format!("another program than svcnet has to attract traffic for {address}"),
+                format!("svcnet does not announce {address}; another program must attract its traffic"),
             ),
         };
         self.checks.insert(at, check);
@@ -79,7 +79,7 @@ impl<'a> Confirmer<'a> {
         }
     }
 
-    /// Why no node answers for the address, if that is svcnet's job.
+    /// Why no node announces the address, if svcnet is responsible for it.
     pub(super) fn unannounced(&self) -> Option<Reason> {
         let (address, announcers) = self.announcers()?;
         if announcers.holders(address).next().is_some() {
@@ -97,15 +97,18 @@ impl<'a> Confirmer<'a> {
         let causes = states(address, announcers)
             .filter_map(|(node, state)| Some((node, state.not_announced.as_ref()?)));
         let causes: Vec<(&String, &Cause)> = causes.collect();
-        if causes.iter().all(|(_, cause)| NOT_OURS.contains(&&*cause.name)) {
+        if causes
+            .iter()
+            .all(|(_, cause)| HANDLED_ELSEWHERE.contains(&&*cause.name))
+        {
             return None;
         }
-        // A node that cannot be asked may be the one that answers.
+        // A node that cannot be queried may be the announcer.
         if let Some(unasked) = announcers.unasked.values().next() {
             let is_silent = unasked.kind == "AgentSilent";
-            let reason = unasked.clone().about(&format!(
-                "none of the nodes that were asked answers for {address}, and"
-            ));
+            let reason = unasked
+                .clone()
+                .about(&format!("none of the queried nodes announces {address}, and"));
             return is_silent.then(|| reason.suspected());
         }
 
@@ -135,7 +138,7 @@ fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
     let reason = reason!(
         "AddressInUse",
         {address, mac, node, link},
-        "another device has the address {address}: {mac} answers for it on {link} of {node}"
+        "another device uses the address {address}: {mac} responds for it on {link} of {node}"
     );
     Some(reason.hint(format!(
         "give that device another address, or remove {address} from the IPAddressPool"
@@ -145,7 +148,7 @@ fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
 fn outside_networks(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
     let (node, _) = announcers.holders(address).next()?;
     let networks = &announcers.states.get(node)?.networks;
-    // A host that has asked for the address has a route to that link.
+    // A host that has sent an ARP or NDP request for the address has a route to that link.
     let is_routed = states(address, announcers).any(|(_, state)| state.is_requested);
     if is_routed || networks.iter().any(|network| network.contains(&address)) {
         return None;

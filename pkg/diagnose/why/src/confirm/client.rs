@@ -15,7 +15,7 @@ use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, count, reason};
 use crate::trace::{ClientAddress, ConnectionPath, Origin};
 
-/// Limit of connections listed one by one.
+/// The maximum number of connections to list individually.
 const CONNECTIONS_MAX: usize = 3;
 
 impl Confirmer<'_> {
@@ -57,7 +57,7 @@ impl Confirmer<'_> {
         Err(not_programmed("StaleAffinity", text, details, seen))
     }
 
-    /// Adds open connections of the client that do not lead to an endpoint of the Service.
+    /// Adds the client's open connections that do not go to an endpoint of the Service.
     pub(super) fn with_stale_connections(
         &mut self,
         outcome: Outcome,
@@ -100,14 +100,15 @@ impl Confirmer<'_> {
         let stale = by_endpoint.into_iter().map(|(at, clients)| {
             let first = clients[0];
             let (which, verb) = match clients.len() {
-                1 => (format!("the open connection from {first}"), "leads"),
+                1 => (format!("the open connection from {first}"), "goes"),
                 more => (
                     format!("{} from {} and others", count(more, "open connection"), first),
-                    "lead",
+                    "go",
                 ),
             };
             let state = if at == connection.to {
-                "which is not an endpoint: the connection was opened before the Service had one".to_string()
+                "which is not an endpoint: the connection was opened while the Service had no endpoints"
+                    .to_string()
             } else {
                 self.state_of(service, at)
             };
@@ -143,7 +144,7 @@ impl Confirmer<'_> {
         }
     }
 
-    pub(super) fn told_of_the_source(
+    pub(super) fn describe_source(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
@@ -200,10 +201,10 @@ impl Confirmer<'_> {
                 listed.join(" or ")
             ),
             (false, true) => {
-                format!("{whose} sees an address of {node}, so that replies return the same way")
+                format!("{whose} sees an address of {node}, so that replies take the same path")
             }
             (false, false) => format!(
-                "{whose} sees {}, of {node}, so that replies return the same way",
+                "{whose} sees {}, an address of {node}, so that replies take the same path",
                 listed.join(" or ")
             ),
         };
@@ -232,7 +233,8 @@ impl Confirmer<'_> {
     }
 }
 
-/// Explains why a client fails although the Service has other endpoints than the one with this index.
+/// Explains a failure that session affinity causes: the client is pinned to the endpoint with this index,
+/// although the Service has others.
 pub(super) fn blame_affinity(
     outcome: Outcome,
     connection: &ConnectionPath,
@@ -263,8 +265,8 @@ pub(super) fn blame_affinity(
     })
 }
 
-/// Why replies do not reach a client behind a router: they leave through another link than the one on which requests arrive, and
-/// routers and firewalls on that path do not know the connection.
+/// Detects asymmetric routing to a client behind a router: replies leave through a different link than
+/// requests arrive on, and routers and firewalls on that path do not know the connection.
 pub(super) fn reply_lost(
     connection: &ConnectionPath,
     origin: Option<&Origin>,
@@ -284,8 +286,8 @@ pub(super) fn reply_lost(
             (gateway {gateway}), where routers may drop them"
     );
     Some(reason.hint(format!(
-        "give {arrives} of {node} a default route of its own, which svcnet uses for such replies: ip route add default via ROUTER dev \
-         {arrives} metric 1000"
+        "add a separate default route for {arrives} on {node}, which svcnet uses for such replies: ip \
+         route add default via ROUTER dev {arrives} metric 1000"
     )))
 }
 

@@ -1,4 +1,4 @@
-//! Endpoints that do not answer: according to the agent's probes, or because no process listens.
+//! Detects endpoints that do not respond, according to the agent's probes or because no process listens.
 
 use serde_json::json;
 use svcnet_readiness::{Fault, ProbeTarget};
@@ -31,7 +31,8 @@ impl Confirmer<'_> {
         Some(pod_network(fault))
     }
 
-    /// Adds endpoints on nodes that do not answer the agent's probes, except for the one that a connection has just reached.
+    /// Adds endpoints on nodes that do not respond to the agent's probes, except the one that a connection
+    /// has just reached.
     pub(super) fn silent_nodes(
         &mut self,
         connection: &ConnectionPath,
@@ -94,7 +95,7 @@ impl Confirmer<'_> {
     }
 }
 
-/// Only a suspicion: the probes use other addresses and protocols, and run every ten seconds.
+/// This is only a suspicion: the probes use other addresses and protocols, and run every ten seconds.
 fn pod_network(fault: &Fault) -> Reason {
     Reason::new("PodNetwork", fault.to_string(), json!({"fault": fault})).suspected()
 }
@@ -108,10 +109,10 @@ pub(super) fn port_closed(endpoint: &Endpoint, connection: &ConnectionPath, open
         list(open)
     );
     reason.hint(match (open, &connection.frontend) {
-        (_, None) => format!("connect to another port, or let the process listen on {port}"),
+        (_, None) => format!("connect to another port, or make the process listen on {port}"),
         ([only], _) => {
-            format!("set targetPort of the Service to {only}, or let the process listen on {port}")
+            format!("set the Service's targetPort to {only}, or make the process listen on {port}")
         }
-        _ => format!("correct targetPort of the Service, or let the process listen on {port}"),
+        _ => format!("correct the Service's targetPort, or make the process listen on {port}"),
     })
 }

@@ -11,9 +11,9 @@ use crate::observations::{FrontendState, Observations, ProbeResult};
 use crate::reason::{Reason, count};
 use crate::trace::{ConnectionPath, denial};
 
-/// Limit of working round trips that are listed one by one.
+/// The maximum number of working round trips to list individually.
 const LISTED_MAX: usize = 3;
-/// Causes that lie in another program's configuration of a host, and never follow from the API's objects.
+/// Causes that come from another program's host configuration, and can never be inferred from the API.
 const FOREIGN_CAUSES: [&str; 5] = [
     "Dropped",
     "RouteRefuses",
@@ -32,14 +32,14 @@ impl<'a> Confirmer<'a> {
         all.find(|(at, _)| *at == endpoint.at).map(|(_, reason)| reason)
     }
 
-    /// Whether the packets to all endpoints were followed to their end.
+    /// Whether the packets to all endpoints were simulated to completion.
     pub(super) fn has_walked(&self, connection: &ConnectionPath) -> bool {
         let is_conclusive = |journey: &Journey| journey.end.as_ref().is_none_or(|end| end.is_lost);
         let mut endpoints = connection.endpoints.iter();
         endpoints.all(|endpoint| self.journey(endpoint).is_some_and(is_conclusive))
     }
 
-    /// Adds the request and the reply for each endpoint, and the endpoints that lose them.
+    /// Adds the request and the reply for each endpoint, and the endpoints for which they are dropped.
     pub(super) fn round_trips(
         &mut self,
         connection: &ConnectionPath,
@@ -92,7 +92,7 @@ impl<'a> Confirmer<'a> {
             self.checks.push(Check::ok(Stage::Reply, text));
         }
         if skipped > 0 {
-            let text = format!("no packet was followed to {}", count(skipped, "endpoint"));
+            let text = format!("no packet was simulated to {}", count(skipped, "endpoint"));
             self.checks.push(Check::unseen(Stage::Request, text));
         }
     }
@@ -101,7 +101,7 @@ impl<'a> Confirmer<'a> {
     fn fault(&self, endpoint: &Endpoint, connection: &ConnectionPath, seen: &Observations) -> Option<Reason> {
         let (journey, suspicion) = (self.journey(endpoint), self.suspicion(endpoint));
         let is_policy = |reason: &Reason| reason.kind == "DeniedByNetworkPolicy";
-        // Relays evaluate policies in the agent, where no packet shows it.
+        // Relays evaluate policies in the agent, so the simulation cannot see them.
         let mut suspicions = self.facts.suspicions.iter();
         let denied = suspicions.find(|(at, reason)| *at == endpoint.at && is_policy(reason));
         let denied = denied.map(|(_, reason)| reason.clone());
@@ -120,7 +120,7 @@ impl<'a> Confirmer<'a> {
 
         let closed = seen.closed_ports.iter().find(|(at, _)| *at == endpoint.at);
         let mut reason = match (loss.kind, suspicion, closed) {
-            // The API knows more about these.
+            // The API has a more specific cause for these.
             ("NeighbourFailed" | "OverlayBroken", Some(known), _) if !is_policy(known) => known.clone(),
             ("PortClosed", Some(known), _) if matches!(known.kind, "PodNotReady" | "NoSuchNodePort") => {
                 known.clone()
@@ -133,12 +133,12 @@ impl<'a> Confirmer<'a> {
             _ => loss,
         };
         self.add_probe_cause(&mut reason, seen);
-        // The kernel may choose among other endpoints than the API has.
+        // The kernel's endpoints may differ from the API's.
         let is_outdated = matches!(seen.frontend, Some(FrontendState::Unknown(_)));
         Some(if is_outdated { reason.suspected() } else { reason })
     }
 
-    /// The loss, with the names of the NetworkPolicies behind it.
+    /// Why the packet is dropped, with the names of the responsible NetworkPolicies.
     fn loss(&self, journey: &Journey) -> Option<Reason> {
         let (loss, packet) = (journey.loss()?, journey.end.as_ref()?.packet);
         let packet = packet.filter(|packet| loss.kind == "DeniedByNetworkPolicy" && !packet.is_reply);
@@ -153,11 +153,11 @@ impl<'a> Confirmer<'a> {
         let is_here = reason.details["node"] == self.node;
         let is_symptom = matches!(reason.kind, "LinkDown" | "NeighbourFailed" | "RouteMissing");
         if let Some(cause) = causes.next().filter(|_| is_here && is_symptom) {
-            reason.text += &format!("; its agent has found: {cause}");
+            reason.text += &format!("; its agent reports: {cause}");
         }
     }
 
-    /// Refines the reason for an unanswered DNS query by the fate of a simulated one.
+    /// Refines the reason for an unanswered DNS query with the result of a simulated query.
     pub(super) fn unanswered_query(&self, silence: Reason) -> Reason {
         let Some(journey) = self.journeys.and_then(|all| all.dns.as_ref()) else {
             return silence;
@@ -219,7 +219,7 @@ impl<'a> Confirmer<'a> {
         let Some(journey) = &journeys.attempt else {
             self.checks.push(Check::unseen(
                 Stage::Request,
-                format!("the path to {to} is not followed"),
+                format!("the path to {to} is not simulated"),
             ));
             return Outcome::Leads(to.to_string());
         };
@@ -263,7 +263,7 @@ impl<'a> Confirmer<'a> {
     }
 }
 
-/// The steps of a round trip. If it is interrupted, the last one says why.
+/// The steps of a round trip. If it is interrupted, the last step gives the reason.
 pub(crate) fn journey_checks(journey: &Journey, server: &str, [there, back]: [Stage; 2]) -> Vec<Check> {
     let mut checks = Vec::new();
     let directions: [(&Trip, Stage, &str, bool); 2] = [
@@ -282,7 +282,7 @@ pub(crate) fn journey_checks(journey: &Journey, server: &str, [there, back]: [St
             break;
         }
 
-        // A step with an open question does not count as passed.
+        // A step with an unresolved doubt does not count as passed.
         if trip.doubts.is_empty() {
             let text = format!("{word} {server}: {}", trip.hops.join(" > "));
             checks.push(Check::ok(stage, text).inferred_if(trip.is_inferred));

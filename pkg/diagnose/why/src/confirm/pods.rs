@@ -1,4 +1,4 @@
-//! Faults inside pods, and nodes that could not be asked.
+//! Faults inside pods, and nodes that could not be queried.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +25,8 @@ impl Confirmer<'_> {
         Some(reason(pod, fault))
     }
 
-    /// Adds the endpoints whose pod has a fault. It is the cause of what their node's kernel shows about them.
+    /// Adds the endpoints whose pod has a fault. That fault explains what their node's kernel shows about
+    /// them.
     pub(super) fn endpoint_faults(
         &mut self,
         connection: &ConnectionPath,
@@ -47,8 +48,8 @@ impl Confirmer<'_> {
         broken
     }
 
-    /// Names the nodes whose pods were not checked, once for each reason.
-    pub(super) fn unasked_nodes(&mut self, seen: &Observations) {
+    /// Lists the nodes whose pods were not checked, grouped by reason.
+    pub(super) fn unqueried_nodes(&mut self, seen: &Observations) {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (node, why) in seen.unasked.iter().filter(|(node, _)| **node != seen.node) {
             by_reason.entry(why).or_default().push(node);
@@ -73,8 +74,7 @@ fn is_disproved(fault: &PodFault, seen: &Observations, endpoint: Option<SocketAd
 }
 
 fn reason(pod: &str, fault: &PodFault) -> Reason {
-    const RECREATE: &str =
-        "a program has changed the pod's network: delete the pod, and a new one gets it back";
+    const RECREATE: &str = "another program has changed the pod's network: recreate the pod to restore it";
     let (kind, text, hint) = match fault {
         PodFault::LinkDown { link, at_host } => {
             let place = if *at_host { " at the node's end" } else { "" };
@@ -92,14 +92,15 @@ fn reason(pod: &str, fault: &PodFault) -> Reason {
         PodFault::MtuTooLarge { link, mtu, at_host } => (
             "PodMtu",
             format!(
-                "large packets of the pod {pod} are lost: its {link} has the MTU {mtu}, but the node's end has {at_host}"
+                "large packets of the pod {pod} are dropped: its {link} has MTU {mtu}, but the node's end \
+                 has MTU {at_host}"
             ),
             format!("small requests still pass; in the pod: ip link set {link} mtu {at_host}"),
         ),
         PodFault::LoopbackOnly { at } => (
             "LoopbackOnly",
             format!("the process in the pod {pod} listens on {at} only, which other pods cannot reach"),
-            format!("let it listen on all addresses, as in 0.0.0.0:{}", at.port()),
+            format!("make it listen on all addresses, as in 0.0.0.0:{}", at.port()),
         ),
     };
     Reason::new(kind, text, json!({"pod": pod, "fault": fault})).hint(hint)

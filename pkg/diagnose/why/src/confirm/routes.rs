@@ -14,7 +14,7 @@ use crate::observations::{Hop, Observations, Path, Route};
 use crate::reason::{OVERLAY_HINT, Reason, reason};
 use crate::trace::ConnectionPath;
 
-/// Limit of routes listed one by one.
+/// The maximum number of routes to list individually.
 const ROUTES_MAX: usize = 4;
 
 impl Confirmer<'_> {
@@ -27,7 +27,7 @@ impl Confirmer<'_> {
     ) {
         let mut told = 0;
         for (endpoint, path) in connection.endpoints.iter().zip(&seen.paths) {
-            // The path to a socket of a node is not one of the pod network.
+            // The path to a node's own socket does not use the pod network.
             let is_host = self.journeys.is_some() && self.cluster.node_at(endpoint.at.ip()).is_some();
             if is_host || broken.iter().any(|broken| broken.endpoint == *endpoint) {
                 continue;
@@ -59,8 +59,8 @@ impl Confirmer<'_> {
         }
     }
 
-    /// Compares the route of the forwarding node with the simulated packet, which has the actual source, ports and mark. None leaves
-    /// the endpoint to that packet.
+    /// Compares the forwarding node's route with the simulated packet, which has the actual source, ports and
+    /// mark. `None` means that the simulation decides for this endpoint.
     fn reconcile(
         &self,
         endpoint: &Endpoint,
@@ -74,12 +74,12 @@ impl Confirmer<'_> {
         };
         let is_suspect = self.suspicion(endpoint).is_some();
         match (reason.kind, &journey.end) {
-            // Packets are not followed through the encryption.
+            // Packets are not simulated through the encryption.
             ("NoWireguardPath", _) => Some(checked),
             (_, None) => None,
             (_, Some(_)) if is_suspect => None,
             (_, Some(end)) if !end.is_lost => Some(checked.map_err(Reason::suspected)),
-            // These say what svcnet expects, too.
+            // These reasons also state what svcnet expects.
             (kind, Some(end)) if kind == end.reason.kind && kind == "RouteMissing" => Some(checked),
             (
                 "LinkMissing" | "LinkDown" | "NeighbourMissing" | "ForwardingMissing" | "ForwardingAstray",
@@ -92,7 +92,7 @@ impl Confirmer<'_> {
     fn path(&self, endpoint: &Endpoint, path: &Path, seen: &Observations) -> Result<Check, Reason> {
         let to = endpoint.at.ip();
         wireguard::check(endpoint, seen)?;
-        // A direct route to the endpoint's node needs no link of ours (overlay modes direct and auto).
+        // A direct route to the endpoint's node needs no svcnet link (overlay modes direct and auto).
         let straight = matches!(&path.route, Route::Along(hop) if self.is_node_of(endpoint, hop.next));
         // If a link is missing or down, its routes are missing too. The link is the cause.
         if let Some(wanted) = path.wanted.as_ref().filter(|_| !straight) {
@@ -236,9 +236,9 @@ fn resolved(hop: &Hop, who: &str) -> Result<String, Reason> {
             Err(reason!(
                 "NeighbourFailed",
                 {address, who, link},
-                "{who} does not answer: no host has {address} on {link}"
+                "{who} is not responding: no host has {address} on {link}"
             )
-            .hint(format!("is {who} up, and its cable plugged in?")))
+            .hint(format!("check that {who} is up and connected")))
         }
         Some(Resolution::Permanent(mac) | Resolution::Found(mac)) => Ok(format!(" ({})", mac_text(mac))),
         Some(Resolution::Asking) => Ok(" (being resolved)".to_string()),

@@ -17,7 +17,8 @@ pub fn no_endpoints(cluster: &Cluster, service: &Service) -> Reason {
     diagnose::no_endpoints(cluster, service, service::ports(service).next(), v6)
 }
 
-/// Services that lead to ports which their pods do not declare, although they declare others. A process may listen there all the same.
+/// Services that target ports which their pods do not declare, although they declare others. A process may
+/// still listen there.
 pub fn undeclared_ports(cluster: &Cluster) -> Vec<Reason> {
     let pods = cluster.pods.iter();
     let pods: HashMap<(&str, &str), &Pod> = pods
@@ -53,7 +54,7 @@ pub fn undeclared_ports(cluster: &Cluster) -> Vec<Reason> {
             let reason = reason!(
                 "PortNotDeclared",
                 {service: shown, port: number, declared: others},
-                "{shown} leads to port {number} of its pods, which declare {}",
+                "{shown} targets port {number} of its pods, which declare {}",
                 list(&others)
             );
             let hint =

@@ -1,4 +1,5 @@
-//! Asks the agents along the path of a connection, so that the answer does not depend on where the command runs.
+//! Queries the agents along the path of a connection, so that the result does not depend on where the command
+//! runs.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,12 +24,13 @@ use crate::report::Report;
 use crate::trace::{Attempt, Origin, Plan, Trace, TraceResult, plan};
 use crate::{SourceArg, TargetArg};
 
-/// Nodes that are asked for the proxy's settings, until one answers.
+/// The maximum number of nodes to query for the proxy's settings.
 const SETTINGS_ATTEMPTS: usize = 3;
-/// The time that other nodes get to start their trace, before a connection is tried again.
+/// The time that other nodes get to start tracing before the connection is retried.
 const WATCH_LEAD: Duration = Duration::from_secs(1);
 
-/// Reads the API, and explains a connection with what the agents on its path observe. `probe` also tries it.
+/// Reads the API, and explains a connection with the observations of the agents on its path. With `probe`,
+/// also opens a real connection.
 pub async fn answer(
     agents: &Agents,
     source: &SourceArg,
@@ -45,12 +47,13 @@ pub async fn answer(
 #[derive(Clone, Copy)]
 pub struct ObservationSources<'a> {
     pub agents: &'a Agents,
-    /// This host. If it is on the path and its agent does not answer, this process reads its kernel, and blocks meanwhile.
+    /// This host. If it is on the path and its agent does not respond, this process reads the kernel itself,
+    /// which blocks.
     pub here: Option<&'a LocalNode>,
 }
 
 impl ObservationSources<'_> {
-    /// The settings in `cluster` count only if no agent reports its own.
+    /// Explains a connection. The settings in `cluster` are used only if no agent reports its own.
     pub async fn explain(
         self,
         mut cluster: Cluster,
@@ -64,7 +67,7 @@ impl ObservationSources<'_> {
     }
 }
 
-/// A report, with the evidence that the ingress's part of a URL builds on.
+/// A report, with the evidence that the ingress steps of a URL need.
 pub(super) struct Answer {
     pub(super) report: Report,
     pub(super) plan: Plan,
@@ -132,7 +135,7 @@ impl Inquiry<'_> {
         facts.map(|(_, facts)| cluster.proxy = facts.config).is_some()
     }
 
-    /// Replaces the announcing node of the API, which may be out of date, by the one that answers.
+    /// Replaces the announcing node in the API, which may be stale, with the node that actually announces.
     async fn adopt_announcer(&self, cluster: &mut Cluster, draft: &Plan) -> Option<Announcers> {
         let (address, service) = (draft.facts.announced?, draft.facts.service.as_ref()?);
         let announcers = self.announcers(address, cluster.announcers.get(service)).await;
@@ -179,7 +182,7 @@ impl Inquiry<'_> {
         seen
     }
 
-    /// Tries the connection again while the other nodes on its path trace its packets.
+    /// Retries the connection while the other nodes on its path trace its packets.
     async fn obstacle_elsewhere(&self, cluster: &Cluster, question: &Question) -> Option<(String, Obstacle)> {
         let first = question.first_node();
         let mut others = question.nodes();

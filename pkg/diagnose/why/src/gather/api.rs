@@ -28,7 +28,7 @@ pub struct Settings {
     pub domain: String,
 }
 
-/// What [`Objects`] are made of, from lists or from watches.
+/// The input of [`Objects`], from lists or from watches.
 pub struct Lists {
     pub services: Vec<Arc<Service>>,
     pub slices: Vec<Arc<EndpointSlice>>,
@@ -41,7 +41,7 @@ pub struct Lists {
     pub balancing: Balancing,
 }
 
-/// The objects of the API, as far as this user may read them.
+/// The API objects that this user may read.
 pub struct Objects {
     pub cluster: Cluster,
     pub balancing: Balancing,
@@ -65,7 +65,7 @@ pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Object
         Api::<Node>::all(client.clone()),
         Api::<Event>::all(client.clone()),
     );
-    // Not essential are Events, policies and Leases, which the user may not be allowed to read.
+    // Events, policies and Leases are optional, because the user may not be allowed to read them.
     let (policies, leases) = (
         Api::<NetworkPolicy>::all(client.clone()),
         Api::<Lease>::namespaced(client.clone(), NAMESPACE_NODE_LEASE),
@@ -98,7 +98,7 @@ pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Object
 }
 
 impl Objects {
-    /// Without the workloads, which [`workloads::read`] adds.
+    /// Builds the objects, except the workloads, which [`workloads::read`] adds.
     pub fn of(lists: Lists, settings: Settings) -> Self {
         let Lists {
             services,

@@ -20,15 +20,15 @@ pub struct Balancing {
     pub pools: Vec<IPAddressPool>,
     /// `None` if the API does not serve the kind.
     pub advertisements: Option<Vec<L2Advertisement>>,
-    /// The older configuration.
+    /// MetalLB's legacy configuration.
     pub config_map: Option<ConfigMap>,
-    /// For their labels, which pools use to admit Services.
+    /// The namespaces, whose labels pools use to select Services.
     pub namespaces: Vec<Namespace>,
     /// The node that announces each Service.
     pub announcers: BTreeMap<ObjectKey, String>,
 }
 
-/// Errors count as missing objects: no other result depends on them.
+/// Reads the objects. Errors count as missing objects, because no other result depends on them.
 pub async fn read(client: &kube::Client) -> Balancing {
     let all = ListParams::default();
     let statuses = GroupVersionKind::gvk(GROUP, VERSION, "ServiceL2Status");

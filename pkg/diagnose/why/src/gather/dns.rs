@@ -11,10 +11,10 @@ use crate::observations::DnsAnswer;
 use crate::trace::DnsExpected;
 
 pub(super) const PORT: u16 = 53;
-/// A server on this node answers in less than a millisecond.
+/// The query timeout. A server on this node responds in less than a millisecond.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 2;
-/// Limit of responses over UDP without EDNS.
+/// The maximum size of a UDP response without EDNS.
 const ANSWER_MAX: usize = 1232;
 
 /// Queries the addresses of both families, from the network namespace of the calling thread.
@@ -25,7 +25,7 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
             Ok(addresses) => found.extend(addresses),
             Err(error) => {
                 let why = match error.kind() {
-                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "no answer in time".to_string(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "timed out".to_string(),
                     io::ErrorKind::ConnectionRefused => "nothing is listening".to_string(),
                     _ => error.to_string(),
                 };
@@ -33,7 +33,7 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
             }
         }
     }
-    // Servers rotate addresses, so the order is that of the expected ones.
+    // Servers rotate addresses, so sort them in the expected order.
     found.sort_by_key(|ip| expected.addresses.iter().position(|wanted| wanted == ip));
     DnsAnswer::Answered(found)
 }

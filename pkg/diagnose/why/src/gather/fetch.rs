@@ -18,12 +18,13 @@ use svcnet_runtime::any_certificate;
 use super::pod_namespace;
 use super::probe::{TIMEOUT, refusal};
 
-/// The path of the agent's handler for [`Fetch::send`]. It speaks in the name of any pod, so it is for administrators.
+/// The path of the agent's handler for [`Fetch::send`]. It can send requests from any pod, so it is
+/// restricted to administrators.
 pub const FETCH: &str = "/inspect/why/fetch";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Fetch {
-    /// `namespace/name` of the client. None for the node.
+    /// `namespace/name` of the client; `None` for the node.
     pub(super) pod: Option<String>,
     pub(super) to: SocketAddr,
     pub(super) url: String,
@@ -33,7 +34,7 @@ pub struct Fetch {
 type Response = Result<u16, String>;
 
 impl Fetch {
-    /// Fails if the request cannot be tried. Blocks for up to several seconds.
+    /// Sends the request. Fails if it cannot be attempted. Blocks for up to several seconds.
     pub fn send(&self, data_dir: &Path) -> anyhow::Result<Response> {
         match &self.pod {
             Some(pod) => self.send_in(&pod_namespace(data_dir, pod).map_err(anyhow::Error::msg)?),
@@ -76,7 +77,9 @@ impl Fetch {
             }
         });
         Ok(response.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "no response in time".to_string(),
+            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
+                "timed out waiting for the response".to_string()
+            }
             _ => error.to_string(),
         }))
     }

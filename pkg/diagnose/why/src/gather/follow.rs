@@ -14,9 +14,9 @@ use crate::journey::{Interruption, Journey, Trip};
 use crate::reason::{Reason, list, reason};
 use crate::walk::{Arrival, Departure, End, Leg, Loss, Memory, Notes, Options, Packet, Start, WALK, Walked};
 
-/// Limit of hosts in one direction.
+/// The maximum number of hosts in one direction.
 const LEGS_MAX: usize = 8;
-/// Losses that a detour explains.
+/// Drops that a detour explains.
 const SYMPTOMS: [&str; 6] = [
     "NeighbourFailed",
     "RouteMissing",
@@ -40,20 +40,20 @@ pub(super) struct Itinerary {
     pub(super) start: Start,
     pub(super) packet: Packet,
     pub(super) options: Options,
-    /// The node that answers for the destination address, if that is not one of its own.
+    /// The node that announces the destination address, if that is not a node address.
     pub(super) entry: Option<String>,
     /// The socket that the request should reach.
     pub(super) server: Option<SocketAddr>,
 }
 
-/// Where a packet ends without being lost.
+/// Where a packet arrives if it is not dropped.
 enum Arrived {
     Socket {
         place: Place,
         pod: Option<IpAddr>,
         packet: Packet,
     },
-    /// It leaves for a host that cannot be inspected.
+    /// The packet leaves for a host that cannot be inspected.
     Outside { place: Place, departure: Departure },
 }
 
@@ -62,7 +62,7 @@ struct Follower<'a> {
     cluster: &'a Cluster,
     itinerary: Itinerary,
     memories: BTreeMap<Place, BTreeMap<String, Memory>>,
-    /// Of the first leg.
+    /// The notes of the first leg.
     first: Option<Notes>,
     trip: Trip,
     is_in_reply: bool,
@@ -71,7 +71,7 @@ struct Follower<'a> {
 }
 
 impl Inquiry<'_> {
-    /// Also returns the other links on which a request from outside may arrive.
+    /// Simulates a connection. Also returns the other links on which an external request may arrive.
     pub(super) async fn follow(&self, cluster: &Cluster, itinerary: Itinerary) -> (Journey, Vec<String>) {
         let mut follower = Follower {
             inquiry: self,
@@ -122,7 +122,7 @@ impl Follower<'_> {
             );
             return Err(self.interruption(
                 false,
-                reason.hint("a sidecar or another program's NAT rule takes the connection"),
+                reason.hint("a sidecar or another program's NAT rule intercepts the connection"),
             ));
         }
         journey.sources = Some((sent.from.ip(), received.from.ip()));
@@ -143,14 +143,14 @@ impl Follower<'_> {
                     let reason = reason!(
                         "ReplyMisdelivered",
                         { host },
-                        "replies from {packet} end on {host}, not at the client"
+                        "replies from {packet} are delivered to {host}, not to the client"
                     );
                     return Err(self.lost(reason));
                 }
                 (host, packet)
             }
             Arrived::Outside { place, departure } if matches!(start, Start::Wire(_)) => {
-                self.check_way_out(&place, &departure, sent)?;
+                self.check_egress_link(&place, &departure, sent)?;
                 (self.host(&place, None), departure.packet)
             }
             Arrived::Outside { place, departure } => return Err(self.left(&place, &departure)),
@@ -187,7 +187,7 @@ impl Follower<'_> {
                     return Err(end);
                 }
                 End::Unknown(why) => {
-                    let reason = reason!("NotChecked", {node: host}, "on {host}, the packet cannot be followed: {why}");
+                    let reason = reason!("NotChecked", {node: host}, "on {host}, the packet cannot be simulated: {why}");
                     return Err(self.interruption(false, reason));
                 }
                 End::Left(departure) => departure,
@@ -247,7 +247,7 @@ impl Follower<'_> {
             .ok_or_else(|| self.interruption(false, Reason::not_checked("this host could not be inspected")))
     }
 
-    /// Records a leg's hosts and open questions.
+    /// Records the hosts and doubts of a leg.
     fn note(&mut self, place: &Place, start: &Start, packet: Packet, notes: Notes) {
         let host = self.host(place, None);
         match (start, &notes.arrived_on) {
@@ -276,8 +276,9 @@ impl Follower<'_> {
             doubts.extend(Some(reason).filter(|reason| !doubts.contains(reason)));
         }
         if let Some(mac) = notes.foreign_mac.map(|mac| mac_text(mac).to_string()) {
-            let text =
-                format!("the packet for {host} is sent to {mac}, which is none of its link-layer addresses");
+            let text = format!(
+                "the packet for {host} is sent to {mac}, which is not one of its link-layer addresses"
+            );
             doubts.push(
                 reason!("ForeignNeighbour", {node: host, mac}, "{text}")
                     .hint("another device may have the address"),
@@ -286,7 +287,7 @@ impl Follower<'_> {
         let is_encrypted = |link: &String| WIREGUARD_LINKS.contains(&link.as_str());
         if notes.arrived_on.as_ref().is_some_and(is_encrypted) && !notes.foreign_tables.is_empty() {
             let tables = list(&notes.foreign_tables);
-            let text = format!("on {host}, WireGuard's own packets are not followed through {tables}");
+            let text = format!("on {host}, WireGuard's own packets are not simulated through {tables}");
             doubts.push(
                 reason!("RuleUndecided", {node: host}, "{text}").hint("--probe tries a real connection"),
             );
@@ -366,8 +367,8 @@ impl Follower<'_> {
             .map(Place::Node)
     }
 
-    /// A reply to a client that cannot be inspected should leave where its request has arrived.
-    fn check_way_out(&mut self, place: &Place, departure: &Departure, sent: Packet) -> Followed<()> {
+    /// Checks that a reply to an uninspectable client leaves through the link on which its request arrived.
+    fn check_egress_link(&mut self, place: &Place, departure: &Departure, sent: Packet) -> Followed<()> {
         let (node, client, to) = (self.host(place, None), sent.from.ip(), sent.to.ip());
         let arrives = self
             .first
@@ -397,8 +398,8 @@ impl Follower<'_> {
             "requests for {to} arrive on {arrives}, but {node} sends the replies to {client} through {leaves} ({how})"
         )
         .hint(format!(
-            "give {arrives} of {node} an address and a default route of its own, which svcnet uses for such replies: \
-             ip route add default via ROUTER dev {arrives} metric 1000"
+            "add an address and a separate default route for {arrives} on {node}, which svcnet uses for \
+             such replies: ip route add default via ROUTER dev {arrives} metric 1000"
         ));
         // Another router may deliver the reply. The far end of a VPN drops or translates it.
         Err(self.interruption(

@@ -1,4 +1,4 @@
-//! Answers for a URL: the connection to the ingress, its routing, and its connections to the backend.
+//! Explains a URL: the connection to the ingress, its routing, and its connections to the backend.
 
 mod backends;
 
@@ -31,7 +31,8 @@ use crate::trace::{Origin, Plan, TraceResult, plan};
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Inquiry<'_> {
-    /// The target as a URL without a scheme, if it is no name in the cluster but the host of an Ingress or a route.
+    /// Treats the target as a URL without a scheme, if it is not a cluster name but the host of an Ingress or
+    /// a route.
     pub(super) async fn as_url(
         &self,
         cluster: &Cluster,
@@ -109,7 +110,7 @@ impl Inquiry<'_> {
             .trim_matches(['[', ']'])
             .to_string();
 
-        // A URL may also name a Service or a pod, which no ingress is in front of.
+        // A URL may also refer directly to a Service or a pod, without an ingress.
         let direct = target(&host, port);
         let is_direct = query.via.is_none()
             && !resolution.knows_host
@@ -156,7 +157,8 @@ impl Inquiry<'_> {
         Ok(report)
     }
 
-    /// Sends a real request from the client, or for one outside the cluster from the node that it connects to.
+    /// Sends a real request from the client. For an external client, sends it from the node that the client
+    /// connects to.
     async fn fetch(&self, plan: &Plan, uri: &Uri, report: &mut Report) {
         let (Some(attempt), Some(origin)) = (&plan.facts.attempt, &plan.trace.origin) else {
             return report.checks.push(Check::not_tried("the URL has no address"));
@@ -182,7 +184,7 @@ impl Inquiry<'_> {
         };
         let stand_in = node
             .filter(|_| !is_client)
-            .map(|node| format!(", from {node} in place of the client"));
+            .map(|node| format!(", from {node} instead of the client"));
         let request = format!("GET {uri} at {to}{}", stand_in.unwrap_or_default());
 
         let why = match response {
@@ -223,7 +225,7 @@ fn target(host: &str, port: u16) -> TargetArg {
     }
 }
 
-/// Whether the host of a URL is another Service than the ingress's, a pod, or a host port.
+/// Whether the host of a URL is a Service other than the ingress's, a pod, or a host port.
 fn bypasses_ingress(plan: &Plan, resolution: &Resolution) -> bool {
     match (&plan.facts.service, &plan.trace.end) {
         (Some(service), _) => *service != resolution.entry.to_string(),
@@ -257,7 +259,7 @@ fn entry(cluster: &Cluster, query: &Query, host: &str, port: u16, resolution: &R
     )
 }
 
-/// Adds the ingress's steps, and returns why the request gets no further.
+/// Adds the ingress's steps, and returns why the request stops there.
 fn routing(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) -> Option<Reason> {
     let mut sentences: Vec<&str> = resolution
         .explanation

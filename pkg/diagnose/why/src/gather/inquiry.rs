@@ -1,4 +1,5 @@
-//! Sends the requests of one question to the agents. An agent that hangs costs one bounded wait, however often it is needed.
+//! Sends the requests of one query to the agents. A hanging agent costs one timeout, however often it is
+//! needed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use crate::cluster::{Cluster, name};
 use crate::journey::Announcers;
 use crate::reason::{Reason, reason};
 
-/// For an agent's status, which it has at hand.
+/// The timeout for an agent's status, which it serves from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-/// For other requests. The longest one opens a connection and waits for neighbours.
+/// The timeout for other requests. The slowest one opens a connection and waits for neighbour resolution.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Limit of announcers that are asked if the one that the API names does not answer for an address.
+/// The maximum number of announcers to query if the one in the API does not announce the address.
 const ANNOUNCERS_MAX: usize = 64;
 
 pub(super) struct Inquiry<'a> {
@@ -54,7 +55,7 @@ impl<'a> Inquiry<'a> {
                 node: node.to_string(),
             });
         };
-        let ask = || within(STATUS_TIMEOUT, node, self.agents.get(node, "/status"));
+        let ask = || with_timeout(STATUS_TIMEOUT, node, self.agents.get(node, "/status"));
         status.get_or_init(ask).await.as_ref().map_err(Clone::clone)
     }
 
@@ -65,10 +66,11 @@ impl<'a> Inquiry<'a> {
         parameters: &impl Serialize,
     ) -> Result<T, AskError> {
         self.status(node).await?;
-        within(REQUEST_TIMEOUT, node, self.agents.post(node, path, parameters)).await
+        with_timeout(REQUEST_TIMEOUT, node, self.agents.post(node, path, parameters)).await
     }
 
-    /// Asks the node that announces the address according to the API, and the others unless that is confirmed.
+    /// Queries the node that announces the address according to the API, and the other nodes unless it
+    /// confirms.
     pub(super) async fn announcers(
         &self,
         address: std::net::IpAddr,
@@ -104,7 +106,7 @@ impl<'a> Inquiry<'a> {
 
         if self.statuses.len() > ANNOUNCERS_MAX {
             let reason = Reason::not_checked(format!(
-                "only {ANNOUNCERS_MAX} nodes were asked who announces {address}"
+                "only {ANNOUNCERS_MAX} nodes were queried for the announcer of {address}"
             ));
             announcers.unasked.insert(String::new(), reason);
         }
@@ -112,7 +114,7 @@ impl<'a> Inquiry<'a> {
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     node: &str,
     request: impl Future<Output = Result<T, AskError>>,
@@ -120,7 +122,7 @@ async fn within<T>(
     timeout(limit, request).await.unwrap_or_else(|_| {
         Err(AskError::Silent {
             node: node.to_string(),
-            why: format!("no answer in {} s", limit.as_secs()),
+            why: format!("timed out after {} s", limit.as_secs()),
         })
     })
 }
@@ -128,10 +130,11 @@ async fn within<T>(
 /// Why a node's part of the path is unchecked.
 pub(super) fn unasked(node: &str, error: &AskError) -> Reason {
     match error {
-        AskError::Silent { .. } | AskError::NoAgent { .. } => reason!("AgentSilent", {node}, "{error}").hint(format!(
-            "check svcnet agent on {node}. Without it the node keeps forwarding, but follows no changes and serves neither DNS, \
-             the ingress nor LoadBalancer addresses"
-        )),
-        _ => reason!("NotChecked", {node}, "{node} was not checked: {error}"),
+        AskError::Silent { .. } | AskError::NoAgent { .. } => reason!("AgentSilent", { node }, "{error}")
+            .hint(format!(
+                "check the svcnet agent on {node}. Without it the node keeps forwarding, but applies no \
+             changes and does not serve DNS, the ingress or LoadBalancer addresses"
+            )),
+        _ => reason!("NotChecked", { node }, "{node} was not checked: {error}"),
     }
 }

@@ -17,9 +17,9 @@ use crate::reason::Reason;
 use crate::trace::{Attempt, ConnectionPath, Origin, Plan, TraceResult};
 use crate::walk::{Arrival, CLIENT_PORT, Options, Packet, Start, unspecified};
 
-/// Limit of endpoints whose packets are followed.
+/// The maximum number of endpoints whose packets are simulated.
 pub(super) const ENDPOINTS_MAX: usize = 16;
-/// Limit of further links on which a request from outside is tried.
+/// The maximum number of additional links on which an external request is simulated.
 const OTHER_LINKS_MAX: usize = 3;
 
 impl Inquiry<'_> {
@@ -68,7 +68,7 @@ impl Inquiry<'_> {
         journeys
     }
 
-    /// Where the client's first packet starts. None if no node is known to receive it.
+    /// Where the client's first packet starts. `None` if no node is known to receive it.
     pub(super) fn itinerary(
         &self,
         plan: &Plan,
@@ -173,7 +173,8 @@ impl Inquiry<'_> {
         journey
     }
 
-    /// If a request from outside may arrive on several links, a result is certain only if they all give it.
+    /// Simulates all links on which an external request may arrive. A result is certain only if they all
+    /// agree.
     async fn over_all_links(&self, cluster: &Cluster, itinerary: Itinerary) -> Journey {
         let (first, links) = self.follow(cluster, itinerary.clone()).await;
         let others = links.into_iter().take(OTHER_LINKS_MAX).map(|link| {
@@ -209,7 +210,7 @@ impl Inquiry<'_> {
     }
 }
 
-/// A connection that the agent of a node opens, as the ingress or a relay.
+/// A connection that a node's agent opens, as the ingress or as a relay.
 pub(super) fn relayed(cluster: &Cluster, from: &str, endpoint: &Endpoint, protocol: Protocol) -> Itinerary {
     let to = endpoint.at;
     let is_remote_pod = cluster.is_of_pods(to.ip()) && endpoint.node.as_deref() != Some(from);

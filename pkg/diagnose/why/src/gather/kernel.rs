@@ -21,13 +21,13 @@ use crate::observations::{
 };
 use crate::trace::Origin;
 
-/// Delay between checks of an unresolved neighbour, and their number: the kernel tries for three seconds.
-const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(250);
-const NEIGHBOUR_LOOKS: usize = 16;
-/// Limit of nested tunnels.
+/// The delay between checks of an unresolved neighbour, and their number. The kernel tries for three seconds.
+const NEIGHBOUR_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const NEIGHBOUR_CHECKS: usize = 16;
+/// The maximum nesting depth of tunnels.
 const DEPTH_MAX: usize = 2;
 
-pub(super) fn look(
+pub(super) fn inspect(
     here: &LocalNode,
     proxy: Option<&Inspector>,
     connection: &Question,
@@ -66,7 +66,7 @@ pub(super) fn look(
     seen.connections = connections(here, origin, connection, seen.own_source);
 }
 
-/// Compares the frontend in the kernel with that of the proxy, and that with the API's.
+/// Compares the frontend in the kernel with the proxy's, and the proxy's with the API's.
 fn frontend(proxy: &Inspector, expected: &ExpectedFrontend) -> FrontendState {
     let is_held = |snapshot: &Snapshot, difference: &dyn Difference| {
         matches!(state(snapshot, difference, expected), FrontendState::Held(_))
@@ -101,7 +101,7 @@ fn state(snapshot: &Snapshot, difference: &dyn Difference, expected: &ExpectedFr
     }
 }
 
-/// Only the proxy knows what the kernel should hold, but a kernel without any of its rules is wrong in any case.
+/// Only the proxy knows the desired kernel state, but a kernel without any of its rules is wrong in any case.
 fn frontend_without_proxy(here: &LocalNode) -> FrontendState {
     let node = &here.node;
     match (&here.agent, inspect::Ruleset::read()) {
@@ -231,17 +231,17 @@ fn below(rtnl: &mut Rtnl, destination: Option<IpAddr>, depth: usize) -> Result<R
 
 /// Waits for a neighbour that is being resolved.
 fn resolution(rtnl: &mut Rtnl, link: &Link, address: IpAddr) -> Result<Option<Resolution>, rt::Error> {
-    for _ in 0..NEIGHBOUR_LOOKS {
+    for _ in 0..NEIGHBOUR_CHECKS {
         let found = rtnl.resolution(link.index, address)?;
         if found != Some(Resolution::Asking) {
             return Ok(found);
         }
-        std::thread::sleep(NEIGHBOUR_PAUSE);
+        std::thread::sleep(NEIGHBOUR_CHECK_INTERVAL);
     }
     Ok(Some(Resolution::Asking))
 }
 
-/// The endpoint that session affinity keeps for the client. Without permission to read it, none.
+/// The endpoint that session affinity pins the client to. `None` without permission to read it.
 fn affinity(
     here: &LocalNode,
     origin: Option<&Origin>,

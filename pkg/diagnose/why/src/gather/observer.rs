@@ -9,16 +9,16 @@ use super::{LocalNode, dns, kernel, pod_namespace, pods, probe};
 use crate::observations::{DnsAnswer, Observations};
 use crate::trace::Origin;
 
-/// Where an agent answers with [`Observer::observe`].
+/// The path of the agent's handler for [`Observer::observe`].
 pub const OBSERVE: &str = "/inspect/why/observe";
-/// Where an agent answers with [`Observer::watch`].
+/// The path of the agent's handler for [`Observer::watch`].
 pub const WATCH: &str = "/inspect/why/watch";
 
 /// A node that observes its own state.
 #[derive(Debug, Clone, Copy)]
 pub struct Observer<'a> {
     pub here: &'a LocalNode,
-    /// The running proxy, which knows what the kernel should hold.
+    /// The running proxy, which knows the desired kernel state.
     pub proxy: Option<&'a Inspector>,
     pub cluster_cidrs: &'a [IpNet],
 }
@@ -35,9 +35,9 @@ impl Observer<'_> {
             seen.dns = self.resolve(question);
         }
         if question.node == here.node {
-            kernel::look(here, self.proxy, question, &mut seen);
+            kernel::inspect(here, self.proxy, question, &mut seen);
         }
-        pods::look(here, question, &mut seen);
+        pods::inspect(here, question, &mut seen);
         if question.probe {
             let (tried, obstacle) = probe::connect(self.cluster_cidrs, here, question);
             (seen.probe, seen.obstacle) = (Some(tried), obstacle);
@@ -61,7 +61,8 @@ impl Observer<'_> {
         }
     }
 
-    /// What drops packets of the connection on this node during the next seconds, while another node tries it.
+    /// Traces what drops the connection's packets on this node for the next few seconds, while another node
+    /// probes it.
     pub fn watch(&self, question: &Question) -> anyhow::Result<Option<Obstacle>> {
         probe::watch(self.cluster_cidrs, self.here, question)
     }

@@ -15,11 +15,11 @@ use super::{LocalNode, pod_namespace};
 use crate::observations::{Observations, PodFault};
 use crate::trace::Origin;
 
-/// Limit of endpoints to check.
+/// The maximum number of endpoints to check.
 const PODS_MAX: usize = 16;
 
-/// Without permission to enter the pods, it finds nothing.
-pub(super) fn look(here: &LocalNode, question: &Question, seen: &mut Observations) {
+/// Inspects the pods. It finds nothing without permission to enter them.
+pub(super) fn inspect(here: &LocalNode, question: &Question, seen: &mut Observations) {
     let origin = question.origin.as_ref();
     let client = origin.and_then(|origin| origin.address(question.to.is_ipv6()));
     if let (Some(Origin::Pod { key, node, .. }), Some(client)) = (origin, client)
@@ -72,7 +72,7 @@ fn loopback_only(netns: &NetNs, port: u16, protocol: Protocol) -> Option<PodFaul
     is_local.then_some(PodFault::LoopbackOnly { at })
 }
 
-/// What keeps packets from passing between the pod's `address` and `peer`.
+/// What prevents packets from passing between the pod's `address` and `peer`.
 fn network_fault(netns: &NetNs, address: IpAddr, peer: Option<IpAddr>) -> Option<PodFault> {
     let mut rtnl = netns.run(Rtnl::open).ok()?.ok()?;
     let addresses = rtnl.addresses(None).ok()?;

@@ -17,9 +17,9 @@ use super::{LocalNode, pod_namespace};
 use crate::observations::ProbeResult;
 use crate::trace::Origin;
 
-/// Limit of endpoints whose replies are traced.
+/// The maximum number of endpoints whose replies are traced.
 const ENDPOINTS_MAX: usize = 16;
-/// Includes two retransmissions.
+/// The connect timeout, long enough for two retransmissions.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long other nodes trace: a second for the client to start, and its first retransmission.
 const WATCH_TIME: Duration = Duration::from_secs(3);
@@ -90,15 +90,15 @@ fn flows(cluster_cidrs: &[IpNet], origin: Option<&Origin>, connection: &Question
         .collect()
 }
 
-/// Why a connection is not tried.
+/// Why a connection cannot be probed.
 pub(super) fn refusal(to: SocketAddr, protocol: Protocol) -> Option<String> {
     let ip = to.ip().to_canonical();
     if protocol != Protocol::Tcp {
         return Some(format!(
-            "only TCP connections can be tried, and this is {protocol}"
+            "only TCP connections can be probed, and this is {protocol}"
         ));
     }
-    (!is_remote_unicast(ip)).then(|| format!("{ip} is no address of the cluster"))
+    (!is_remote_unicast(ip)).then(|| format!("{ip} is not a cluster address"))
 }
 
 /// Connects from a host outside the cluster.
@@ -148,7 +148,7 @@ fn result(
         Err(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused => ProbeResult::Refused,
             io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
-                ProbeResult::Failed(format!("no answer in {} s", TIMEOUT.as_secs()))
+                ProbeResult::Failed(format!("timed out after {} s", TIMEOUT.as_secs()))
             }
             _ => ProbeResult::Failed(error.to_string()),
         },

@@ -1,4 +1,4 @@
-//! A question to `svcnet why`, with any kind of source and target.
+//! A `svcnet why` query, with any kind of source and target.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ pub struct Query {
     pub client: Option<Arc<ClientHost>>,
 }
 
-/// A client outside the cluster whose network namespace is on this machine, as that of a lab.
+/// An external client whose network namespace is on this machine, such as a lab's client.
 #[derive(Debug)]
 pub struct ClientHost {
     pub name: String,
-    /// At least one.
+    /// The host's addresses. The list is never empty.
     pub addresses: Vec<IpAddr>,
     pub netns: NetNs,
 }
@@ -63,7 +63,7 @@ impl Query {
     }
 }
 
-/// Reads the API, and answers a question in the syntax of the command line.
+/// Reads the API, and runs a query given in command-line syntax.
 pub async fn report(agents: &Agents, source: &str, target: &str, probe: bool) -> anyhow::Result<Report> {
     let query = Query {
         probe,
@@ -83,7 +83,7 @@ pub(super) fn default_settings() -> Settings {
 }
 
 impl ObservationSources<'_> {
-    /// The settings in `cluster` count only if no agent reports its own.
+    /// Runs the query. The settings in `cluster` are used only if no agent reports its own.
     pub async fn report(self, mut cluster: Cluster, query: &Query) -> anyhow::Result<Report> {
         let inquiry = Inquiry::new(self, &cluster, query.client.clone());
         let url = match &query.target {

@@ -1,4 +1,5 @@
-//! What a node is asked about a connection. All nodes get the same question, and each observes its own part of the path.
+//! The request that is sent to nodes about a connection. All nodes get the same request, and each observes
+//! its own part of the path.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use svcnet_proxy::{Frontend, Protocol};
 use crate::explain::Endpoint;
 use crate::trace::{ConnectionPath, DnsExpected, Origin, Trace};
 
-/// Limit of nodes that are asked only because they have endpoints.
+/// The maximum number of nodes that are queried only because they have endpoints.
 const ENDPOINT_NODES_MAX: usize = 16;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,11 +30,11 @@ pub struct Question {
     pub(super) probe: bool,
 }
 
-/// A frontend as the API asks for it.
+/// A frontend as the API specifies it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ExpectedFrontend {
-    /// As its key prints itself.
+    /// The frontend's key, formatted with `Display`.
     pub(super) key: String,
     pub(super) endpoints: BTreeSet<SocketAddr>,
     pub(super) draining: BTreeSet<SocketAddr>,
@@ -52,7 +53,7 @@ impl ExpectedFrontend {
 }
 
 impl Question {
-    /// `any_node` stands in if the API does not say which node forwards the connection.
+    /// Builds the request. `any_node` is used if the API does not determine the forwarding node.
     pub(super) fn of(trace: &Trace, connection: &ConnectionPath, any_node: &str, probe: bool) -> Self {
         Self {
             origin: trace.origin.clone(),
@@ -83,7 +84,7 @@ impl Question {
         some.chain([self.first_node(), &self.node]).collect()
     }
 
-    /// Whether open connections may lead to an endpoint. Terminating endpoints keep theirs.
+    /// Whether open connections may go to an endpoint. Terminating endpoints keep their connections.
     pub(super) fn may_lead_to(&self, at: SocketAddr) -> bool {
         let frontend = self.frontend.as_ref();
         frontend.is_none_or(|frontend| frontend.endpoints.contains(&at) || frontend.draining.contains(&at))

@@ -1,4 +1,4 @@
-//! Runs the requests of a short command to the API server that a kubeconfig names.
+//! Runs the API requests of a short-lived command, with a kubeconfig.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub fn block_on<T>(requests: impl Future<Output = anyhow::Result<T>>) -> anyhow:
     runtime.block_on(requests)
 }
 
-/// Limits the time of requests. Errors say why the server refuses the kubeconfig, if it does.
+/// Runs requests with a timeout. If the server rejects the kubeconfig, the error explains why.
 pub async fn ask<T, E: Into<anyhow::Error>>(
     kubeconfig: &Path,
     requests: impl Future<Output = Result<T, E>>,

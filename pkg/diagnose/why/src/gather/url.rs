@@ -16,7 +16,7 @@ use svcnet_runtime::lenient::Lenient as _;
 
 use crate::SourceArg;
 
-/// Whether the target of a question is a URL, and not `NAME:PORT`.
+/// Whether a target is a URL rather than `NAME:PORT`.
 pub fn is_url(target: &str) -> bool {
     target.starts_with("http://") || target.starts_with("https://")
 }
@@ -26,7 +26,7 @@ pub async fn answer_url(client: &kube::Client, source: &SourceArg, url: &str) ->
     let address = match source {
         SourceArg::Outside => None,
         SourceArg::Address(address) => Some(*address),
-        SourceArg::Named { .. } => anyhow::bail!("with a URL, the source is `outside` or an address"),
+        SourceArg::Named { .. } => anyhow::bail!("with a URL, the source must be `outside` or an address"),
     };
     let objects = read_objects(client).await?;
     let policies = read_policies(client.clone()).await?;
@@ -49,7 +49,7 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    /// `None` without an ingress. Those of all nodes have the same labels.
+    /// Returns `None` without an ingress. The ingress Pods of all nodes have the same labels.
     pub(super) fn of(namespaces: &[Namespace], pods: &[Pod], policies: &[NetworkPolicy]) -> Option<Self> {
         let (pod, address) = pods.iter().find_map(|pod| {
             let is_ingress = pod.metadata.namespace.as_deref() == Some(NAMESPACE)

@@ -18,7 +18,7 @@ pub(super) fn peers(here: &LocalNode) -> BTreeMap<String, PeerStatus> {
     wireguard.map(|wireguard| wireguard.peers).unwrap_or_default()
 }
 
-/// The link that should lead to a pod of a peer. Both of WireGuard's links are right at any time.
+/// The link that should carry traffic to a peer's pod. Either of WireGuard's links is valid at any time.
 pub(super) fn expected_link(rtnl: &mut Rtnl, peer: Option<&PeerStatus>, pod: IpAddr) -> &'static str {
     if peer.is_none_or(|peer| peer.path == Path::Unencrypted) {
         return VXLAN_NAME;

@@ -1,4 +1,5 @@
-//! Reads what explains Services without endpoints: what creates their pods, the claims of these, and the Events about all of them.
+//! Reads the objects that explain Services without endpoints: their workloads, PersistentVolumeClaims and
+//! Events.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,8 @@ const fn resource(group: &'static str, kind: &'static str, plural: &'static str)
     }
 }
 
-/// Adds them to the cluster, for the namespaces that have such Services. What this user may not read stays unknown.
+/// Adds these objects to the cluster, for the namespaces that have such Services. Objects that this user may
+/// not read stay unknown.
 pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
     let without = cluster.without_endpoints().into_iter();
     let namespaces: BTreeSet<&str> = without.map(|service| namespace(&service.metadata)).collect();

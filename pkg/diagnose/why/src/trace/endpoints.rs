@@ -11,7 +11,7 @@ use svcnet_api::read::service::{self, ServicePort};
 use svcnet_ingress::gateway_view::LABEL_GATEWAY;
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
 
-use super::service::{TargetAddress, asked, port_of};
+use super::service::{TargetAddress, port_of, requested_port};
 use super::{ConnectionPath, DnsExpected, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
@@ -20,7 +20,7 @@ use crate::diagnose;
 use crate::explain::Endpoint;
 use crate::reason::{Reason, count, list, reason};
 
-/// Limit of endpoints and pods listed one by one.
+/// The maximum number of endpoints and pods to list individually.
 const NAMED_MAX: usize = 4;
 
 impl Tracer<'_> {
@@ -72,13 +72,13 @@ impl Tracer<'_> {
                     "the proxy ignores {wanted} of the Service {shown}, because its settings do not allow it"
                 )
                 .hint(
-                    "--external-ip-range sets the allowed external addresses, --nodeport-addresses the \
-                        addresses for node ports",
+                    "--external-ip-range sets the allowed external addresses, and --nodeport-addresses \
+                     the addresses for node ports",
                 );
                 return Err((Stage::Frontend, reason));
             }
         };
-        self.tell_frontend(service, port, &frontend, to, node.as_deref());
+        self.describe_frontend(service, port, &frontend, to, node.as_deref());
         // Connections to a node port arrive from other hosts unless the client is on that node.
         let arrives = match (&place, origin.node()) {
             (_, None) => true,
@@ -110,12 +110,12 @@ impl Tracer<'_> {
             Some(connection.protocol),
             connection.node.as_deref(),
         );
-        let connection = self.living(connection)?;
+        let connection = self.retain_reachable(connection)?;
         let connection = self.permitted(origin, connection)?;
         Ok(TraceResult::Path(Box::new(connection)))
     }
 
-    fn tell_frontend(
+    fn describe_frontend(
         &mut self,
         service: &Service,
         port: ServicePort<'_>,
@@ -162,8 +162,8 @@ impl Tracer<'_> {
             arrives && frontend.outside.is_some(),
             is_internal_local(service, frontend),
         ) {
-            (true, _) => "externalTrafficPolicy Local: only endpoints of that node".to_string(),
-            (_, true) => "internalTrafficPolicy Local: only endpoints of that node".to_string(),
+            (true, _) => "externalTrafficPolicy Local: only endpoints on that node".to_string(),
+            (_, true) => "internalTrafficPolicy Local: only endpoints on that node".to_string(),
             _ => "any endpoint".to_string(),
         };
         text += &match frontend.scheduler {
@@ -219,7 +219,7 @@ impl Tracer<'_> {
                     usable.map(|endpoint| endpoint.at),
                     &targets,
                 );
-                self.tell_endpoints(service, &shown);
+                self.describe_endpoints(service, &shown);
                 Ok(shown)
             }
             Action::Reject if is_of_gateway(service) && port.app_protocol == Some(APP_PROTOCOL) => {
@@ -269,7 +269,7 @@ impl Tracer<'_> {
         }
     }
 
-    fn tell_endpoints(&mut self, service: &Service, endpoints: &[Endpoint]) {
+    fn describe_endpoints(&mut self, service: &Service, endpoints: &[Endpoint]) {
         let named: Vec<String> = endpoints
             .iter()
             .take(NAMED_MAX)
@@ -297,7 +297,7 @@ impl Tracer<'_> {
     }
 
     /// Moves endpoints on nodes that are down or cut off to `dead`.
-    fn living(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
+    fn retain_reachable(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
         let mut living = Vec::new();
         for endpoint in std::mem::take(&mut connection.endpoints) {
             match endpoint
@@ -320,9 +320,12 @@ impl Tracer<'_> {
     /// Why endpoints on a node cannot be reached, according to the API.
     fn unreachable(&self, node: &str, connection: &ConnectionPath) -> Option<Reason> {
         if let Some(why) = self.cluster.node_down(node) {
-            return Some(reason!("NodeDown", {node, why}, "the node {node} is down: {why}").hint(format!(
-                "check svcnet agent and the cable on {node}; Services stop using its pods once these are marked not ready"
-            )));
+            return Some(
+                reason!("NodeDown", {node, why}, "the node {node} is down: {why}").hint(format!(
+                    "check the svcnet agent and the network connection of {node}; Services stop using its \
+                 pods once they are marked not ready"
+                )),
+            );
         }
         let from = connection.node.as_deref().filter(|from| *from != node);
         if connection.node.is_some() && from.is_none() {
@@ -383,9 +386,9 @@ impl Tracer<'_> {
             first.is_ipv6()
         };
         let endpoints = self.at_own_ports(service, ask, &found, v6)?;
-        self.tell_endpoints(service, &endpoints);
+        self.describe_endpoints(service, &endpoints);
         let to = endpoints.first().map_or(SocketAddr::new(*first, 0), |e| e.at);
-        self.straight(origin, to, ask.protocol, endpoints)
+        self.direct_path(origin, to, ask.protocol, endpoints)
     }
 
     fn at_own_ports(
@@ -419,12 +422,12 @@ impl Tracer<'_> {
                 .iter()
                 .flat_map(|(_, ports)| ports)
                 .map(|(_, protocol, number)| {
-                    format!("{number}/{protocol} (the pods' own: no port is translated)")
+                    format!("{number}/{protocol} (the pods' own port, without translation)")
                 })
                 .collect();
             ports.sort();
             ports.dedup();
-            let reason = Reason::no_such_port(&key(&service.metadata), &asked(ask), &ports);
+            let reason = Reason::no_such_port(&key(&service.metadata), &requested_port(ask), &ports);
             return Err((Stage::Endpoint, reason));
         }
         Ok(endpoints)

@@ -9,7 +9,7 @@ use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
 use svcnet_proxy::Protocol;
 
-use super::service::{TargetAddress, asked};
+use super::service::{TargetAddress, requested_port};
 use super::{ConnectionPath, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
@@ -18,11 +18,11 @@ use crate::explain::Endpoint;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, list, reason};
 
-/// Kubernetes' default range.
-const USUAL_NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+/// Kubernetes' default node port range.
+const DEFAULT_NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 impl Tracer<'_> {
-    /// A port of a node, in the order in which the node's kernel considers its uses.
+    /// Resolves a port of a node, checking its possible uses in the same order as the kernel.
     pub(super) fn node_port(
         &mut self,
         origin: &Origin,
@@ -57,7 +57,7 @@ impl Tracer<'_> {
                 endpoint
             }
             None => {
-                if USUAL_NODE_PORTS.contains(number)
+                if DEFAULT_NODE_PORTS.contains(number)
                     && let Some(reason) = self.suspect(to, no_such_node_port(cluster, ask))
                 {
                     return Err((Stage::Frontend, reason));
@@ -104,7 +104,7 @@ impl Tracer<'_> {
         }
         let Some(PortArg::Number(port)) = ask.port else {
             let ports = ["only numeric ports, because it is a pod".to_string()];
-            let reason = Reason::no_such_port(&shown, &asked(ask), &ports);
+            let reason = Reason::no_such_port(&shown, &requested_port(ask), &ports);
             return Err((Stage::Frontend, reason));
         };
         let endpoint = Endpoint {
@@ -117,11 +117,11 @@ impl Tracer<'_> {
         if problem.is_some() {
             self.suspect(endpoint.at, not_ready(&shown, problem));
         }
-        self.straight(origin, endpoint.at, ask.protocol, vec![endpoint])
+        self.direct_path(origin, endpoint.at, ask.protocol, vec![endpoint])
     }
 
     /// A path without a frontend.
-    pub(super) fn straight(
+    pub(super) fn direct_path(
         &mut self,
         origin: &Origin,
         to: SocketAddr,
@@ -200,7 +200,7 @@ fn no_such_node_port(cluster: &Cluster, ask: &TargetArg) -> Reason {
         let numbers = service::ports(service).filter_map(|port| port.node_port);
         taken.extend(numbers.map(|number| format!("{number} ({})", key(&service.metadata))));
     }
-    let port = asked(ask);
+    let port = requested_port(ask);
     reason!("NoSuchNodePort", {port, ports: taken}, "no Service has the node port {port}")
         .hint(format!("node ports in use: {}", list(&taken)))
 }

@@ -29,7 +29,7 @@ impl Tracer<'_> {
         );
         let (mut reached, mut denied, mut judged) = (Vec::new(), 0, 0);
         for endpoint in std::mem::take(&mut connection.endpoints) {
-            let Some(verdict) = self.judge(&view, origin, &connection, &endpoint) else {
+            let Some(verdict) = self.evaluate_policy(&view, origin, &connection, &endpoint) else {
                 reached.push(endpoint);
                 continue;
             };
@@ -64,7 +64,7 @@ impl Tracer<'_> {
     }
 
     /// `None` if unknown, or if the endpoint's own node is the client, which policies do not restrict.
-    fn judge(
+    fn evaluate_policy(
         &self,
         view: &View,
         origin: &Origin,

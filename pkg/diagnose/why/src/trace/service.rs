@@ -19,7 +19,7 @@ use crate::cluster::{key, name};
 use crate::names;
 use crate::reason::{Reason, reason};
 
-/// Limit of ExternalNames that point to each other.
+/// The maximum length of a chain of ExternalNames.
 const HOPS_MAX: usize = 8;
 
 /// How the client addresses a Service.
@@ -57,7 +57,7 @@ impl Tracer<'_> {
                 {service: shown, proxy},
                 "the Service {shown} is assigned to another proxy, {proxy:?}"
             )
-            .hint("remove the label service.kubernetes.io/service-proxy-name to let svcnet serve it");
+            .hint("remove the label service.kubernetes.io/service-proxy-name so that svcnet serves it");
             return Err((Stage::Frontend, reason));
         }
         if addresses.is_empty() {
@@ -72,7 +72,7 @@ impl Tracer<'_> {
         self.frontend(origin, service, port, at, node)
     }
 
-    /// Adds the step of the name, and the expected answer of DNS.
+    /// Adds the name step and the expected DNS response.
     fn named(&mut self, service: &Service, addresses: &[IpAddr]) {
         let (namespace, called) = (
             crate::cluster::namespace(&service.metadata),
@@ -104,7 +104,7 @@ impl Tracer<'_> {
     ) -> Result<TraceResult, Stopped> {
         self.ok(
             Stage::Name,
-            format!("the Service {shown} is an ExternalName: DNS answers with the name {leads_to}"),
+            format!("the Service {shown} is an ExternalName: DNS resolves it to {leads_to}"),
         );
         let inside = leads_to
             .trim_end_matches('.')
@@ -164,8 +164,7 @@ impl Tracer<'_> {
                 (None, Some(_)) => {
                     let unassigned = self.cluster.unassigned.get(&shown);
                     if let Some(why) = unassigned.map(|(cause, _)| cause.as_str()).or(refusal(service)) {
-                        let text =
-                            format!("no LoadBalancer address yet: {why}; nodes answer on its node port");
+                        let text = format!("no LoadBalancer address yet: {why}; its node port is reachable");
                         self.ok(Stage::Frontend, text);
                     }
                     self.any_node(&shown, port)
@@ -185,7 +184,7 @@ impl Tracer<'_> {
         let Some((_, why)) = omitted.filter(|(omitted, _)| *omitted == address) else {
             let node = self.announcer(service);
             return match node.as_ref().and_then(|node| self.cluster.node_down(node)) {
-                // The announcers are asked in that case.
+                // The announcers are queried in that case.
                 Some(why) if !self.is_lenient => {
                     Err((Stage::Announce, announcer_down(service, address, node, &why)))
                 }
@@ -312,8 +311,8 @@ fn no_node_port(service: &str) -> Stopped {
     )
 }
 
-/// The port in the question, for messages.
-pub(super) fn asked(ask: &TargetArg) -> String {
+/// The requested port, for messages.
+pub(super) fn requested_port(ask: &TargetArg) -> String {
     ask.port
         .as_ref()
         .map_or_else(|| "(none was given)".to_string(), ToString::to_string)
@@ -326,7 +325,10 @@ pub(crate) fn announcer_down(service: &str, address: IpAddr, node: Option<String
         {service, address, node, why},
         "{address} of the Service {service} is announced by the node {node}, which is down: {why}"
     )
-    .hint("another node takes the address over within seconds; if none does, svcnet status shows which are not ready")
+    .hint(
+        "another node takes over the address within seconds; if none does, svcnet status shows which \
+         nodes are not ready",
+    )
 }
 
 fn label<'a>(service: &'a Service, of: &str) -> Option<&'a str> {
@@ -334,7 +336,7 @@ fn label<'a>(service: &'a Service, of: &str) -> Option<&'a str> {
     labels.get(of).map(String::as_str)
 }
 
-/// The port in the question.
+/// Resolves the requested port.
 pub(super) fn port_of<'a>(service: &'a Service, ask: &TargetArg) -> Result<ServicePort<'a>, Reason> {
     let ports: Vec<ServicePort<'_>> = service::ports(service).collect();
     let fits = |port: &&ServicePort<'_>| {
@@ -349,7 +351,7 @@ pub(super) fn port_of<'a>(service: &'a Service, ask: &TargetArg) -> Result<Servi
     fitting.copied().ok_or_else(|| {
         let asked = match (&ask.port, ask.protocol) {
             (Some(port), Some(protocol)) => format!("{port}/{protocol}"),
-            _ => asked(ask),
+            _ => requested_port(ask),
         };
         let ports: Vec<String> = ports.iter().map(port_text).collect();
         Reason::no_such_port(&key(&service.metadata), &asked, &ports)

@@ -91,7 +91,7 @@ impl Tracer<'_> {
             Some("vpn") => (rest.to_string(), "no VPN client", "svcnet vpn list"),
             _ => (
                 ask.to_string(),
-                "no pod and no node",
+                "no pod or node",
                 "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, deploy/NAME for a workload, \
                  and an address for a client outside the cluster",
             ),
@@ -100,7 +100,7 @@ impl Tracer<'_> {
         Err(reason.hint(suggest(&near, otherwise)))
     }
 
-    /// One pod stands for the workload: a ready one if there is any, as for `kubectl exec`.
+    /// Selects one pod to represent the workload. Like `kubectl exec`, it prefers a ready one.
     fn workload_origin(&mut self, namespace: &str, kind: &str, name: &str) -> Found {
         let pods = self.cluster.pods.iter();
         let pods =
@@ -128,7 +128,7 @@ impl Tracer<'_> {
             )));
         };
         let (all, chosen) = (count(pods.len(), "pod"), cluster::name(&pod.metadata));
-        let text = format!("the {kind} {namespace}/{name} has {all}; the answer is for {chosen}");
+        let text = format!("the {kind} {namespace}/{name} has {all}; the result is for {chosen}");
         self.ok(Stage::Source, text);
         pod_origin(self.cluster, pod)
     }

@@ -132,12 +132,14 @@ impl Tracer<'_> {
             let reason = reason!(
                 "UnknownGateway",
                 {name: gateway, namespace},
-                "svcnet serves no Gateway {gateway:?} with an address of its own in the namespace {namespace}"
+                "svcnet serves no Gateway {gateway:?} with a dedicated address in the namespace {namespace}"
             );
             return Err((
                 Stage::Name,
-                reason
-                    .hint("kubectl get gateways -A; a Gateway that shares the ingress's address takes a URL"),
+                reason.hint(
+                    "kubectl get gateways -A; for a Gateway that shares the ingress's address, use a \
+                         URL",
+                ),
             ));
         };
         self.service(origin, ask, service, &AddressedBy::Name, 0)
@@ -174,7 +176,7 @@ impl Tracer<'_> {
         reason!(
             "UnknownName",
             {name: called, namespace, near},
-            "there is no Service {called:?} in the namespace {namespace}, and no node or pod of that name"
+            "there is no Service {called:?} in the namespace {namespace}, and no node or pod with that name"
         )
         .hint(suggest(
             &near,

@@ -20,7 +20,7 @@ use super::{Loss, Memory, Notes, Options, Packet};
 
 /// `NF_IP_PRI_CONNTRACK`
 const PRIORITY_CONNTRACK: i32 = -200;
-/// Limit of paths through one base chain that rules with unknown results may open.
+/// The maximum number of paths through one base chain that rules with unknown results may open.
 const BRANCHES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) enum Hook {
     BridgeOut,
 }
 
-/// A connection as conntrack has it.
+/// A conntrack entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Tracked {
     pub(super) original: Packet,
@@ -398,7 +398,7 @@ fn is_on_hook(table: &ActiveTable, chain: &BaseChain, hook: Hook, skb: &Skb) -> 
     }
 }
 
-/// The doubt that tables of legacy iptables raise.
+/// A doubt if legacy iptables has tables, which are not simulated.
 fn legacy_iptables(address: IpAddr) -> Option<String> {
     let (file, program) = match address {
         IpAddr::V4(_) => ("ip_tables_names", "iptables-legacy"),

@@ -14,7 +14,7 @@ use super::hooks::{Hook, Netfilter, Skb};
 use super::routing::Routing;
 use super::{Arrival, CLIENT_PORT, Departure, Loss, Memory, Notes, Options, Packet};
 
-/// Includes the kernel's first retransmission of a neighbour solicitation.
+/// The timeout for neighbour resolution, long enough for the kernel's first retransmission.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(1800);
 const NEIGHBOUR_POLL: Duration = Duration::from_millis(20);
 
@@ -46,7 +46,7 @@ pub(super) struct Host<'a> {
     netfilter: Netfilter<'a>,
     options: &'a Options,
     notes: &'a mut Notes,
-    /// The addresses of this node's pods. None inside a pod.
+    /// The addresses of this node's pods; `None` inside a pod.
     pods: Option<Vec<IpAddr>>,
 }
 
@@ -99,10 +99,11 @@ impl<'a> Host<'a> {
         self.notes.other_links = others.iter().map(|link| link.name.clone()).collect();
         if packet.from.ip().is_unspecified() {
             let example = self.routing.example_neighbour(link.index, to);
-            packet.from.set_ip(
-                example
-                    .with_context(|| format!("{} has no network; give the client's address", link.name))?,
-            );
+            packet
+                .from
+                .set_ip(example.with_context(|| {
+                    format!("{} has no network; specify the client's address", link.name)
+                })?);
         }
         self.notes.sent.get_or_insert(packet);
         finish(self.input(packet, link, arrival.inner))
@@ -217,7 +218,7 @@ impl<'a> Host<'a> {
         if matches!(link.kind, Kind::Vxlan(_)) && inner.is_none() {
             return self.encapsulate(&skb, &link, next);
         }
-        // The link between a node and a pod is followed by its other end, not by address resolution.
+        // On the link between a node and a pod, follow the veth peer instead of resolving the address.
         let is_resolved = !link.no_arp
             && self
                 .pods

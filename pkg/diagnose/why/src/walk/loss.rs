@@ -1,4 +1,4 @@
-//! The ways in which a host loses a packet, and their descriptions.
+//! The reasons for which a host drops a packet, and their descriptions.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,7 +17,7 @@ pub(crate) enum Loss {
     NoRoute {
         to: IpAddr,
     },
-    /// By a route or rule of the type blackhole, unreachable or prohibit.
+    /// Rejected by a blackhole, unreachable or prohibit route or rule.
     Rejected {
         to: IpAddr,
         by: String,
@@ -30,7 +30,7 @@ pub(crate) enum Loss {
     ReversePath {
         from: IpAddr,
         link: String,
-        /// What decides about packets to the source, if anything does.
+        /// The route or rule for packets to the source, if there is one.
         back: Option<String>,
     },
     /// The source address belongs to this host.
@@ -82,7 +82,7 @@ impl Detour {
 }
 
 impl Loss {
-    /// `host` is the node, or the pod on it, that loses the packet. `target` is what the client connects to.
+    /// `host` is the node, or the pod on it, that drops the packet. `target` is what the client connects to.
     pub(crate) fn reason(&self, node: &str, host: &str, target: SocketAddr) -> Reason {
         match self {
             Self::Dropped { packet, obstacle } => dropped(node, host, target, packet, obstacle),
@@ -133,7 +133,7 @@ impl Loss {
             Self::NoNeighbour { address, link } => reason!(
                 "NeighbourFailed",
                 {node, address, link},
-                "no host answers {host} for the address {address} on {link}"
+                "{host} cannot resolve the neighbour {address} on {link}"
             )
             .hint(format!("check that the host with {address} is up and connected")),
             Self::PortClosed { at, protocol, bound } => {
@@ -148,7 +148,7 @@ impl Loss {
             Self::Loop { packet } => reason!(
                 "RoutingLoop",
                 { node },
-                "packets from {packet} circle through {host}"
+                "packets from {packet} loop through {host}"
             )
             .hint("ip rule; ip route show table all"),
         }

@@ -34,14 +34,14 @@ pub(super) struct Run {
     pub(super) memory: Memory,
     /// Whether each uncertain rule was taken to match: the given choices, then `false`.
     pub(super) choices: Vec<bool>,
-    /// The first of these rules.
+    /// The first uncertain rule.
     pub(super) uncertain: Option<String>,
 }
 
 /// The result of an expression.
 enum Step {
     Next,
-    /// It may or may not match.
+    /// The rule may or may not match.
     Uncertain,
     /// The rule does not match.
     Break,
@@ -109,7 +109,7 @@ impl<'a> Machine<'a> {
         Ok(run)
     }
 
-    /// None if the packet returns from the chain.
+    /// Runs a chain. Returns `None` if the packet returns from it.
     fn chain(&mut self, name: &str, run: &mut Run, depth: usize) -> anyhow::Result<Option<Outcome>> {
         if depth > DEPTH_MAX {
             bail!("the chains of {} are nested too deeply", self.table.table);

@@ -1,4 +1,4 @@
-//! Asks the kernel for the route of a packet, and finds the rule, route or sysctl behind a rejection.
+//! Queries the kernel for the route of a packet, and finds the rule, route or sysctl that causes a rejection.
 
 use std::net::IpAddr;
 
@@ -46,8 +46,8 @@ impl Routing {
         networks.any(|own| own.net.contains(&address))
     }
 
-    /// The links on which a packet from another host may arrive. `announcing` are those on which the announcer answers for its
-    /// destination; for an address of this host, the kernel answers.
+    /// The links on which a packet from another host may arrive. `announcing` holds the links on which the
+    /// announcer replies for its destination; for an address of this host, the kernel replies.
     pub(super) fn arrival_links(
         &mut self,
         packet: &Packet,
@@ -116,7 +116,8 @@ impl Routing {
     /// `bound` is the link that the sender is bound to.
     pub(super) fn route(&mut self, skb: &Skb, bound: Option<u32>) -> Result<NextHop, Stop> {
         let flow = flow(skb, bound);
-        // The kernel answers only for local sources, but reroutes packets whose source a rule has replaced.
+        // The kernel looks up routes only for local sources, but reroutes packets whose source a rule has
+        // rewritten.
         let is_replaced = match (flow.in_link, flow.source) {
             (None, Some(source)) => !self.is_local(source)?,
             _ => false,
@@ -261,7 +262,7 @@ fn flow(skb: &Skb, bound: Option<u32>) -> Flow {
     }
 }
 
-/// The deciding route and rule, and the command that removes the one that is not usually there.
+/// Describes the deciding route and rule, with the command that removes the non-default one.
 fn describe(decision: &Decision) -> Option<(String, String)> {
     let rule = decision.rule.as_ref()?;
     Some(match (&decision.route, rule.action) {
@@ -276,7 +277,7 @@ fn describe(decision: &Decision) -> Option<(String, String)> {
     })
 }
 
-/// The loss of a packet from another host, if this one does not forward.
+/// Drops a packet from another host if this host does not forward.
 fn forwarding_disabled(skb: &Skb) -> Option<Loss> {
     let link = &skb.in_link.as_ref()?.name;
     let is_off = |name: &str| sysctl::read(name).is_ok_and(|value| value == "0");

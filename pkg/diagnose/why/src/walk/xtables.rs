@@ -8,7 +8,7 @@ use super::Packet;
 use super::hooks::{Skb, Tracking};
 use super::routing::Routing;
 
-/// Whether the packet matches. None for other extensions, revisions and options.
+/// Whether the packet matches. `None` for unsupported extensions, revisions and options.
 pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Routing) -> Option<bool> {
     let (info, packet) = (attributes.bytes(3)?, &skb.packet);
     match (attributes.text(1)?, attributes.number(2)?) {

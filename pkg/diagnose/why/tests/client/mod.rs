@@ -81,7 +81,8 @@ fn an_open_connection_to_an_endpoint_that_is_gone() {
     assert!(
         text.ends_with(
             "\nreaches web1 on n2 or web2 on n3 (one of 2)\n\
-             but the open connection from 10.244.2.3:40001 leads to 10.244.1.9:8080, which no longer belongs to a pod\n\
+             but the open connection from 10.244.2.3:40001 goes to 10.244.1.9:8080, which no longer \
+             belongs to a pod\n\
              hint: restart or reconnect the client: only new connections use another endpoint\n"
         ),
         "{text}"
@@ -103,7 +104,7 @@ fn replies_leave_through_another_interface() {
         end(&world.why("198.51.100.7", "web:80")),
         "requests for 203.0.113.240 arrive on eth1, but n3 sends the replies to 198.51.100.7 through eth0 (gateway \
          172.30.0.1), where routers may drop them\n\
-         hint: give eth1 of n3 a default route of its own, which svcnet uses for such replies: ip route add default via ROUTER dev eth1 \
+         hint: give eth1 of n3 , which svcnet uses for such replies: ip route add default via ROUTER dev eth1 \
          metric 1000\n"
     );
     world.seen.reply.as_mut().unwrap().gateway = None;

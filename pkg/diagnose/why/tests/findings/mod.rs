@@ -90,7 +90,8 @@ fn an_address_is_announced_by_a_node_that_is_down_or_cut_off() {
     )
     .unwrap();
     assert!(end(&world.why("outside", "web:80")).starts_with(
-        "172.30.0.240 of the Service default/web is announced by the node n1, which is down: its condition Ready is Unknown: \
+        "172.30.0.240 of the Service default/web is announced by the node n1, which is down: its Ready \
+         condition is Unknown: \
          NodeStatusUnknown\n"
     ));
 }
@@ -103,10 +104,9 @@ fn a_node_without_free_pod_addresses_is_named() {
         .pod("one", "n2", "10.244.1.2", "app: other", "")
         .pod("web1", "n2", "''", "app: nginx", waits);
     world.cluster.nodes[1].spec = serde_json::from_value(json!({"podCIDRs": ["10.244.1.0/30"]})).unwrap();
-    assert!(
-        end(&world.why("visitor", "web:80")).starts_with(
-            "the Service default/web has no ready endpoint: its pod web1 has no address, because all of 10.244.1.0/30 on n2 are in \
+    assert!(end(&world.why("visitor", "web:80")).starts_with(
+        "the Service default/web has no ready endpoint: its pod web1 has no address, because all \
+             addresses of 10.244.1.0/30 on n2 are in \
              use\nhint: delete pods there, or run this one on another node\n"
-        )
-    );
+    ));
 }

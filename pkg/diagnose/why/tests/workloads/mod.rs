@@ -140,16 +140,18 @@ fn a_container_keeps_ending() {
     };
     assert_eq!(
         ended("Error", 1, ""),
-        "has no ready endpoint: its Deployment web keeps ending with exit code 1 (container app); its log has the cause: kubectl -n \
+        "has no ready endpoint: its Deployment web keeps exiting with code 1 (container app); check its \
+         log for the cause: kubectl -n \
          default logs web-1-a -c app --previous"
     );
     assert!(
         ended("Completed", 0, "")
-            .contains("exit code 0 (container app); give it a command that keeps running")
+            .contains("exiting with code 0 (container app); give it a command that keeps running")
     );
     assert_eq!(
         ended("OOMKilled", 137, ""),
-        "has no ready endpoint: its Deployment web needs more memory than its limit, so its container app is killed; raise \
+        "has no ready endpoint: its Deployment web exceeds its memory limit, so its container app is \
+         OOM-killed; raise \
          resources.limits.memory"
     );
     let start = "failed to create containerd task: OCI runtime create failed: unable to start container process: exec: \"serve\": \
@@ -189,7 +191,7 @@ fn no_node_can_run_the_pod() {
     let why = "no persistent volumes available for this claim and no storage class is set";
     let mut world = world.event("PersistentVolumeClaim", "data", "FailedBinding", why);
     assert!(world.reason().contains(&format!(
-        "its Deployment web waits for the PersistentVolumeClaim data: {why}; give"
+        "its Deployment web is waiting for the PersistentVolumeClaim data: {why}; set"
     )));
     for node in &mut world.cluster.nodes {
         node.status.as_mut().unwrap().node_info = None;
@@ -198,7 +200,7 @@ fn no_node_can_run_the_pod() {
     assert!(
         world
             .reason()
-            .contains("no node can run its Deployment web, because none has a kubelet")
+            .contains("no node can run its Deployment web, because no node has a kubelet")
     );
 }
 
@@ -218,8 +220,9 @@ fn a_running_pod_is_not_ready() {
     let failed = "Readiness probe failed: HTTP probe failed with statuscode: 503";
     assert_eq!(
         world.event("Pod", "web-1-a", "Unhealthy", failed).reason(),
-        "has no ready endpoint: its Deployment web fails its readiness probe: HTTP probe failed with statuscode: 503; correct the \
-         probe, or see why the process does not answer: kubectl -n default logs web-1-a"
+        "has no ready endpoint: its Deployment web fails its readiness probe: HTTP probe failed with \
+         statuscode: 503; correct the probe, or check why the process does not respond: kubectl -n \
+         default logs web-1-a"
     );
 }
 
@@ -257,7 +260,8 @@ fn a_workload_has_no_pods() {
     let refused = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": quota}]});
     assert_eq!(
         of("Deployment", json!({"replicas": 1}), refused).reason(),
-        "has no endpoints: the API server refuses the pods of its Deployment web: exceeded quota: small, requested: pods=1, used: \
+        "has no endpoints: the API server rejects the pods of its Deployment web: exceeded quota: small, \
+         requested: pods=1, used: \
          pods=3, limited: pods=3; raise the quota, or delete other pods: kubectl -n default describe quota"
     );
     let error = format!("create Pod web-0 in StatefulSet web failed error: {quota}");
@@ -265,13 +269,13 @@ fn a_workload_has_no_pods() {
         of("StatefulSet", json!({"replicas": 1}), none()).event("StatefulSet", "web", "FailedCreate", &error);
     assert!(
         set.reason()
-            .contains("refuses the pods of its StatefulSet web: exceeded quota")
+            .contains("rejects the pods of its StatefulSet web: exceeded quota")
     );
     let complete = json!({"conditions": [{"type": "Complete", "status": "True"}]});
     assert!(
         of("Job", none(), complete)
             .reason()
-            .contains("its Job web has ended; a Service needs pods that keep running")
+            .contains("its Job web has finished; a Service needs pods that keep running")
     );
     assert!(
         of("Job", json!({"suspend": true}), none())
@@ -282,7 +286,7 @@ fn a_workload_has_no_pods() {
     assert!(
         of("DaemonSet", none(), unscheduled)
             .reason()
-            .contains("its DaemonSet web may not run on any node")
+            .contains("its DaemonSet web cannot run on any node")
     );
     assert!(
         of("Deployment", none(), none())
@@ -304,7 +308,8 @@ fn the_pods_of_the_deployment_have_other_labels() {
     );
     assert_eq!(
         world.reason(),
-        "has no endpoints: it selects pods with app=nginx, but those of the Deployment web have app=web; kubectl -n default set \
+        "has no endpoints: it selects pods with app=nginx, but the pods of the Deployment web have \
+         app=web; kubectl -n default set \
          selector service/web app=web,tier=front"
     );
 }
@@ -335,7 +340,8 @@ fn ports_that_no_container_declares_are_named() {
     assert_eq!(
         found.iter().map(svcnet_why::Reason::sentence).collect::<Vec<_>>(),
         [
-            "default/web leads to port 8080 of its pods, which declare 80; connections are refused unless a process listens there: \
+            "default/web targets port 8080 of its pods, which declare 80; connections are refused unless \
+             a process listens there: \
              check spec.ports[].targetPort"
         ]
     );
@@ -346,7 +352,7 @@ fn ports_that_no_container_declares_are_named() {
         text.ends_with(
             "\nreaches web1 on n2 (one of 2)\n\
              but not web2 on n3: no process in the pod web2 on n3 listens on port 8080/tcp; its open ports: 80\n\
-             hint: set targetPort of the Service to 80, or let the process listen on 8080\n"
+             hint: set the Service's targetPort to 80, or make the process listen on 8080\n"
         ),
         "{text}"
     );

@@ -21,7 +21,7 @@ use crate::journey::Journey;
 use crate::reason::{Reason, count, reason};
 use crate::report::Report;
 
-/// Limit of working paths that are listed.
+/// The maximum number of working paths to list.
 const LISTED_MAX: usize = 3;
 
 impl Inquiry<'_> {
@@ -70,14 +70,14 @@ impl Inquiry<'_> {
             lost.extend(journey.loss().map(|reason| (*node, *endpoint, reason)));
         }
         let unchecked = match nodes.len() * endpoints.len() - pairs.len() {
-            _ if nodes.is_empty() => Some("the address does not lead to the ingress of a node".to_string()),
-            _ if endpoints.is_empty() => Some("the path to an ExternalName is not followed".to_string()),
+            _ if nodes.is_empty() => Some("the address does not route to the ingress of a node".to_string()),
+            _ if endpoints.is_empty() => Some("the path to an ExternalName is not simulated".to_string()),
             0 => resolution
                 .has_other_backends
                 .then(|| "the route's other backends are not checked".to_string()),
             more => Some(format!(
-                "no packet was followed along {}",
-                count(more, "further path")
+                "no packet was simulated along {}",
+                count(more, "more path")
             )),
         };
         report
@@ -107,7 +107,8 @@ impl Inquiry<'_> {
         journey
     }
 
-    /// What the ingresses have responded for the route. Asking them also shows that they run.
+    /// The recent responses of the ingresses for the route. A successful query also shows that they are
+    /// running.
     async fn traffic(&self, nodes: &BTreeSet<&str>, resolution: &Resolution) -> Vec<Check> {
         let asked = nodes.iter().take(ENDPOINTS_MAX);
         let answers =
@@ -138,7 +139,7 @@ impl Inquiry<'_> {
             let reason: Reason = reason!("RecentErrors", { status }, "{text}{}", error.unwrap_or_default());
             Check::doubt(
                 Stage::Traffic,
-                reason.hint("--probe sends a new request; svcnet ingress log shows those of clients"),
+                reason.hint("--probe sends a new request; svcnet ingress log shows client requests"),
             )
         });
         checks

@@ -1,4 +1,4 @@
-//! Expressions that decide about the packet or change it.
+//! Expressions that give a verdict or modify the packet.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -75,7 +75,7 @@ impl Machine<'_> {
         ))
     }
 
-    /// Of a range of addresses or ports, the first one stands for all.
+    /// Applies a NAT statement. The first address or port of a range represents all of it.
     fn nat(&self, attributes: &Attributes<'_>, skb: &Skb) -> Option<SocketAddr> {
         let is_destination = attributes.number(1)? == 1;
         if let Some(endpoint) = self
