@@ -1,7 +1,7 @@
 //! Replaces files atomically and durably: after a crash or power failure, a file has its old or its new content.
 //!
 //! Exceptions are files that are synced otherwise or never: leases of pods (`cni::ipam`) and the journal of watched objects
-//! (`runtime::journal`).
+//! (`runtime::watch::journal`).
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};

@@ -3,76 +3,41 @@
 //!
 //! A role starts in two steps: `new` subscribes to the kinds that it watches, and `run` works until shutdown. In
 //! between, [`Informers::start`] opens one watch for each kind, which all roles of the process share.
+//!
+//! The folders group the code by topic. Their public modules are exported at the root of the crate.
 
-pub mod any_certificate;
 pub mod backoff;
-mod causes;
-pub mod clock;
-pub mod connect;
-pub mod connections;
-pub mod controller;
-mod create;
-mod discover_servers;
-mod encoded;
-mod event_limit;
-pub mod events;
-mod follow_servers;
-pub mod foreign;
-pub mod health;
-pub mod histogram;
-mod host_id;
-mod identity;
-mod index;
-pub mod informer;
-pub mod join;
-mod journal;
-mod kinds;
-pub mod kubeconfig;
-pub mod leader;
-pub mod lenient;
-mod local_socket;
-pub mod memory;
-mod nesting;
-mod node_fields;
-mod node_kubeconfig;
+mod client;
+mod membership;
 pub mod ops;
-pub mod output;
-mod reason;
 mod reconcile;
-pub mod refusals;
-pub mod renew;
-pub mod resolv_conf;
-pub mod resolve;
-pub mod serve;
-pub mod servers;
-pub mod shared_address;
-pub mod telemetry;
-mod tls_reason;
-mod token_file;
-mod transport;
-mod trim;
-pub mod undecodable;
-mod watch_failures;
-mod whole_object;
+mod watch;
 
 use std::path::PathBuf;
 
 use tokio_util::sync::CancellationToken;
 
-pub use create::create;
-pub use discover_servers::discover_servers;
-pub use follow_servers::follow_servers;
-pub use health::{Component, ComponentStatus, Health, Status, reported};
-pub use host_id::{HostId, NameTaken};
-pub use index::{Index, Update};
-pub use informer::{Change, Informers, ResourceName, Scope, last_known};
-pub use local_socket::LocalSocket;
-pub use node_fields::{NodeCondition, NodePart, one_node};
-pub use node_kubeconfig::node_of;
-pub use reason::{reason, short};
-pub use reconcile::{Reconciler, SyncError, Trigger, reconcile};
-pub use tls_reason::{join_again, refused_certificate};
-pub use whole_object::WholeObject;
+pub use client::create::create;
+pub use client::node_kubeconfig::node_of;
+pub use client::reason::{reason, short};
+pub use client::tls_reason::{join_again, refused_certificate};
+pub use client::{
+    any_certificate, clock, connect, foreign, kubeconfig, lenient, resolv_conf, resolve, servers,
+};
+pub use membership::discover_servers::discover_servers;
+pub use membership::follow_servers::follow_servers;
+pub use membership::host_id::{HostId, NameTaken};
+pub use membership::{join, renew, shared_address};
+pub use ops::health::{Component, ComponentStatus, Health, Status, reported};
+pub use ops::local_socket::LocalSocket;
+pub use ops::{connections, health, histogram, memory, output, serve, telemetry};
+pub use reconcile::node_fields::{NodeCondition, NodePart, one_node};
+pub use reconcile::reconciler::{Reconciler, SyncError, Trigger, reconcile};
+pub use reconcile::{controller, events, leader};
+pub use watch::index::{Index, Update};
+pub use watch::informer::{Change, Informers, ResourceName, Scope, last_known};
+pub use watch::whole_object::WholeObject;
+pub use watch::{informer, refusals, undecodable};
 
 /// The environment of a role. Cheap to clone.
 #[derive(Clone)]

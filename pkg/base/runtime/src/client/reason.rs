@@ -1,0 +1,106 @@
+//! Error texts for users.
+
+use std::error::Error;
+
+use hyper_util::client::legacy;
+
+use crate::client::causes::causes;
+use crate::client::tls_reason::refused_certificate;
+use crate::client::transport::ConnectFailed;
+
+/// An error and its causes on one line, without redundant causes.
+///
+/// Rejected certificates have their own text, with the remedy.
+pub fn reason(error: &(dyn Error + 'static)) -> String {
+    if let Some(text) = refused_certificate(error) {
+        return text;
+    }
+    let mut text = short(error.to_string());
+    for cause in causes(error) {
+        // Four layers report "connect" before one has the actual reason.
+        if cause
+            .downcast_ref::<legacy::Error>()
+            .is_some_and(legacy::Error::is_connect)
+            || cause.is::<ConnectFailed>()
+        {
+            text = "cannot connect".to_string();
+        }
+        let cause = short(cause.to_string());
+        let is_layer = ["client error (Connect)", "tcp connect error"].contains(&cause.as_str());
+        if !is_layer && !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+/// Removes what kube and rustls add for developers: the API's whole response after its message, and links to documentation.
+pub fn short(mut text: String) -> String {
+    if let Some((before, answer)) = text.split_once("ApiError: ") {
+        let message = answer.split(" (Status {").next().unwrap_or_default();
+        text = format!("{before}{message}");
+    }
+    if let Some(link) = text.find(": https://docs.rs/") {
+        text.truncate(link);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use kube::core::Status;
+    use rustls::CertificateError;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_points_to_the_clock() {
+        let early = rustls::Error::InvalidCertificate(CertificateError::NotValidYet);
+        let wrapped = io::Error::new(io::ErrorKind::InvalidData, early);
+        let text = reason(&wrapped);
+        assert!(text.starts_with("this host's clock says 20"), "{text}");
+        assert!(text.ends_with("set the clock"), "{text}");
+        assert_eq!(reason(&wrapped), text);
+    }
+
+    #[test]
+    fn a_certificate_for_other_names_points_to_the_flag_that_adds_one() {
+        let refused = rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            expected: "api.example".try_into().unwrap(),
+            presented: vec!["n1".to_string()],
+        });
+        let text = reason(&io::Error::new(io::ErrorKind::InvalidData, refused));
+        assert!(text.contains("--tls-san api.example"), "{text}");
+    }
+
+    #[tokio::test]
+    async fn refused_connections_have_a_short_text() {
+        let config = kube::Config::new("http://127.0.0.1:9".parse().unwrap());
+        let client = kube::Client::try_from(config).unwrap();
+        let error = client.apiserver_version().await.unwrap_err();
+        assert_eq!(
+            reason(&error),
+            "cannot connect: Connection refused (os error 111)"
+        );
+    }
+
+    #[test]
+    fn answers_of_the_api_are_their_message() {
+        let status = Status {
+            message: "namespaces \"shop\" not found".to_string(),
+            reason: "NotFound".to_string(),
+            code: 404,
+            ..Status::default()
+        };
+        let error = kube::Error::Api(Box::new(status));
+        assert_eq!(reason(&error), "namespaces \"shop\" not found: NotFound");
+    }
+
+    #[test]
+    fn causes_appear_once() {
+        let refused = io::Error::new(io::ErrorKind::ConnectionRefused, "refused");
+        assert_eq!(reason(&refused), "refused");
+    }
+}

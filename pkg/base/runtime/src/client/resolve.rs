@@ -1,0 +1,250 @@
+//! Resolves the host names of API servers without the C library, because a static binary cannot use the host's NSS
+//! modules.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use std::vec;
+
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use hickory_resolver::net::runtime::{DnsUdpSocket, RuntimeProvider, TokioRuntimeProvider};
+use hickory_resolver::proto::rr::Name as DomainName;
+use hyper_util::client::legacy::connect::dns::Name;
+use tokio::net::UdpSocket;
+
+use crate::client::resolv_conf::ResolvConf;
+
+const HOSTS: &str = "/etc/hosts";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+
+/// The timeout of the local name server that is tried if none is configured. Most hosts have none.
+const LOCAL_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Uses /etc/hosts and /etc/resolv.conf.
+#[derive(Debug, Clone)]
+pub(crate) struct Resolver;
+
+type Addresses = vec::IntoIter<SocketAddr>;
+
+impl tower_service::Service<Name> for Resolver {
+    type Response = Addresses;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Addresses>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        Box::pin(async move { lookup(name.as_str()).await })
+    }
+}
+
+/// All addresses of a host, with port 0. Reads the configuration at each call: it may have changed, and connections to
+/// the API are rare.
+pub async fn lookup(host: &str) -> io::Result<vec::IntoIter<SocketAddr>> {
+    // Containers may lack either file.
+    let hosts = svcnet_text::read_lossy(Path::new(HOSTS)).unwrap_or_default();
+    let conf = ResolvConf::read(Path::new(RESOLV_CONF)).unwrap_or_default();
+    let index = |link: &str| nix::net::if_::if_nametoindex(link).ok();
+    find(host, &hosts, &conf, index).await.map(Vec::into_iter)
+}
+
+async fn find(
+    host: &str,
+    hosts: &str,
+    conf: &ResolvConf,
+    link_index: impl Fn(&str) -> Option<u32>,
+) -> io::Result<Vec<SocketAddr>> {
+    let known = of_hosts(hosts, host);
+    if !known.is_empty() {
+        return Ok(known);
+    }
+    let servers: Vec<SocketAddr> = conf
+        .servers
+        .iter()
+        .filter_map(|server| server.socket(&link_index))
+        .collect();
+    let (config, scopes) = config(conf, &servers);
+    let provider = Scoped {
+        tokio: TokioRuntimeProvider::default(),
+        scopes: Arc::new(scopes),
+    };
+    let mut builder = hickory_resolver::Resolver::builder_with_config(config, provider);
+    let options = builder.options_mut();
+    options.use_hosts_file = ResolveHosts::Never;
+    options.ndots = conf.ndots.unwrap_or(options.ndots);
+    if servers.is_empty() {
+        (options.timeout, options.attempts) = (LOCAL_SERVER_TIMEOUT, 1);
+    }
+    let resolver = builder.build().map_err(io::Error::other)?;
+    let found = resolver.lookup_ip(host).await.map_err(|error| {
+        if servers.is_empty() {
+            io::Error::other(format!(
+                "{host} is not in {HOSTS}, and {RESOLV_CONF} names no name server"
+            ))
+        } else {
+            io::Error::other(error)
+        }
+    })?;
+    Ok(found.iter().map(|ip| SocketAddr::new(ip, 0)).collect())
+}
+
+/// If no name server is configured, uses a local one, like the C library (resolv.conf(5)).
+fn config(conf: &ResolvConf, servers: &[SocketAddr]) -> (ResolverConfig, HashMap<Ipv6Addr, u32>) {
+    let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
+    let asked = if servers.is_empty() { &[own] } else { servers };
+    let named = asked
+        .iter()
+        .map(|server| NameServerConfig::udp_and_tcp(server.ip()));
+    let search = if conf.search.is_empty() {
+        conf.domain.as_slice()
+    } else {
+        &conf.search
+    };
+    let search = search
+        .iter()
+        .filter_map(|domain| DomainName::from_str_relaxed(domain).ok());
+    let scopes = servers.iter().filter_map(|server| match server {
+        SocketAddr::V6(v6) if v6.scope_id() != 0 => Some((*v6.ip(), v6.scope_id())),
+        _ => None,
+    });
+    let config = ResolverConfig::from_parts(None, search.collect(), named.collect());
+    (config, scopes.collect())
+}
+
+/// The addresses of a name in `/etc/hosts` (hosts(5)).
+fn of_hosts(text: &str, host: &str) -> Vec<SocketAddr> {
+    let host = host.trim_end_matches('.');
+    let lines = text.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let address: IpAddr = words.next()?.parse().ok()?;
+        words
+            .any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
+            .then(|| SocketAddr::new(address, 0))
+    });
+    lines.collect()
+}
+
+/// Sockets for link-local name servers, because the resolver's configuration has no field for the link. All resolvers use this
+/// type, so that the binary contains hickory's code only once.
+#[derive(Clone, Default)]
+pub struct Scoped {
+    tokio: TokioRuntimeProvider,
+    scopes: Arc<HashMap<Ipv6Addr, u32>>,
+}
+
+impl Scoped {
+    fn on_link(&self, address: SocketAddr) -> SocketAddr {
+        on_link(&self.scopes, address)
+    }
+}
+
+fn on_link(scopes: &HashMap<Ipv6Addr, u32>, address: SocketAddr) -> SocketAddr {
+    match address {
+        SocketAddr::V6(v6) => match scopes.get(v6.ip()) {
+            Some(scope) => SocketAddrV6::new(*v6.ip(), v6.port(), 0, *scope).into(),
+            None => address,
+        },
+        SocketAddr::V4(_) => address,
+    }
+}
+
+type Opening<S> = Pin<Box<dyn Send + Future<Output = io::Result<S>>>>;
+
+impl RuntimeProvider for Scoped {
+    type Handle = <TokioRuntimeProvider as RuntimeProvider>::Handle;
+    type Timer = <TokioRuntimeProvider as RuntimeProvider>::Timer;
+    type Udp = ScopedSocket;
+    type Tcp = <TokioRuntimeProvider as RuntimeProvider>::Tcp;
+
+    fn create_handle(&self) -> Self::Handle {
+        self.tokio.create_handle()
+    }
+
+    fn connect_tcp(
+        &self,
+        server: SocketAddr,
+        from: Option<SocketAddr>,
+        timeout: Option<Duration>,
+    ) -> Opening<Self::Tcp> {
+        self.tokio.connect_tcp(self.on_link(server), from, timeout)
+    }
+
+    fn bind_udp(&self, from: SocketAddr, server: SocketAddr) -> Opening<Self::Udp> {
+        let (binding, scopes) = (self.tokio.bind_udp(from, server), self.scopes.clone());
+        Box::pin(async move {
+            Ok(ScopedSocket {
+                socket: binding.await?,
+                scopes,
+            })
+        })
+    }
+}
+
+pub struct ScopedSocket {
+    socket: UdpSocket,
+    scopes: Arc<HashMap<Ipv6Addr, u32>>,
+}
+
+impl DnsUdpSocket for ScopedSocket {
+    type Time = <TokioRuntimeProvider as RuntimeProvider>::Timer;
+
+    fn poll_recv_from(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<(usize, SocketAddr)>> {
+        DnsUdpSocket::poll_recv_from(&self.socket, context, buffer)
+    }
+
+    fn poll_send_to(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &[u8],
+        target: SocketAddr,
+    ) -> Poll<io::Result<usize>> {
+        let target = on_link(&self.scopes, target);
+        DnsUdpSocket::poll_send_to(&self.socket, context, buffer, target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn names_in_the_hosts_file_need_no_name_server() {
+        let hosts =
+            "# comment\n127.0.0.1 localhost\n192.0.2.1\tapi.example.com API # the server\n2001:db8::1 api\n";
+        for conf in ["", "search ~.\n", "nameserver nonsense\n"] {
+            let conf = ResolvConf::parse(conf);
+            let found = find("api", hosts, &conf, |_| None).await.unwrap();
+            let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+            assert_eq!(found, ["192.0.2.1:0", "[2001:db8::1]:0"]);
+        }
+        assert_eq!(of_hosts(hosts, "API.example.com.").len(), 1);
+        assert_eq!(of_hosts(hosts, "server"), []);
+    }
+
+    #[test]
+    fn link_local_servers_get_a_scope() {
+        let conf = ResolvConf::parse("nameserver fe80::1%eth0\nnameserver 192.0.2.1\nsearch ~. lan\n");
+        let servers: Vec<SocketAddr> = conf
+            .servers
+            .iter()
+            .filter_map(|s| s.socket(|_| Some(7)))
+            .collect();
+        let (config, scopes) = config(&conf, &servers);
+        assert_eq!(config.name_servers().len(), 2);
+        assert_eq!(config.search().len(), 1);
+        let asked = "[fe80::1]:53".parse().unwrap();
+        assert_eq!(on_link(&scopes, asked).to_string(), "[fe80::1%7]:53");
+    }
+}

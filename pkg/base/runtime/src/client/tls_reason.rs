@@ -1,0 +1,103 @@
+//! Explains why a client or a server rejects the other's certificate, with the remedy.
+
+use std::error;
+
+use jiff::Timestamp;
+use rustls::{AlertDescription, CertificateError, Error};
+
+use crate::client::causes::tls_error;
+use crate::client::clock;
+
+/// How a node with a rejected certificate can join again. `node` may be a placeholder.
+pub fn join_again(node: &str) -> String {
+    format!(
+        "create a token on the server (svcnet token create --role join --node {node}) and start the agent with it (--token-file)"
+    )
+}
+
+/// Why one side rejects the other's certificate, if an error or one of its causes is about that.
+pub fn refused_certificate(error: &(dyn error::Error + 'static)) -> Option<String> {
+    tls_error(error).and_then(tls_reason)
+}
+
+/// None for errors whose own text is sufficient. The text is the same for repeated attempts.
+pub(crate) fn tls_reason(error: &Error) -> Option<String> {
+    match error {
+        Error::InvalidCertificate(why) => of_server(why),
+        Error::AlertReceived(alert) => of_client(*alert),
+        _ => None,
+    }
+}
+
+/// Why this host rejects the server's certificate.
+fn of_server(why: &CertificateError) -> Option<String> {
+    Some(match why {
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => clock::behind(),
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            let today = Timestamp::now().strftime("%Y-%m-%d");
+            format!(
+                "the server's certificate has expired (this host's clock says {today}): correct the clock, \
+                    or restart svcnet on the server to renew the certificate"
+            )
+        }
+        CertificateError::NotValidForNameContext { expected, .. } => {
+            let name = expected.to_str();
+            format!(
+                "the server's certificate does not cover {name}: start the server with --tls-san {name}, or use another of its \
+                 addresses"
+            )
+        }
+        CertificateError::UnknownIssuer => format!(
+            "the server's certificate is signed by the CA of another cluster: correct the server's address, \
+                or, if the cluster was recreated, {}",
+            join_again("NAME")
+        ),
+        _ => return None,
+    })
+}
+
+/// Why the server rejects this client's certificate.
+fn of_client(alert: AlertDescription) -> Option<String> {
+    let why = match alert {
+        AlertDescription::CertificateExpired => "has expired",
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+            "is signed by the CA of another cluster"
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "the server refuses the certificate of this client, which {why}: {}",
+        join_again("NAME")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls_pki_types::ServerName;
+
+    use super::*;
+
+    #[test]
+    fn refused_certificates_have_a_remedy() {
+        let text = |error: Error| tls_reason(&error).unwrap();
+        let expected = ServerName::try_from("172.30.0.77").unwrap();
+        let other_name = CertificateError::NotValidForNameContext {
+            expected,
+            presented: Vec::new(),
+        };
+        assert_eq!(
+            text(other_name.into()),
+            "the server's certificate does not cover 172.30.0.77: start the server with --tls-san 172.30.0.77, or use another of \
+             its addresses"
+        );
+        assert!(text(CertificateError::UnknownIssuer.into()).contains("the CA of another cluster"));
+        assert!(text(CertificateError::Expired.into()).contains("correct the clock"));
+        assert!(text(CertificateError::NotValidYet.into()).ends_with("set the clock"));
+        assert_eq!(
+            text(Error::AlertReceived(AlertDescription::CertificateExpired)),
+            "the server refuses the certificate of this client, which has expired: create a token on the server (svcnet token \
+             create --role join --node NAME) and start the agent with it (--token-file)"
+        );
+        assert_eq!(tls_reason(&Error::NoCertificatesPresented), None);
+    }
+}

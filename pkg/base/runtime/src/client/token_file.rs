@@ -1,0 +1,84 @@
+//! A bearer token in a file that is replaced when the token is renewed, as for service accounts.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use http::HeaderValue;
+
+use crate::client::kubeconfig::{Error, check_token};
+
+/// As client-go (transport/token_source.go).
+const REREAD_AFTER: Duration = Duration::from_secs(60);
+
+pub(crate) struct TokenFile {
+    path: PathBuf,
+    /// The last header, and when the file was read.
+    last: Mutex<(HeaderValue, Instant)>,
+}
+
+impl TokenFile {
+    pub(crate) fn open(path: PathBuf) -> Result<Self, Error> {
+        let header = read(&path)?;
+        Ok(Self {
+            path,
+            last: Mutex::new((header, Instant::now())),
+        })
+    }
+
+    /// The value of `Authorization`. If the file cannot be read, the last token stays.
+    pub(crate) fn header(&self) -> HeaderValue {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.1.elapsed() >= REREAD_AFTER {
+            last.1 = Instant::now();
+            match read(&self.path) {
+                Ok(header) => last.0 = header,
+                Err(error) => {
+                    tracing::warn!(path = %self.path.display(), reason = crate::reason(&error), "cannot read the renewed token")
+                }
+            }
+        }
+        last.0.clone()
+    }
+}
+
+fn read(path: &Path) -> Result<HeaderValue, Error> {
+    const FIELD: &str = "tokenFile";
+    let text = svcnet_text::read(path).map_err(|source| Error::Named {
+        field: FIELD,
+        path: path.to_path_buf(),
+        source,
+    })?;
+    let token = text.trim();
+    if token.is_empty() {
+        let why = "names an empty file";
+        return Err(Error::Field { field: FIELD, why });
+    }
+    check_token(FIELD, token)?;
+    let header = HeaderValue::try_from(format!("Bearer {token}"));
+    let mut header = header.map_err(|_| Error::Field {
+        field: FIELD,
+        why: "is not a token",
+    })?;
+    header.set_sensitive(true);
+    Ok(header)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_ends_are_not_part_of_the_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for text in ["abc.def", "abc.def\n", "\u{feff} abc.def\r\n\r\n"] {
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(
+                TokenFile::open(file.path().to_path_buf()).unwrap().header(),
+                "Bearer abc.def"
+            );
+        }
+        std::fs::write(file.path(), "abc\ndef\n").unwrap();
+        assert!(TokenFile::open(file.path().to_path_buf()).is_err());
+    }
+}

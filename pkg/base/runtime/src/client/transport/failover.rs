@@ -1,0 +1,275 @@
+//! Chooses the server of a client, and replaces it when it fails.
+//!
+//! Requests report a [`Suspicion`]. One task then compares `/readyz` of the current server with that of the others, and switches
+//! only to a better one. A client never returns to a server merely because that has recovered.
+//!
+//! A node's Lease lasts 6 s and is renewed every 2 s. If the server hangs right after a renewal, the next one is reported as slow at
+//! 2.5 s, the client switches at about 3.5 s, and the renewal at 4 s succeeds.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use http::{Request, Uri};
+use http_body_util::BodyExt as _;
+use hyper::body::Bytes;
+use hyper_rustls::FixedServerNameResolver;
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::is_server_failure;
+use super::session::{Session, Target};
+use crate::client::servers::{self, SERVER_NAME};
+
+/// How long the current server may take to answer its check before the others are checked too.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// Longer than a server takes to report a hung datastore.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+/// Minimum pause between two rounds of checks.
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// For this time, an abandoned server is used again only if the current one is not ready.
+const QUARANTINE: Duration = Duration::from_secs(60);
+/// Delay of the check of a quarantined server, so that any other ready one wins, including the current one.
+const QUARANTINE_HANDICAP: Duration = Duration::from_millis(300);
+/// Interval of checks without heartbeats. A server without its datastore keeps watches open, but sends no changes.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which a client with one server looks for discovered ones.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Why the current server is checked, in ascending order of severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Suspicion {
+    /// A request has failed or is slow, which may be due to the request.
+    Request,
+    /// A node's Lease cannot be renewed in time. Any other ready server is better, even if this one reports ready.
+    Heartbeat,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Readiness {
+    Unreachable,
+    /// It may still serve reads and heartbeats.
+    NotReady,
+    Ready,
+}
+
+pub(super) struct Failover {
+    configured: Vec<Target>,
+    /// The file with discovered servers.
+    discovered: Option<PathBuf>,
+    tls: ClientConfig,
+    state: Mutex<State>,
+    suspected: Notify,
+    round_finished: Notify,
+}
+
+struct State {
+    current: Arc<Session>,
+    suspicion: Option<Suspicion>,
+    has_alternatives: bool,
+    /// The last successful heartbeat or round of checks.
+    verified_at: Instant,
+    abandoned_at: HashMap<Uri, Instant>,
+}
+
+impl Failover {
+    pub(super) fn new(
+        first: &Target,
+        configured: Vec<Target>,
+        discovered: Option<PathBuf>,
+        tls: ClientConfig,
+    ) -> Self {
+        let failover = Self {
+            state: Mutex::new(State {
+                current: Arc::new(Session::new(first, &tls)),
+                suspicion: None,
+                has_alternatives: false,
+                verified_at: Instant::now(),
+                abandoned_at: HashMap::new(),
+            }),
+            configured,
+            discovered,
+            tls,
+            suspected: Notify::new(),
+            round_finished: Notify::new(),
+        };
+        failover.load_alternatives(&first.url);
+        failover
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn current(&self) -> Arc<Session> {
+        self.state().current.clone()
+    }
+
+    pub(super) fn heartbeat_succeeded(&self) {
+        self.state().verified_at = Instant::now();
+    }
+
+    pub(super) fn suspect(&self, session: &Session, suspicion: Suspicion) {
+        let mut state = self.state();
+        if !session.abandoned.is_cancelled() {
+            state.suspicion = state.suspicion.max(Some(suspicion));
+            self.suspected.notify_one();
+        }
+    }
+
+    /// Reports a failure, and returns whether another server has replaced that of the session.
+    pub(super) async fn replace(&self, session: &Session, suspicion: Suspicion) -> bool {
+        self.suspect(session, suspicion);
+        // A round that is already running may have checked the server before it failed, so wait for the next one.
+        let checked = async {
+            loop {
+                let finished = self.round_finished.notified();
+                if !self.state().has_alternatives {
+                    return;
+                }
+                finished.await;
+                if self.state().suspicion.is_none() {
+                    return;
+                }
+            }
+        };
+        let checked = session.abandoned.run_until_cancelled(checked);
+        _ = timeout(HEAD_START + CHECK_TIMEOUT, checked).await;
+        session.abandoned.is_cancelled()
+    }
+
+    /// Checks the servers whenever there is a reason. Never returns.
+    pub(super) async fn run(self: Arc<Self>) {
+        loop {
+            let is_idle = timeout_at(self.idle_deadline(), self.suspected.notified())
+                .await
+                .is_err();
+            if is_idle && Instant::now() < self.idle_deadline() {
+                continue;
+            }
+            let suspicion = self.state().suspicion.take();
+            if suspicion.is_none() && !is_idle {
+                continue;
+            }
+
+            let suspicion = suspicion.unwrap_or(Suspicion::Request);
+            if let Some(better) = self.find_better(suspicion).await {
+                self.switch_to(better);
+            }
+
+            self.state().verified_at = Instant::now();
+            self.round_finished.notify_waiters();
+            sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    fn idle_deadline(&self) -> Instant {
+        let state = self.state();
+        match state.has_alternatives {
+            true => state.verified_at + IDLE_CHECK_INTERVAL,
+            false => state.verified_at + DISCOVERY_INTERVAL,
+        }
+    }
+
+    /// The configured and the discovered servers, except for the current one.
+    fn load_alternatives(&self, current: &Uri) -> Vec<Target> {
+        let mut targets = self.configured.clone();
+        let discovered = self.discovered.as_deref().map(servers::read_discovered);
+        for url in discovered.unwrap_or_default() {
+            if targets.iter().all(|target| target.url != url)
+                && let Ok(name) = ServerName::try_from(SERVER_NAME)
+            {
+                let name = Arc::new(FixedServerNameResolver::new(name));
+                targets.push(Target { url, name });
+            }
+        }
+        targets.retain(|target| target.url != *current);
+        self.state().has_alternatives = !targets.is_empty();
+        targets
+    }
+
+    async fn find_better(&self, suspicion: Suspicion) -> Option<Session> {
+        let current = self.current();
+        let alternatives = self.load_alternatives(&current.url);
+        if alternatives.is_empty() {
+            return None;
+        }
+
+        let mut own_check = pin!(check(&current));
+        let mut own = None;
+        if suspicion == Suspicion::Request {
+            own = timeout(HEAD_START, &mut own_check).await.ok();
+        }
+
+        // The current server can still win: on a slow link, its check takes long too.
+        let mut checks: FuturesUnordered<_> = alternatives
+            .iter()
+            .map(|target| self.check_alternative(target))
+            .collect();
+        let mut not_ready = None;
+        while own != Some(Readiness::Ready) || suspicion == Suspicion::Heartbeat {
+            tokio::select! {
+                biased;
+                readiness = &mut own_check, if own.is_none() => own = Some(readiness),
+                Some((readiness, session)) = checks.next() => match readiness {
+                    Readiness::Ready if own == Some(Readiness::Ready) && self.is_quarantined(&session.url) => {}
+                    Readiness::Ready => return Some(session),
+                    Readiness::NotReady => not_ready = Some(session),
+                    Readiness::Unreachable => {}
+                },
+                else => break,
+            }
+        }
+        not_ready.filter(|_| own == Some(Readiness::Unreachable))
+    }
+
+    async fn check_alternative(&self, target: &Target) -> (Readiness, Session) {
+        if self.is_quarantined(&target.url) {
+            sleep(QUARANTINE_HANDICAP).await;
+        }
+        let session = Session::new(target, &self.tls);
+        (check(&session).await, session)
+    }
+
+    fn is_quarantined(&self, url: &Uri) -> bool {
+        let abandoned_at = self.state().abandoned_at.get(url).copied();
+        abandoned_at.is_some_and(|at| at.elapsed() < QUARANTINE)
+    }
+
+    fn switch_to(&self, session: Session) {
+        let mut state = self.state();
+        let previous = std::mem::replace(&mut state.current, Arc::new(session));
+        tracing::info!(server = %state.current.url, previous = %previous.url, "connected to another API server");
+        metrics::counter!("svcnet_api_server_switches_total").increment(1);
+
+        state.suspicion = None;
+        state.abandoned_at.retain(|_, at| at.elapsed() < QUARANTINE);
+        state.abandoned_at.insert(previous.url.clone(), Instant::now());
+        previous.abandoned.cancel();
+    }
+}
+
+/// Requests `/readyz`. A refusal such as 401 counts as ready: all servers would refuse alike.
+async fn check(session: &Session) -> Readiness {
+    let status = async {
+        let mut url = session.url.clone().into_parts();
+        url.path_and_query = Some(http::uri::PathAndQuery::from_static("/readyz"));
+        let request = Request::get(Uri::from_parts(url).ok()?).body(Bytes::new()).ok()?;
+        let (response, _) = session.send(&request).await.ok()?;
+        let (head, mut body) = response.into_parts();
+        // A connection is reused only after the whole body has been read.
+        while let Some(Ok(_)) = body.frame().await {}
+        Some(head.status)
+    };
+    match timeout(CHECK_TIMEOUT, status).await {
+        Ok(Some(status)) if is_server_failure(status) => Readiness::NotReady,
+        Ok(Some(_)) => Readiness::Ready,
+        Ok(None) | Err(_) => Readiness::Unreachable,
+    }
+}

@@ -1,0 +1,271 @@
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::{AsyncReadExt as _, stream};
+use http::{Method, Request, Response};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use rustls::ServerConfig;
+use rustls::crypto::ring;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::client::connect;
+use crate::client::servers;
+
+const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n1";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, Default)]
+enum Fault {
+    #[default]
+    None,
+    Hung,
+    /// Everything fails, except for watches.
+    NoDatastore,
+    /// `/readyz` passes, and other requests get this status.
+    Refusing(u16),
+    /// `/readyz` passes, and other requests hang.
+    Slow,
+}
+
+#[derive(Default)]
+struct State {
+    fault: Fault,
+    posts: usize,
+}
+
+/// Responds with its name.
+struct Server {
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Server {
+    async fn start(name: &'static str) -> Self {
+        let pair = rcgen::generate_simple_self_signed(["api.test".to_string()]).unwrap();
+        let mut tls = ServerConfig::builder_with_provider(ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![pair.cert.der().clone()], pair.signing_key.into())
+            .unwrap();
+        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, state) = (listener.local_addr().unwrap(), Arc::<Mutex<State>>::default());
+
+        let shared = state.clone();
+        let task = tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                let (acceptor, state) = (acceptor.clone(), shared.clone());
+                tokio::spawn(async move {
+                    let tls = TokioIo::new(acceptor.accept(tcp).await.ok()?);
+                    let service = service_fn(|request| respond(name, state.clone(), request));
+                    Builder::new(TokioExecutor::new())
+                        .serve_connection(tls, service)
+                        .await
+                        .ok()
+                });
+            }
+        });
+        Self {
+            address,
+            state,
+            _task: AbortOnDropHandle::new(task),
+        }
+    }
+
+    fn set(&self, fault: Fault) {
+        self.state.lock().unwrap().fault = fault;
+    }
+
+    fn posts(&self) -> usize {
+        self.state.lock().unwrap().posts
+    }
+}
+
+async fn respond(
+    name: &'static str,
+    state: Arc<Mutex<State>>,
+    request: Request<Incoming>,
+) -> http::Result<Response<axum::body::Body>> {
+    let fault = {
+        let mut state = state.lock().unwrap();
+        state.posts += usize::from(request.method() == Method::POST);
+        state.fault
+    };
+    let status = match (fault, request.uri().path()) {
+        (_, "/watch") => {
+            let silent = stream::pending::<Result<Vec<u8>, Infallible>>();
+            return Ok(Response::new(axum::body::Body::from_stream(silent)));
+        }
+        (Fault::None, _) | (Fault::Refusing(_) | Fault::Slow, "/readyz") => 200,
+        (Fault::Hung | Fault::Slow, _) => std::future::pending().await,
+        (Fault::NoDatastore, _) => 503,
+        (Fault::Refusing(status), _) => status,
+    };
+    Response::builder().status(status).body(name.into())
+}
+
+struct Client {
+    client: kube::Client,
+    dir: tempfile::TempDir,
+}
+
+impl Client {
+    async fn of(configured: &[SocketAddr]) -> Self {
+        let urls: Vec<String> = configured
+            .iter()
+            .map(|address| format!("https://{address}"))
+            .collect();
+        let kubeconfig = format!(
+            "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters:\n- name: c\n  cluster:\n{}    insecure-skip-tls-verify: true\n\
+             contexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nusers: [{{name: u, user: {{}}}}]\n",
+            servers::lines(&urls.join(","))
+        );
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig.yaml");
+        std::fs::write(&path, kubeconfig).unwrap();
+        let client = connect::client(&path).await.unwrap();
+        Self { client, dir }
+    }
+
+    /// The name of the server that has responded successfully.
+    async fn send(&self, method: Method, path: &str) -> Option<String> {
+        let request = Request::builder().method(method).uri(path).body(Vec::new());
+        let response = self.client.request_text(request.unwrap());
+        timeout(TIMEOUT, response).await.unwrap().ok()
+    }
+
+    /// Opens a watch, and returns a future that completes when the watch is closed.
+    async fn watch(&self) -> impl Future<Output = ()> + use<> {
+        let request = Request::get("/watch").extension("watch").body(Vec::new());
+        let mut watch = Box::pin(self.client.request_stream(request.unwrap()).await.unwrap());
+        async move { _ = timeout(TIMEOUT, watch.read(&mut [0])).await.unwrap() }
+    }
+}
+
+async fn cluster() -> (Server, Server, Client) {
+    let (one, two) = (Server::start("one").await, Server::start("two").await);
+    let client = Client::of(&[one.address, two.address]).await;
+    (one, two, client)
+}
+
+#[tokio::test]
+async fn heartbeats_and_watches_leave_a_failed_server_for_good() {
+    let faults = [
+        Fault::Hung,
+        Fault::NoDatastore,
+        Fault::Refusing(500),
+        Fault::Refusing(429),
+        Fault::Slow,
+    ];
+    let cases = faults.map(async |fault| {
+        let (one, _two, client) = cluster().await;
+        let closed = client.watch().await;
+
+        one.set(fault);
+        assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "two", "{fault:?}");
+        closed.await;
+
+        one.set(Fault::None);
+        assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "two", "{fault:?}");
+    });
+    futures::future::join_all(cases).await;
+}
+
+#[tokio::test]
+async fn a_write_that_a_hung_server_has_received_is_not_repeated() {
+    let (one, two, client) = cluster().await;
+    one.set(Fault::Hung);
+    assert_eq!(client.send(Method::POST, PODS).await, None);
+    assert_eq!((one.posts(), two.posts()), (1, 0));
+    assert_eq!(client.send(Method::POST, PODS).await.unwrap(), "two");
+}
+
+#[tokio::test]
+async fn a_write_that_was_never_sent_goes_to_the_next_server() {
+    let two = Server::start("two").await;
+    let client = Client::of(&["127.0.0.1:9".parse().unwrap(), two.address]).await;
+    assert_eq!(client.send(Method::POST, PODS).await.unwrap(), "two");
+    assert_eq!(two.posts(), 1);
+}
+
+#[tokio::test]
+async fn a_fault_of_all_servers_causes_no_flapping() {
+    let (one, two, client) = cluster().await;
+    one.set(Fault::Refusing(500));
+    two.set(Fault::Refusing(500));
+    assert_eq!(client.send(Method::GET, LEASE).await, None);
+
+    one.set(Fault::None);
+    assert_eq!(client.send(Method::GET, LEASE).await, None);
+
+    // The abandoned server is still better than one that is not ready.
+    two.set(Fault::NoDatastore);
+    assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "one");
+}
+
+#[tokio::test]
+async fn a_client_that_only_watches_leaves_a_server_without_its_datastore() {
+    let (one, _two, client) = cluster().await;
+    let closed = client.watch().await;
+    one.set(Fault::NoDatastore);
+    closed.await;
+    one.set(Fault::None);
+    assert_eq!(client.send(Method::GET, PODS).await.unwrap(), "two");
+}
+
+#[tokio::test]
+async fn a_client_with_one_url_fails_over_to_a_discovered_server() {
+    let (one, two) = (Server::start("one").await, Server::start("two").await);
+    let client = Client::of(&[one.address]).await;
+    let path = servers::discovered_path(&client.dir.path().join("kubeconfig.yaml"));
+    servers::write_discovered(&path, &[one.address, two.address].into()).unwrap();
+
+    one.set(Fault::NoDatastore);
+    let switched = async {
+        while client.send(Method::GET, LEASE).await.is_none() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TIMEOUT, switched).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_watch_on_the_only_server_fails_when_that_stops_responding() {
+    // Forwards bytes until it is paused, like the kernel of a stopped process.
+    let (server, relay) = (
+        Server::start("one").await,
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
+    let client = Client::of(&[relay.local_addr().unwrap()]).await;
+    let accept = async {
+        let (near, _) = relay.accept().await.unwrap();
+        (
+            near,
+            tokio::net::TcpStream::connect(server.address).await.unwrap(),
+        )
+    };
+    let mut watch = Box::pin(client.watch());
+    let (mut near, mut far) = tokio::select! {
+        ends = accept => ends,
+        _ = &mut watch => unreachable!(),
+    };
+    let closed = tokio::select! {
+        closed = watch => closed,
+        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => unreachable!(),
+    };
+
+    tokio::time::pause();
+    closed.await;
+}

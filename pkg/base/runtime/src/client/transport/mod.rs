@@ -1,0 +1,184 @@
+//! Sends the requests of an API client to one of the cluster's servers.
+//!
+//! | module | |
+//! |---|---|
+//! | `failover` | chooses the server |
+//! | `session` | chooses the connection to that server |
+//! | `http2` | the connections that lists and watches share |
+//! | `connector` | TCP and TLS |
+//!
+//! After a switch of servers, a failed request is repeated only if it is a read, or if the former server cannot have processed it.
+
+mod connector;
+mod failover;
+mod http2;
+mod session;
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Method, Request, Response, StatusCode, Uri, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Bytes;
+use hyper_rustls::ResolveServerName;
+use hyper_util::client::legacy;
+use kube::client::Body;
+use rustls::ClientConfig;
+use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tower::BoxError;
+
+pub(crate) use self::connector::Connector;
+use self::failover::{Failover, Suspicion};
+pub(crate) use self::http2::ConnectFailed;
+use self::session::{Reply, Session, Target};
+use crate::client::nesting::NestingLimit;
+
+/// A request without a response after this time starts a check of the server.
+const SLOW_REQUEST: Duration = Duration::from_millis(500);
+/// A heartbeat without a response after this time endangers the node's Lease.
+const SLOW_HEARTBEAT: Duration = Duration::from_millis(1500);
+/// The number of servers to which one request is sent at most.
+const ATTEMPTS_MAX: usize = 3;
+
+/// The servers of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct ServerList {
+    /// Empty if the kubeconfig names only one.
+    pub(crate) configured: Vec<Uri>,
+    /// The file with further ones, which need not exist.
+    pub(crate) discovered: Option<PathBuf>,
+}
+
+pub(crate) struct Transport {
+    failover: Arc<Failover>,
+    _checks: AbortOnDropHandle<()>,
+}
+
+impl Transport {
+    /// `url` is the server of the kubeconfig. Must be called in the runtime.
+    pub(crate) fn new(
+        url: Uri,
+        servers: ServerList,
+        tls: ClientConfig,
+        name: &Arc<dyn ResolveServerName + Send + Sync>,
+    ) -> Self {
+        let target = |url| Target {
+            url,
+            name: name.clone(),
+        };
+        let configured: Vec<Target> = match servers.configured.len() {
+            0 | 1 => vec![target(url)],
+            _ => servers.configured.into_iter().map(target).collect(),
+        };
+        let first = configured[0].clone();
+        let failover = Arc::new(Failover::new(&first, configured, servers.discovered, tls));
+        Self {
+            _checks: AbortOnDropHandle::new(tokio::spawn(failover.clone().run())),
+            failover,
+        }
+    }
+
+    pub(crate) async fn send(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = hyper::Error>>, BoxError> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect_bytes().await?);
+        let (response, permit) = self.send_to_any(&request).await?;
+
+        let mut limit = is_list_or_watch(&request).then(NestingLimit::default);
+        Ok(response.map(|body| {
+            body.map_frame(move |frame| {
+                let _held_by_the_body = &permit;
+                frame.map_data(|chunk| {
+                    let filtered = limit.as_mut().and_then(|limit| limit.filter(&chunk));
+                    filtered.map_or(chunk, Bytes::from)
+                })
+            })
+        }))
+    }
+
+    async fn send_to_any(&self, request: &Request<Bytes>) -> Result<Reply, BoxError> {
+        let suspicion = match is_heartbeat(request) {
+            true => Suspicion::Heartbeat,
+            false => Suspicion::Request,
+        };
+        let mut attempts = 0;
+        loop {
+            let session = self.failover.current();
+            let result = self.send_to(&session, request, suspicion).await;
+            attempts += 1;
+
+            if matches!(&result, Ok((response, _)) if !is_server_failure(response.status())) {
+                if suspicion == Suspicion::Heartbeat {
+                    self.failover.heartbeat_succeeded();
+                }
+                return result;
+            }
+            if attempts == ATTEMPTS_MAX || !may_repeat(request, &result) {
+                self.failover.suspect(&session, suspicion);
+                return result;
+            }
+            if !self.failover.replace(&session, suspicion).await {
+                return result;
+            }
+        }
+    }
+
+    /// Sends a request once, and reports the server if it is slow.
+    async fn send_to(
+        &self,
+        session: &Session,
+        request: &Request<Bytes>,
+        suspicion: Suspicion,
+    ) -> Result<Reply, BoxError> {
+        let mut response = pin!(session.send(request));
+        if let Ok(result) = timeout(SLOW_REQUEST, &mut response).await {
+            return result;
+        }
+        self.failover.suspect(session, Suspicion::Request);
+
+        if let Ok(result) = timeout(SLOW_HEARTBEAT.saturating_sub(SLOW_REQUEST), &mut response).await {
+            return result;
+        }
+        self.failover.suspect(session, suspicion);
+        response.await
+    }
+}
+
+fn is_list_or_watch<B>(request: &Request<B>) -> bool {
+    // kube names the verb of each request.
+    matches!(request.extensions().get::<&str>(), Some(&("list" | "watch")))
+}
+
+/// Whether a request reads or writes the Lease of a node.
+fn is_heartbeat(request: &Request<Bytes>) -> bool {
+    let path = request.uri().path();
+    let namespaced = path.strip_prefix("/apis/coordination.k8s.io/v1/namespaces/");
+    let namespace = namespaced.and_then(|rest| rest.split('/').next());
+    namespace == Some(NAMESPACE_NODE_LEASE) && !is_list_or_watch(request)
+}
+
+fn is_server_failure(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+}
+
+/// Whether a failed request can be sent again without taking effect twice.
+fn may_repeat(request: &Request<Bytes>, result: &Result<Reply, BoxError>) -> bool {
+    // An upgrade may run a command in a container.
+    let is_read = request.method() == Method::GET && !request.headers().contains_key(header::UPGRADE);
+    let is_unprocessed = match result {
+        Ok((response, _)) => response.status() == StatusCode::TOO_MANY_REQUESTS,
+        Err(error) => error.downcast_ref().is_some_and(legacy::Error::is_connect),
+    };
+    is_read || is_unprocessed
+}
+
+#[cfg(test)]
+mod failover_tests;
+#[cfg(test)]
+mod tests;

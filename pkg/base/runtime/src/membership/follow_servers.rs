@@ -1,0 +1,65 @@
+//! Follows an API server whose host has got another address. The other nodes cannot read that from the API, but they notice it by the
+//! heartbeats of that host.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::client::connect;
+use crate::client::node_kubeconfig::NodeKubeconfig;
+use crate::client::servers::{self, MovedNodes};
+
+/// Between checks, and the time for an answer.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Waits until a server of a node's kubeconfig answers at another address of its node, and no longer at the one in the file. Then
+/// replaces that. The caller needs a new client.
+pub async fn follow_servers(
+    client: &kube::Client,
+    kubeconfig: &Path,
+    mut nodes: watch::Receiver<MovedNodes>,
+) {
+    loop {
+        let moved = nodes.wait_for(|nodes| !nodes.is_empty()).await;
+        let Ok(moved) = moved.map(|nodes| nodes.clone()) else {
+            return std::future::pending().await;
+        };
+        if follow(client, kubeconfig, &moved).await.is_some() {
+            return;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn follow(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> Option<()> {
+    let known = NodeKubeconfig::read(kubeconfig)?;
+    let server = servers::moved(&known.server, nodes)?;
+    if answers(client).await {
+        return None;
+    }
+    let followed = NodeKubeconfig {
+        server: server.clone(),
+        ..known.clone()
+    };
+    // The client verifies that the server there belongs to the cluster.
+    let trial = kubeconfig.with_extension("moved");
+    followed.write(&trial).ok()?;
+    let is_there = match connect::client(&trial).await {
+        Ok(client) => answers(&client).await,
+        Err(_) => false,
+    };
+    _ = std::fs::remove_file(&trial);
+    if !is_there {
+        return None;
+    }
+    followed.write(kubeconfig).ok()?;
+    tracing::warn!("the API server has moved from {} to {server}", known.server);
+    Some(())
+}
+
+async fn answers(client: &kube::Client) -> bool {
+    let version = timeout(INTERVAL, client.apiserver_version()).await;
+    matches!(version, Ok(Ok(_)))
+}

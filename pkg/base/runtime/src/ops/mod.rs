@@ -1,0 +1,14 @@
+//! Operating a process: health, metrics, logs, memory, and the listeners that expose them. [`OpsServer`]
+//! serves `/healthz`, `/livez`, `/readyz`, `/status` and `/metrics`.
+
+pub mod connections;
+pub mod health;
+pub mod histogram;
+pub(crate) mod local_socket;
+pub mod memory;
+pub mod output;
+pub mod serve;
+mod server;
+pub mod telemetry;
+
+pub use server::{ListenError, OpsServer, metrics, status};

@@ -1,0 +1,167 @@
+//! The HTTP server for `/healthz`, `/livez`, `/readyz`, `/status` and `/metrics`.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use http::{StatusCode, header};
+use metrics_exporter_prometheus::PrometheusHandle;
+use svcnet_netlink::listening_process::listening_processes;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::ops::health::{Health, Status};
+use crate::ops::serve::serve;
+
+/// For requests to another process on this host.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error(
+        "svcnet is already running on this host (pid {pid}): stop it first. A process with other roles needs another \
+         --metrics-bind-address"
+    )]
+    Running { pid: u32 },
+    #[error(
+        "cannot listen on {address} for health and metrics: {program} (pid {pid}) already uses it; choose \
+            another address with --metrics-bind-address"
+    )]
+    Taken {
+        address: SocketAddr,
+        program: String,
+        pid: u32,
+    },
+    #[error("cannot listen on {address} for health and metrics (--metrics-bind-address)")]
+    Failed {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
+}
+
+impl ListenError {
+    fn of(address: SocketAddr, source: io::Error) -> Self {
+        let taken = source.kind() == io::ErrorKind::AddrInUse;
+        let processes = if taken {
+            listening_processes(address)
+        } else {
+            Vec::new()
+        };
+        let tcp = processes.into_iter().find(|process| process.protocol == "tcp");
+        match tcp.and_then(|process| Some((process.pid?, process.name))) {
+            Some((pid, program)) if program == "svcnet" => Self::Running { pid },
+            Some((pid, program)) => Self::Taken {
+                address,
+                program,
+                pid,
+            },
+            None => Self::Failed { address, source },
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct OpsServer {
+    listener: TcpListener,
+    more: Router,
+}
+
+impl OpsServer {
+    /// Binds the listener early, so that the process can fail at startup.
+    pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
+        let listener =
+            svcnet_netlink::tcp::listen(address).map_err(|source| ListenError::of(address, source))?;
+        Ok(Self {
+            listener,
+            more: Router::new(),
+        })
+    }
+
+    /// Serves further routes.
+    #[must_use]
+    pub fn with_routes(self, more: Router) -> Self {
+        Self { more, ..self }
+    }
+
+    pub async fn run(self, health: Health, metrics: PrometheusHandle, shutdown: CancellationToken) {
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            () = serve(self.listener, router(health, metrics).merge(self.more)) => {}
+        }
+    }
+}
+
+/// Requests `/status` from a process on this host.
+pub fn status(address: SocketAddr) -> io::Result<Status> {
+    let body = get(address, "/status")?;
+    serde_json::from_str(&body).map_err(|_| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "another program than svcnet responded",
+        )
+    })
+}
+
+/// Requests `/metrics` from a process on this host, as text.
+pub fn metrics(address: SocketAddr) -> io::Result<String> {
+    get(address, "/metrics")
+}
+
+fn get(address: SocketAddr, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    // An HTTP/1.0 response is not chunked and ends with the connection.
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or(("", ""));
+    Ok(body.to_string())
+}
+
+fn router(health: Health, metrics: PrometheusHandle) -> Router {
+    let ok = any(async || text(StatusCode::OK, "ok".to_string()));
+    let ready = async |State(health): State<Health>| match health.report() {
+        (true, report) => text(StatusCode::OK, report),
+        (false, report) => text(StatusCode::SERVICE_UNAVAILABLE, report),
+    };
+    let status = async |State(health): State<Health>| text(StatusCode::OK, health.status());
+    let metrics = async move || {
+        metrics.run_upkeep();
+        text(StatusCode::OK, crate::ops::telemetry::render(&metrics))
+    };
+    let other = "try /healthz, /livez, /readyz, /status or /metrics\n";
+    Router::new()
+        .route("/healthz", ok.clone())
+        .route("/livez", ok)
+        .route("/readyz", any(ready))
+        .route("/status", any(status))
+        .route("/metrics", any(metrics))
+        .fallback(async || text(StatusCode::NOT_FOUND, other.to_string()))
+        .with_state(health)
+}
+
+fn text(status: StatusCode, text: String) -> Response {
+    let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
+    (status, content_type, text).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_error_names_the_program_that_uses_the_port() {
+        let first = OpsServer::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = first.listener.local_addr().unwrap();
+        let error = OpsServer::bind(address).await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("(pid {}) already uses it", std::process::id())),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,316 @@
+//! Kubernetes Events, which report to users what a role did or could not do. `kubectl describe` shows them.
+//!
+//! Roles do not wait for them. An Event is lost if the queue is full, if the server rejects it, or if the server is down for some
+//! seconds. A repeated Event increments the count of the first one. Each object gets a burst of 25 Events of each type, and then one
+//! every five minutes.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Event, ObjectReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::Resource;
+use kube::api::{Patch, PatchParams};
+use kube::core::Request;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use svcnet_api::types::ObjectKey;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::create;
+use crate::reconcile::event_limit::EventLimit;
+
+/// Events waiting to be written. When an ingress starts, there may be one for each Ingress.
+const QUEUE_LENGTH: usize = 4096;
+/// The maximum number of distinct Events that are cached for counting.
+const REMEMBERED_MAX: usize = 1024;
+const ATTEMPTS: u32 = 5;
+/// The pause before the first retry; each further one is twice as long.
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Notice {
+    pub about: ObjectReference,
+    pub is_warning: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// Queues Events. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Recorder {
+    component: &'static str,
+    queue: mpsc::Sender<Notice>,
+}
+
+/// The queue of a [`Recorder`].
+#[derive(Debug)]
+pub struct Notices {
+    component: &'static str,
+    queue: mpsc::Receiver<Notice>,
+}
+
+/// The object that an Event is about.
+pub fn reference<K: Resource<DynamicType = ()>>(key: &ObjectKey, uid: impl Into<String>) -> ObjectReference {
+    ObjectReference {
+        api_version: Some(K::api_version(&()).into_owned()),
+        kind: Some(K::kind(&()).into_owned()),
+        namespace: Some(key.namespace.clone()).filter(|namespace| !namespace.is_empty()),
+        name: Some(key.name.clone()),
+        uid: Some(uid.into()).filter(|uid| !uid.is_empty()),
+        ..ObjectReference::default()
+    }
+}
+
+impl Recorder {
+    /// `component` is the source of the Events, as in `svcnet-proxy`.
+    pub fn new(component: &'static str) -> (Self, Notices) {
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+        let notices = Notices {
+            component,
+            queue: receiver,
+        };
+        let recorder = Self {
+            component,
+            queue: sender,
+        };
+        (recorder, notices)
+    }
+
+    pub fn normal(&self, about: ObjectReference, reason: &'static str, message: impl Into<String>) {
+        self.record(about, false, reason, message.into());
+    }
+
+    pub fn warning(&self, about: ObjectReference, reason: &'static str, message: impl Into<String>) {
+        self.record(about, true, reason, message.into());
+    }
+
+    fn record(&self, about: ObjectReference, is_warning: bool, reason: &'static str, message: String) {
+        let notice = Notice {
+            about,
+            is_warning,
+            reason,
+            message,
+        };
+        if self.queue.try_send(notice).is_err() {
+            let component = self.component.replace('-', "_");
+            metrics::counter!(format!("{component}_events_dropped_total")).increment(1);
+        }
+    }
+}
+
+impl Notices {
+    /// Writes Events until the last recorder is dropped. `node` is the host that they come from.
+    pub async fn write(mut self, client: kube::Client, node: Option<String>) {
+        let mut writer = Writer {
+            client,
+            component: self.component,
+            node,
+            counts: HashMap::new(),
+        };
+        let mut limit = EventLimit::default();
+        while let Some(notice) = self.queue.recv().await {
+            if limit.allows(&notice.about, notice.is_warning, Instant::now()) {
+                writer.write(&notice).await;
+            }
+        }
+    }
+
+    /// A queued notice.
+    pub fn try_next(&mut self) -> Option<Notice> {
+        self.queue.try_recv().ok()
+    }
+}
+
+struct Writer {
+    client: kube::Client,
+    component: &'static str,
+    node: Option<String>,
+    /// By the name of the Event.
+    counts: HashMap<String, i32>,
+}
+
+impl Writer {
+    async fn write(&mut self, notice: &Notice) {
+        for attempt in 0..ATTEMPTS {
+            match self.try_write(notice).await {
+                Ok(()) => return,
+                // The namespace is being deleted, for example: a retry would fail too.
+                Err(kube::Error::Api(status)) if status.code < 500 => {
+                    tracing::debug!(reason = notice.reason, %status, "the server refused an Event");
+                    return;
+                }
+                Err(error) => {
+                    tracing::debug!(reason = notice.reason, %error, attempt, "cannot write an Event");
+                    tokio::time::sleep(PAUSE * (1 << attempt)).await;
+                }
+            }
+        }
+    }
+
+    async fn try_write(&mut self, notice: &Notice) -> Result<(), kube::Error> {
+        let (event, now) = (self.event(notice), Time(Timestamp::now()));
+        let name = event["metadata"]["name"].as_str().unwrap_or_default().to_string();
+        let path = Event::url_path(&(), event["metadata"]["namespace"].as_str());
+        if let Some(count) = self.counts.get(&name) {
+            let again = json!({"count": count.saturating_add(1), "lastTimestamp": now});
+            match self.patch(&path, &name, again).await {
+                // The server deletes Events after a while.
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                count => {
+                    self.counts.insert(name, count?);
+                    return Ok(());
+                }
+            }
+        }
+        let count = match create::<Event>(&self.client, event).await {
+            // Another server reports the same Event, or this process did before a restart.
+            Err(kube::Error::Api(status)) if status.code == 409 => {
+                self.patch(&path, &name, json!({"lastTimestamp": now})).await?
+            }
+            created => created.map(|_| 1)?,
+        };
+        if self.counts.len() >= REMEMBERED_MAX {
+            self.counts.clear();
+        }
+        self.counts.insert(name, count);
+        Ok(())
+    }
+
+    /// Returns the count of the Event.
+    async fn patch(&self, path: &str, name: &str, change: Value) -> Result<i32, kube::Error> {
+        #[derive(Deserialize)]
+        struct Counted {
+            count: Option<i32>,
+        }
+
+        let request = Request::new(path)
+            .patch(name, &PatchParams::default(), &Patch::Merge(change))
+            .map_err(kube::Error::BuildRequest)?;
+        let event: Counted = self.client.request(request).await?;
+        Ok(event.count.unwrap_or(1))
+    }
+
+    /// The name depends on the content, so that all processes that report the same problem write one Event.
+    fn event(&self, notice: &Notice) -> Value {
+        let now = Time(Timestamp::now());
+        let about = &notice.about;
+        let mut hasher = DefaultHasher::new();
+        (
+            &about.kind,
+            &about.uid,
+            &self.node,
+            notice.reason,
+            &notice.message,
+        )
+            .hash(&mut hasher);
+        let object = about.name.as_deref().unwrap_or_default();
+        let mut event = json!({
+            "metadata": {
+                "name": format!("{object}.{:016x}", hasher.finish()),
+                // As client-go does for cluster-scoped objects.
+                "namespace": about.namespace.as_deref().unwrap_or("default"),
+            },
+            "involvedObject": about,
+            "type": if notice.is_warning { "Warning" } else { "Normal" },
+            "reason": notice.reason,
+            "message": notice.message,
+            "count": 1,
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "source": {"component": self.component},
+            "reportingComponent": self.component,
+        });
+        if let Some(node) = &self.node {
+            event["source"]["host"] = json!(node);
+            event["reportingInstance"] = json!(node);
+        }
+        event
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::convert::Infallible;
+    use std::sync::{Arc, Mutex};
+
+    use http::{Method, Request, Response, StatusCode};
+    use http_body_util::BodyExt;
+    use k8s_openapi::api::core::v1::{Node, Service};
+    use kube::client::Body;
+
+    use super::*;
+
+    /// The Events of an API server.
+    type Stored = Arc<Mutex<BTreeMap<String, Value>>>;
+
+    async fn answer(stored: Stored, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        let (parts, body) = request.into_parts();
+        let body: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
+        let mut stored = stored.lock().unwrap();
+        let name = match parts.method {
+            Method::POST => body["metadata"]["name"].as_str().unwrap(),
+            _ => parts.uri.path().rsplit('/').next().unwrap(),
+        };
+        let (status, answer) = match (parts.method, stored.get_mut(name)) {
+            (Method::POST, None) => {
+                stored.insert(name.to_string(), body.clone());
+                (StatusCode::CREATED, body)
+            }
+            (Method::PATCH, Some(event)) => {
+                let changes = body.as_object().unwrap().clone();
+                event.as_object_mut().unwrap().extend(changes);
+                (StatusCode::OK, event.clone())
+            }
+            (_, known) => {
+                let code = if known.is_some() { 409 } else { 404 };
+                let status = json!({"kind": "Status", "status": "Failure", "code": code});
+                (StatusCode::from_u16(code).unwrap(), status)
+            }
+        };
+        let response = Response::builder().status(status);
+        Ok(response.body(answer.to_string().into_bytes().into()).unwrap())
+    }
+
+    /// A process that reports the same Event this often. Returns the count of the only Event.
+    async fn report(stored: &Stored, times: usize) -> Value {
+        let (recorder, notices) = Recorder::new("svcnet-test");
+        for _ in 0..times {
+            let about = reference::<Service>(&ObjectKey::new("default", "web"), "u");
+            recorder.warning(about, "AddressInUse", "192.0.2.1 is taken");
+        }
+        drop(recorder);
+        let shared = stored.clone();
+        let server = tower::service_fn(move |request| answer(shared.clone(), request));
+        let client = kube::Client::new(server, "default");
+        notices.write(client, Some("n1".to_string())).await;
+        let stored = stored.lock().unwrap();
+        assert_eq!(stored.len(), 1, "{stored:?}");
+        stored.values().next().unwrap()["count"].clone()
+    }
+
+    #[tokio::test]
+    async fn repeated_events_are_counted() {
+        let stored = Stored::default();
+        assert_eq!(report(&stored, 3).await, 3);
+        assert_eq!(report(&stored, 1).await, 3, "another process reports the same");
+        assert_eq!(report(&stored, 2).await, 4);
+        let event = stored.lock().unwrap().pop_first().unwrap().1;
+        assert_eq!(event["involvedObject"]["kind"], "Service");
+        assert_eq!(event["source"], json!({"component": "svcnet-test", "host": "n1"}));
+        assert_eq!(event["type"], "Warning");
+        assert_eq!(report(&stored, 1).await, 1, "the server deleted it");
+        stored.lock().unwrap().clear();
+        assert_eq!(report(&stored, 100).await, 25, "the rate is limited");
+    }
+
+    #[test]
+    fn objects_of_the_cluster_have_no_namespace() {
+        let about = reference::<Node>(&ObjectKey::new("", "n1"), "");
+        assert_eq!((about.namespace, about.uid), (None, None));
+    }
+}

@@ -1,0 +1,449 @@
+//! Leader election: of several processes, the holder of a Lease does some work, as in client-go (`tools/leaderelection`). The holder
+//! renews the Lease. Others acquire it when it was not renewed for its duration, by their own clocks. A holder that cannot renew stops
+//! earlier, or keeps running without writing until it learns whether it still holds the Lease ([`Candidate::hold`]).
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use kube::Api;
+use kube::api::PostParams;
+use kube::client::Body;
+use svcnet_api::types::ObjectKey;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tower::BoxError;
+
+use crate::Context;
+use crate::reconcile::events::{Recorder, reference};
+
+/// The defaults are those of kube-controller-manager (`--leader-elect-…`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// Duration of the Lease without a renewal, in whole seconds.
+    pub lease: Duration,
+    /// How long a holder keeps trying to renew before it stops. Shorter than `lease`.
+    pub renew: Duration,
+    /// Pause between attempts.
+    pub retry: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            lease: Duration::from_secs(15),
+            renew: Duration::from_secs(10),
+            retry: Duration::from_secs(2),
+        }
+    }
+}
+
+impl Timing {
+    /// For work that one node does for all, and that can wait for a minute: all nodes ask for the Lease.
+    const RELAXED: Self = Self {
+        lease: Duration::from_secs(60),
+        renew: Duration::from_secs(40),
+        retry: Duration::from_secs(15),
+    };
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Observed {
+    lease: Option<Lease>,
+    /// When a change was observed, because clocks of other hosts may be wrong.
+    at: Option<Instant>,
+}
+
+impl Observed {
+    fn see(&mut self, lease: Lease, now: Instant) {
+        let spec = |lease: &Option<Lease>| lease.as_ref().and_then(|l| l.spec.clone());
+        let seen = Some(lease);
+        if self.at.is_none() || spec(&self.lease) != spec(&seen) {
+            self.at = Some(now);
+        }
+        self.lease = seen;
+    }
+
+    fn holder(&self) -> &str {
+        let spec = self.lease.as_ref().and_then(|l| l.spec.as_ref());
+        spec.and_then(|s| s.holder_identity.as_deref())
+            .unwrap_or_default()
+    }
+
+    /// Whether another holder may still be running.
+    fn is_held_by_another(&self, identity: &str, now: Instant) -> bool {
+        let spec = self.lease.as_ref().and_then(|l| l.spec.as_ref());
+        let seconds = spec.and_then(|s| s.lease_duration_seconds).unwrap_or_default();
+        let lasts = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
+        let holder = self.holder();
+        !holder.is_empty() && holder != identity && self.at.is_some_and(|at| now < at + lasts)
+    }
+
+    fn desired(&self, key: &ObjectKey, identity: &str, timing: Timing, now: Timestamp) -> Lease {
+        let before = self
+            .lease
+            .as_ref()
+            .and_then(|l| l.spec.clone())
+            .unwrap_or_default();
+        let renews = self.holder() == identity;
+        let transitions = before.lease_transitions.unwrap_or_default();
+        let mut lease = self.lease.clone().unwrap_or_else(|| Lease {
+            metadata: ObjectMeta {
+                name: Some(key.name.clone()),
+                namespace: Some(key.namespace.clone()),
+                ..ObjectMeta::default()
+            },
+            spec: None,
+        });
+        lease.spec = Some(LeaseSpec {
+            holder_identity: Some(identity.to_string()),
+            lease_duration_seconds: i32::try_from(timing.lease.as_secs()).ok(),
+            acquire_time: before.acquire_time.filter(|_| renews).or(Some(MicroTime(now))),
+            renew_time: Some(MicroTime(now)),
+            lease_transitions: Some(transitions + i32::from(self.lease.is_some() && !renews)),
+            ..LeaseSpec::default()
+        });
+        lease
+    }
+}
+
+pub struct Candidate {
+    leases: Api<Lease>,
+    key: ObjectKey,
+    /// What the holder does, as in `the controllers`.
+    work: &'static str,
+    identity: String,
+    timing: Timing,
+    observed: Observed,
+    /// When the last successful attempt to acquire or renew the Lease began.
+    renewed: watch::Sender<Option<Instant>>,
+    recorder: Recorder,
+}
+
+impl Candidate {
+    /// Events about the Lease come from `component`.
+    pub fn new(
+        context: &Context,
+        key: ObjectKey,
+        (work, component): (&'static str, &'static str),
+        timing: Timing,
+    ) -> Self {
+        let (recorder, notices) = Recorder::new(component);
+        let writer = notices.write(context.client.clone(), None);
+        tokio::spawn(context.shutdown.clone().run_until_cancelled_owned(writer));
+        Self {
+            leases: Api::namespaced(context.client.clone(), &key.namespace),
+            key,
+            work,
+            identity: format!("{}_{:016x}", context.node_name, rand::random::<u64>()),
+            timing,
+            observed: Observed::default(),
+            renewed: watch::Sender::new(None),
+            recorder,
+        }
+    }
+
+    /// Returns when this process holds the Lease. Calls `standby` when another one does.
+    pub async fn acquire(&mut self, mut standby: impl FnMut()) {
+        let (mut logged, work) = (String::new(), self.work);
+        loop {
+            match self.try_to_hold().await {
+                Ok(true) => {
+                    tracing::info!(holder = self.identity, "this process runs {work}");
+                    self.report("became leader");
+                    return;
+                }
+                Ok(false) if self.observed.holder() != logged => {
+                    standby();
+                    logged = self.observed.holder().to_string();
+                    tracing::info!(
+                        holder = logged,
+                        "another process runs {work}; waiting for its Lease"
+                    );
+                }
+                Ok(false) => {}
+                Err(error) => tracing::debug!(reason = %error, "cannot acquire the Lease of {work} yet"),
+            }
+            sleep(jittered(self.timing.retry)).await;
+        }
+    }
+
+    /// Returns when the Lease is lost.
+    pub async fn renew(&mut self) {
+        loop {
+            let deadline = Instant::now() + self.timing.renew;
+            loop {
+                sleep(self.timing.retry).await;
+                match timeout_at(deadline, self.try_to_hold()).await {
+                    Ok(Ok(true)) => break,
+                    Ok(Ok(false)) | Err(_) => return,
+                    Ok(Err(_)) if Instant::now() >= deadline => return,
+                    Ok(Err(error)) => {
+                        tracing::debug!(reason = %error, "cannot renew the Lease, retrying")
+                    }
+                }
+            }
+        }
+    }
+
+    /// Renews the Lease, and returns only when another process has acquired it. Unlike [`renew`](Self::renew), it outlasts a slow or
+    /// unavailable server, so the work must write through a [`fenced`](Self::fenced) client.
+    pub async fn hold(&mut self) {
+        let work = self.work;
+        let mut is_reported = false;
+        loop {
+            sleep(self.timing.retry).await;
+            let attempt = timeout(self.timing.renew, self.try_to_renew()).await;
+            let reason = match attempt {
+                Ok(Ok(false)) => return,
+                Ok(Ok(true)) => {
+                    if std::mem::take(&mut is_reported) {
+                        tracing::info!("renewed the Lease of {work} again");
+                    }
+                    continue;
+                }
+                Ok(Err(error)) => crate::reason(&error),
+                Err(_) => "the server did not respond in time".to_string(),
+            };
+
+            if !is_fresh(*self.renewed.borrow(), self.timing) && !std::mem::replace(&mut is_reported, true) {
+                tracing::warn!(reason, "cannot renew the Lease of {work}: writes are suspended");
+            }
+        }
+    }
+
+    /// The start of the last successful renewal. Each one shows that the server stores writes.
+    pub fn renewals(&self) -> watch::Receiver<Option<Instant>> {
+        self.renewed.subscribe()
+    }
+
+    /// A client that sends writes only while no other process can hold the Lease. Any other write waits for the next renewal and
+    /// then fails, because it may have been planned before a long pause.
+    pub fn fenced(&self) -> kube::Client {
+        let client = self.leases.clone().into_client();
+        let (namespace, renewals, timing) = (
+            client.default_namespace().to_string(),
+            self.renewals(),
+            self.timing,
+        );
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (client, mut renewals) = (client.clone(), renewals.clone());
+            async move {
+                if !request.method().is_safe() && !is_fresh(*renewals.borrow_and_update(), timing) {
+                    _ = renewals.changed().await;
+                    return Err(BoxError::from("the leader's Lease was not renewed in time"));
+                }
+                Ok(client.send(request).await?)
+            }
+        });
+        kube::Client::new(service, namespace)
+    }
+
+    /// Tries once to renew the Lease. False if another process may have held it since the last renewal.
+    async fn try_to_renew(&mut self) -> Result<bool, kube::Error> {
+        let began = Instant::now();
+        self.read().await?;
+        let is_ours = match self.observed.lease {
+            Some(_) => self.observed.holder() == self.identity,
+            // A server with the embedded store forgets this Lease when it restarts.
+            None => is_fresh(*self.renewed.borrow(), self.timing),
+        };
+        if !is_ours {
+            return Ok(false);
+        }
+        self.write(began).await
+    }
+
+    /// Tries once to acquire or renew the Lease. True if this process holds it now.
+    async fn try_to_hold(&mut self) -> Result<bool, kube::Error> {
+        let began = Instant::now();
+        self.read().await?;
+        if self.observed.is_held_by_another(&self.identity, Instant::now()) {
+            return Ok(false);
+        }
+        self.write(began).await
+    }
+
+    async fn read(&mut self) -> Result<(), kube::Error> {
+        match self.leases.get_opt(&self.key.name).await? {
+            Some(lease) => self.observed.see(lease, Instant::now()),
+            None => self.observed = Observed::default(),
+        }
+        Ok(())
+    }
+
+    /// Writes this process as the holder, in an attempt that began at `began`. False if another candidate was first.
+    async fn write(&mut self, began: Instant) -> Result<bool, kube::Error> {
+        let desired = self
+            .observed
+            .desired(&self.key, &self.identity, self.timing, Timestamp::now());
+        let params = PostParams::default();
+        let written = if self.observed.lease.is_some() {
+            // The server rejects an outdated revision, so only one candidate succeeds.
+            self.leases.replace(&self.key.name, &params, &desired).await
+        } else {
+            self.leases.create(&params, &desired).await
+        };
+        match written {
+            Ok(lease) => {
+                self.observed.see(lease, Instant::now());
+                self.renewed.send_replace(Some(began));
+                Ok(true)
+            }
+            // Another candidate was first.
+            Err(kube::Error::Api(status))
+                if status.code == 409 && self.observed.holder() != self.identity =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until the server answers whether this process may write the Lease.
+    async fn is_forbidden(&mut self) -> bool {
+        loop {
+            match self.try_to_hold().await {
+                Err(kube::Error::Api(status)) if status.code == 403 => return true,
+                Err(_) => sleep(jittered(self.timing.retry)).await,
+                Ok(_) => return false,
+            }
+        }
+    }
+
+    /// Lets others acquire the Lease immediately.
+    pub async fn release(&mut self) {
+        let is_ours = self.observed.holder() == self.identity;
+        let Some(mut lease) = self.observed.lease.take().filter(|_| is_ours) else {
+            return;
+        };
+        let now = Timestamp::now();
+        let transitions = lease.spec.and_then(|s| s.lease_transitions);
+        lease.spec = Some(LeaseSpec {
+            holder_identity: Some(String::new()),
+            lease_duration_seconds: Some(1),
+            acquire_time: Some(MicroTime(now)),
+            renew_time: Some(MicroTime(now)),
+            lease_transitions: transitions,
+            ..LeaseSpec::default()
+        });
+        let params = PostParams::default();
+        let written = self.leases.replace(&self.key.name, &params, &lease);
+        // The server may be stopping too. Then the Lease must expire.
+        if let Ok(Err(error)) = timeout(self.timing.retry, written).await {
+            tracing::debug!(reason = %error, "cannot release the Lease");
+        }
+    }
+
+    pub fn report(&self, what: &str) {
+        let lease = self.observed.lease.as_ref();
+        let uid = lease.and_then(|lease| lease.metadata.uid.as_deref());
+        let about = reference::<Lease>(&self.key, uid.unwrap_or_default());
+        let message = format!("{} {what}", self.identity);
+        self.recorder.normal(about, "LeaderElection", message);
+    }
+}
+
+/// Takes part in the election for work that one node does for all, and returns whether this process should do it. An agent without the
+/// right to write the Lease always should.
+pub fn elect(
+    context: &Context,
+    key: ObjectKey,
+    named: (&'static str, &'static str),
+) -> watch::Receiver<bool> {
+    let (leads, receiver) = watch::channel(false);
+    let mut candidate = Candidate::new(context, key, named, Timing::RELAXED);
+    let shutdown = context.shutdown.clone();
+    tokio::spawn(async move {
+        if candidate.is_forbidden().await {
+            leads.send_replace(true);
+            return shutdown.cancelled().await;
+        }
+        while shutdown
+            .run_until_cancelled(candidate.acquire(|| {}))
+            .await
+            .is_some()
+        {
+            leads.send_replace(true);
+            if shutdown.run_until_cancelled(candidate.renew()).await.is_none() {
+                return candidate.release().await;
+            }
+            leads.send_replace(false);
+        }
+    });
+    receiver
+}
+
+/// Whether a renewal is so recent that no other process can have acquired the Lease.
+fn is_fresh(renewed: Option<Instant>, timing: Timing) -> bool {
+    renewed.is_some_and(|at| at.elapsed() < timing.renew)
+}
+
+/// Adds up to 20 % (client-go's `JitterFactor` of 1.2), so that candidates do not try at the same time.
+fn jittered(wait: Duration) -> Duration {
+    wait.mul_f64(1.0 + 0.2 * rand::random::<f64>())
+}
+
+#[cfg(test)]
+mod outage_tests;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMING: Timing = Timing {
+        lease: Duration::from_secs(15),
+        renew: Duration::from_secs(10),
+        retry: Duration::from_secs(2),
+    };
+
+    fn held_by(identity: &str, at: Timestamp) -> Lease {
+        Observed::default().desired(&ObjectKey::new("kube-system", "work"), identity, TIMING, at)
+    }
+
+    #[test]
+    fn a_lease_expires_by_the_local_clock() {
+        let (now, long_ago) = (Instant::now(), Timestamp::from_second(1).unwrap());
+        let mut observed = Observed::default();
+        observed.see(held_by("a", long_ago), now);
+        assert!(observed.is_held_by_another("b", now));
+        assert!(!observed.is_held_by_another("a", now));
+        let later = now + Duration::from_secs(14);
+        // An unchanged Lease does not extend it.
+        observed.see(held_by("a", long_ago), later);
+        assert!(observed.is_held_by_another("b", later));
+        assert!(!observed.is_held_by_another("b", later + Duration::from_secs(1)));
+        observed.see(held_by("a", Timestamp::from_second(2).unwrap()), later);
+        assert!(observed.is_held_by_another("b", later + Duration::from_secs(14)));
+    }
+
+    #[test]
+    fn transitions_count_new_holders() {
+        let (now, one, two) = (
+            Instant::now(),
+            Timestamp::from_second(1).unwrap(),
+            Timestamp::from_second(2).unwrap(),
+        );
+        let mut observed = Observed::default();
+        observed.see(held_by("a", one), now);
+        let key = ObjectKey::new("kube-system", "work");
+        let spec = observed.desired(&key, "a", TIMING, two).spec.unwrap();
+        assert_eq!(spec.lease_transitions, Some(0));
+        assert_eq!(
+            (spec.acquire_time, spec.renew_time),
+            (Some(MicroTime(one)), Some(MicroTime(two)))
+        );
+        let spec = observed.desired(&key, "b", TIMING, two).spec.unwrap();
+        assert_eq!(spec.lease_transitions, Some(1));
+        assert_eq!(
+            (spec.acquire_time, spec.holder_identity),
+            (Some(MicroTime(two)), Some("b".to_string()))
+        );
+        // Released.
+        let mut given = held_by("", two);
+        given.spec.as_mut().unwrap().holder_identity = Some(String::new());
+        observed.see(given, now);
+        assert!(!observed.is_held_by_another("b", now));
+    }
+}

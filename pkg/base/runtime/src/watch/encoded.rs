@@ -1,0 +1,73 @@
+//! Watches objects as JSON text. kube's watch generates about 100 kB of code for each type of objects, so all kinds share
+//! this type.
+
+use std::borrow::Cow;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Api;
+use kube::core::{ApiResource, DynamicResourceScope};
+use kube::runtime::watcher::{self, Event, watcher};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+
+use crate::client::lenient;
+use crate::watch::undecodable::PLACEHOLDER_VERSION;
+use crate::watch::whole_object::dynamic_resource;
+
+/// An object in JSON.
+#[derive(Debug, Clone)]
+pub(crate) struct Encoded {
+    json: Box<str>,
+    /// Only the resource version is set: the watch needs it to resume.
+    metadata: ObjectMeta,
+}
+
+impl Encoded {
+    pub(crate) fn decode<K: DeserializeOwned>(&self) -> Result<K, serde_json::Error> {
+        lenient::from_str(&self.json)
+    }
+
+    /// An object with nothing but the identity of this one, for when it cannot be decoded.
+    pub(crate) fn placeholder<K: DeserializeOwned>(&self) -> Option<K> {
+        serde_json::from_str(&self.identity()).ok()
+    }
+
+    fn identity(&self) -> String {
+        let object: Value = serde_json::from_str(&self.json).unwrap_or_default();
+        let metadata = &object["metadata"];
+        let identity = json!({"metadata": {
+            "namespace": metadata["namespace"].as_str(), "name": metadata["name"].as_str(),
+            "uid": metadata["uid"].as_str(), "resourceVersion": PLACEHOLDER_VERSION,
+        }});
+        identity.to_string()
+    }
+}
+
+/// Retries failed requests forever, as soon as the next event is requested.
+pub(crate) fn watch(
+    api: Api<Encoded>,
+    config: watcher::Config,
+) -> BoxStream<'static, watcher::Result<Event<Encoded>>> {
+    watcher(api, config).boxed()
+}
+
+impl<'de> Deserialize<'de> for Encoded {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // Not as `RawValue`: that fails if the object precedes the type of its event.
+        let object = Value::deserialize(deserializer)?;
+        let version = object["metadata"]["resourceVersion"].as_str();
+        let metadata = ObjectMeta {
+            resource_version: version.map(str::to_string),
+            ..ObjectMeta::default()
+        };
+        Ok(Self {
+            json: object.to_string().into(),
+            metadata,
+        })
+    }
+}
+
+dynamic_resource!(Encoded);

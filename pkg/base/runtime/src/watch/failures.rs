@@ -1,0 +1,416 @@
+//! Decides what to log after a watch failure, and when to retry.
+//!
+//! - **The API is unreachable or fails**: this affects all watches of the process, so the failure and the recovery are
+//!   logged once for all of them. They retry every few seconds. A watch that resumes without news does not show that, so
+//!   [`until_back`] asks.
+//! - **The API refuses a watch**: it does not serve the kind (MetalLB's without their CustomResourceDefinitions,
+//!   ServiceCIDR before Kubernetes 1.33), or this user may not list it. Only an administrator can change that, so the
+//!   watch retries about once a minute, and the log names the consequence once.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use kube::Api;
+use kube::api::ListParams;
+use kube::runtime::watcher;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::backoff::Backoff;
+use crate::client::reason::reason;
+use crate::watch::encoded::Encoded;
+
+/// The back-off after refusals. A starting API server refuses some kinds for a few seconds.
+const REFUSED_FIRST: Duration = Duration::from_secs(1);
+const REFUSED_MOST: Duration = Duration::from_secs(60);
+/// A stopping server breaks each watch with a different error: only the first one is logged.
+const SAME_EVENT: Duration = Duration::from_secs(5);
+/// Watches that do not work fail again within this time.
+const QUIET: Duration = Duration::from_secs(10);
+const RETURN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A server that restarts answers again within this time. One that has another address does not.
+const RESTART_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The last revision was compacted. This is normal after a server restart, and a new list resolves it.
+    Outdated,
+    Away(String),
+    NotServed,
+    Forbidden(String),
+}
+
+impl Failure {
+    pub(crate) fn of(error: &watcher::Error) -> Self {
+        let status = match error {
+            watcher::Error::InitialListFailed(kube::Error::Api(status))
+            | watcher::Error::WatchStartFailed(kube::Error::Api(status))
+            | watcher::Error::WatchFailed(kube::Error::Api(status))
+            | watcher::Error::WatchError(status) => status,
+            watcher::Error::InitialListFailed(source)
+            | watcher::Error::WatchStartFailed(source)
+            | watcher::Error::WatchFailed(source) => return Self::Away(reason(source)),
+            watcher::Error::NoResourceVersion => return Self::Away(error.to_string()),
+        };
+        match status.code {
+            410 => Self::Outdated,
+            404 => Self::NotServed,
+            403 => Self::Forbidden(status.message.clone()),
+            401 => Self::Away(format!(
+                "{} (HTTP status 401: the certificate or token was revoked or has expired)",
+                status.message
+            )),
+            code => Self::Away(format!("{} (HTTP status {code})", status.message)),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct WatchedKind {
+    /// As in `ipaddresspools`.
+    pub(crate) plural: String,
+    /// The consequence if the API does not serve this kind. `None` for kinds that every cluster has.
+    pub(crate) absence: Option<&'static str>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Report {
+    Away(String),
+    Back,
+    NotServed(WatchedKind),
+    Forbidden(WatchedKind, String),
+    Watched(WatchedKind),
+}
+
+impl Report {
+    pub(crate) fn is_recovery(&self) -> bool {
+        matches!(self, Self::Back | Self::Watched(_))
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Away(reason) => write!(
+                f,
+                "the API server is not responding: {reason}. Retrying, and using the last known state"
+            ),
+            Self::Back => f.write_str("the API server answers again"),
+            Self::NotServed(subject) => match subject.absence {
+                Some(absence) => f.write_str(absence),
+                None => write!(
+                    f,
+                    "the API does not serve {}: roles that need them wait",
+                    subject.plural
+                ),
+            },
+            Self::Forbidden(subject, message) => write!(
+                f,
+                "this user may not watch {}: {message}. Grant it permission to list and watch them",
+                subject.plural
+            ),
+            Self::Watched(subject) => write!(f, "{} can be watched now", subject.plural),
+        }
+    }
+}
+
+/// The state that all watches of a process share.
+#[derive(Debug, Default)]
+pub(crate) struct Shared(Mutex<Outage>);
+
+#[derive(Debug, Default)]
+struct Outage {
+    reported: Backoff,
+    /// The first and the last failure, while the API is down.
+    span: Option<(Instant, Instant)>,
+    /// Whether [`until_back`] runs.
+    is_followed: bool,
+    /// Watches that have not recovered.
+    failing: BTreeSet<u64>,
+    /// Reported consequences. Several missing kinds of an API may have the same one.
+    not_served: BTreeSet<String>,
+    watches: u64,
+}
+
+impl Outage {
+    /// Returns whether the outage was reported.
+    fn end(&mut self) -> bool {
+        self.span = None;
+        self.failing.clear();
+        self.reported.reset()
+    }
+}
+
+/// Returns when the API answers this list request again, with a report unless a watch has already made one.
+///
+/// Other requests are not sufficient: without its datastore, an API server still answers `/version`, and still refuses
+/// unauthorized lists.
+pub(crate) async fn until_back(api: Api<Encoded>, list: &ListParams, shared: &Shared) -> Option<Report> {
+    let mut remedy_at = Some(Instant::now() + RESTART_MAX);
+    loop {
+        sleep(RETURN_CHECK_INTERVAL).await;
+        let last = {
+            let mut outage = shared.lock();
+            let Some((_, last)) = outage.span else {
+                outage.is_followed = false;
+                return None;
+            };
+            last
+        };
+        if remedy_at.take_if(|at| *at <= Instant::now()).is_some() {
+            tracing::warn!(
+                "the API server has not answered for a minute. If its address has changed, restart svcnet here with the new one: \
+                 --server, or the kubeconfig's server"
+            );
+        }
+        if last.elapsed() < QUIET {
+            continue;
+        }
+        let is_served = match timeout(RETURN_CHECK_INTERVAL, api.list(list)).await {
+            Ok(Ok(_)) => true,
+            // A refusal is also a response.
+            Ok(Err(error)) => !matches!(
+                Failure::of(&watcher::Error::InitialListFailed(error)),
+                Failure::Away(_)
+            ),
+            Err(_) => false,
+        };
+        let mut outage = shared.lock();
+        let has_failed_since = outage.span.is_some_and(|(_, latest)| latest != last);
+        if is_served && !has_failed_since {
+            outage.is_followed = false;
+            return outage.end().then_some(Report::Back);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct WatchFailures {
+    id: u64,
+    subject: WatchedKind,
+    shared: Arc<Shared>,
+    away: Backoff,
+    refused: Backoff,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RetryDecision {
+    pub(crate) reports: Vec<Report>,
+    pub(crate) delay: Duration,
+    /// The API has refused this kind for about a minute.
+    pub(crate) lasting: bool,
+}
+
+impl WatchFailures {
+    pub(crate) fn new(subject: WatchedKind, shared: Arc<Shared>) -> Self {
+        let id = {
+            let mut outage = shared.lock();
+            outage.watches += 1;
+            outage.watches
+        };
+        Self {
+            id,
+            subject,
+            shared,
+            away: Backoff::default(),
+            refused: Backoff::new(REFUSED_FIRST, REFUSED_MOST),
+        }
+    }
+
+    pub(crate) fn failed(&mut self, failure: Failure) -> RetryDecision {
+        // A refusal is also a response.
+        let answers = !matches!(failure, Failure::Away(_));
+        let back = (answers && self.shared.back(self.id)).then_some(Report::Back);
+        let (report, delay) = match failure {
+            Failure::Outdated => (None, self.away.next_delay()),
+            Failure::Away(reason) => (self.shared.away(self.id, reason), self.away.next_delay()),
+            Failure::NotServed => {
+                let report = Report::NotServed(self.subject.clone());
+                let news = self.refused.is_news("not served") && self.shared.is_missing(&report);
+                (news.then_some(report), self.refused.next_delay())
+            }
+            Failure::Forbidden(message) => {
+                let news = self.refused.is_news(&message);
+                let report = news.then_some(Report::Forbidden(self.subject.clone(), message));
+                (report, self.refused.next_delay())
+            }
+        };
+        RetryDecision {
+            reports: back.into_iter().chain(report).collect(),
+            delay,
+            lasting: self.refused.is_at_most(),
+        }
+    }
+
+    /// Call after a complete list or a change.
+    pub(crate) fn worked(&mut self) -> Vec<Report> {
+        self.away.reset();
+        let back = self.shared.back(self.id).then_some(Report::Back);
+        let watched = self
+            .refused
+            .reset()
+            .then_some(Report::Watched(self.subject.clone()));
+        if watched.is_some() {
+            self.shared.is_there(&Report::NotServed(self.subject.clone()));
+        }
+        back.into_iter().chain(watched).collect()
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Outage> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn away(&self, watch: u64, reason: String) -> Option<Report> {
+        let (mut outage, now) = (self.lock(), Instant::now());
+        outage.failing.insert(watch);
+        let previous = outage.span;
+        outage.span = Some((previous.map_or(now, |(first, _)| first), now));
+        if previous.is_some_and(|(first, _)| now.duration_since(first) < SAME_EVENT) {
+            return None;
+        }
+        outage.reported.is_news(&reason).then_some(Report::Away(reason))
+    }
+
+    /// Whether the API has just become unavailable, so that the caller must run [`until_back`].
+    pub(crate) fn must_follow(&self) -> bool {
+        let mut outage = self.lock();
+        outage.span.is_some() && !std::mem::replace(&mut outage.is_followed, true)
+    }
+
+    /// Whether this was the last watch to recover from a reported failure.
+    fn back(&self, watch: u64) -> bool {
+        let mut outage = self.lock();
+        outage.failing.remove(&watch) && outage.failing.is_empty() && outage.end()
+    }
+
+    fn is_missing(&self, report: &Report) -> bool {
+        self.lock().not_served.insert(report.to_string())
+    }
+
+    fn is_there(&self, report: &Report) {
+        self.lock().not_served.remove(&report.to_string());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pods() -> WatchedKind {
+        WatchedKind {
+            plural: "pods".to_string(),
+            absence: None,
+        }
+    }
+
+    fn address_pools() -> WatchedKind {
+        WatchedKind {
+            plural: "ipaddresspools".to_string(),
+            absence: Some("no LoadBalancer addresses: the API does not serve metallb.io/v1beta1"),
+        }
+    }
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// The number of attempts and the log lines of a watch that fails for an hour.
+    fn an_hour(watching: &mut WatchFailures, failure: impl Fn(u64) -> Failure) -> (u64, Vec<String>) {
+        let (mut now, mut attempts, mut log) = (Duration::ZERO, 0, Vec::new());
+        while now < HOUR {
+            attempts += 1;
+            let next = watching.failed(failure(attempts));
+            log.extend(next.reports.iter().map(ToString::to_string));
+            now += next.delay;
+        }
+        (attempts, log)
+    }
+
+    #[test]
+    fn an_hour_without_the_api_is_a_few_lines_for_all_watches() {
+        let shared = Arc::new(Shared::default());
+        let mut all: Vec<WatchFailures> = (0..20)
+            .map(|_| WatchFailures::new(pods(), shared.clone()))
+            .collect();
+        let failure = |attempt: u64| {
+            Failure::Away(match attempt % 3 {
+                0 => "connection refused".to_string(),
+                1 => format!("no answer to port {} in time", 30_000 + attempt),
+                _ => "no route to host".to_string(),
+            })
+        };
+        let mut lines = Vec::new();
+        for watching in &mut all {
+            let (attempts, log) = an_hour(watching, failure);
+            assert!((700..750).contains(&attempts), "{attempts}");
+            lines.extend(log);
+        }
+        // The other failures happened at the same time for the clock of this test.
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        // The last watch reports the recovery.
+        let back: Vec<Report> = all.iter_mut().flat_map(WatchFailures::worked).collect();
+        assert_eq!(back, [Report::Back]);
+        assert_eq!(all[0].worked(), []);
+        assert_eq!(all[0].failed(failure(0)).reports.len(), 1);
+        // A refusal is an answer.
+        let refused = all[0].failed(Failure::NotServed).reports;
+        assert_eq!(refused, [Report::Back, Report::NotServed(pods())]);
+    }
+
+    #[test]
+    fn a_kind_that_is_not_served_is_asked_for_once_a_minute_and_reported_with_its_consequence() {
+        let shared = Arc::new(Shared::default());
+        let mut pools = WatchFailures::new(address_pools(), shared.clone());
+        let mut advertisements = WatchFailures::new(address_pools(), shared.clone());
+        let first = pools.failed(Failure::NotServed);
+        assert!(!first.lasting);
+        assert_eq!(
+            first.reports[0].to_string(),
+            "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1"
+        );
+        let (attempts, log) = an_hour(&mut pools, |_| Failure::NotServed);
+        assert!((60..70).contains(&attempts), "{attempts}");
+        assert_eq!(log, Vec::<String>::new());
+        assert!(pools.failed(Failure::NotServed).lasting);
+        // The other kind of that API has the same consequence.
+        assert!(advertisements.failed(Failure::NotServed).reports.is_empty());
+        assert_eq!(pools.worked(), [Report::Watched(address_pools())]);
+    }
+
+    #[test]
+    fn a_refusal_is_reported_once_and_not_repeated_quickly() {
+        let mut pods = WatchFailures::new(pods(), Arc::default());
+        let (attempts, log) = an_hour(&mut pods, |_| {
+            Failure::Forbidden("pods is forbidden: User \"n1\" cannot list pods".to_string())
+        });
+        assert!((60..70).contains(&attempts), "{attempts}");
+        assert_eq!(log.len(), 1);
+        assert!(log[0].contains("User \"n1\" cannot list pods"), "{log:?}");
+    }
+
+    #[test]
+    fn a_kind_that_works_after_a_refusal_and_an_outage_is_reported_as_watched() {
+        let mut all = WatchFailures::new(pods(), Arc::default());
+        assert_eq!(
+            all.failed(Failure::Forbidden("no rights".to_string()))
+                .reports
+                .len(),
+            1
+        );
+        assert_eq!(
+            all.failed(Failure::Away("connection refused".to_string()))
+                .reports
+                .len(),
+            1
+        );
+        assert_eq!(all.worked(), [Report::Back, Report::Watched(pods())]);
+    }
+
+    #[test]
+    fn compacted_revisions_are_not_logged() {
+        let mut pods = WatchFailures::new(pods(), Arc::default());
+        assert!(pods.failed(Failure::Outdated).reports.is_empty());
+        assert_eq!(pods.worked(), []);
+    }
+}

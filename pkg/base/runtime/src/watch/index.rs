@@ -1,0 +1,228 @@
+//! The objects of one kind, reduced to the fields that a role needs.
+//!
+//! A watch delivers single changes and, after each reconnect, the whole list. An index compares both with its
+//! entries, so that a role sees only actual differences, one object at a time.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use kube::Resource;
+use svcnet_api::types::ObjectKey;
+
+use crate::Change;
+use crate::watch::undecodable::is_placeholder;
+
+impl<K: Resource> Change<K> {
+    /// The change as one update an object, `None` for a deleted one. After a relist, `known` objects that are missing
+    /// from the list come first, so that their addresses and names are free for new objects. Undecodable objects
+    /// have no update.
+    pub fn into_updates(
+        self,
+        known: impl IntoIterator<Item = ObjectKey>,
+    ) -> Vec<(ObjectKey, Option<Arc<K>>)> {
+        let key = |object: &Arc<K>| ObjectKey::of(object.meta());
+        match self {
+            Self::Apply(object) => vec![(key(&object), Some(object))],
+            Self::Delete(object) => vec![(key(&object), None)],
+            Self::Reset(objects) => {
+                let listed: HashSet<ObjectKey> = objects.iter().map(key).collect();
+                let gone = known.into_iter().filter(|key| !listed.contains(key));
+                let mut updates: Vec<_> = gone.map(|key| (key, None)).collect();
+                let decoded = objects
+                    .into_iter()
+                    .filter(|object| !is_placeholder(object.meta()));
+                updates.extend(decoded.map(|object| (key(&object), Some(object))));
+                updates
+            }
+        }
+    }
+}
+
+/// The entries that a role keeps for the objects of one kind, by namespace and name.
+#[derive(Debug, Clone)]
+pub struct Index<V> {
+    entries: BTreeMap<ObjectKey, V>,
+    /// Objects that were undecodable in the last list.
+    undecodable: HashSet<ObjectKey>,
+    synced: bool,
+}
+
+/// An object whose entry changed; the new one is in the [`Index`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Update<V> {
+    pub key: ObjectKey,
+    /// The entry before; `None` for a new object.
+    pub old: Option<V>,
+}
+
+impl<V> Default for Index<V> {
+    fn default() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            undecodable: HashSet::new(),
+            synced: false,
+        }
+    }
+}
+
+impl<V: PartialEq> Index<V> {
+    /// Applies a change and returns the differences, removed objects first.
+    ///
+    /// `reduce` turns an object into its entry, or returns `None` for an object that is irrelevant to the role.
+    pub fn take<K>(&mut self, change: Change<K>, reduce: impl Fn(&K) -> Option<V>) -> Vec<Update<V>>
+    where
+        K: Resource,
+    {
+        self.take_with(change, |object, _| reduce(object))
+    }
+
+    /// Like [`take`](Self::take), for entries that depend on the one before, such as the last valid state of an object.
+    pub fn take_with<K>(
+        &mut self,
+        change: Change<K>,
+        reduce: impl Fn(&K, Option<&V>) -> Option<V>,
+    ) -> Vec<Update<V>>
+    where
+        K: Resource,
+    {
+        self.synced |= matches!(change, Change::Reset(_));
+        let mut undecodable = HashSet::new();
+        if let Change::Reset(objects) = &change {
+            let placeholders = objects
+                .iter()
+                .map(|object| object.meta())
+                .filter(|meta| is_placeholder(meta));
+            undecodable.extend(placeholders.map(ObjectKey::of));
+        }
+
+        let unknown = self
+            .undecodable
+            .iter()
+            .filter(|key| !self.entries.contains_key(key));
+        let updates = change.into_updates(self.entries.keys().chain(unknown).cloned());
+        let changed = updates.into_iter().filter_map(|(key, object)| {
+            let entry = object.and_then(|object| reduce(&object, self.entries.get(&key)));
+            // What depends on an unknown object was left alone, so the end of that state is an update even without an entry.
+            let resolved = self.undecodable.remove(&key).then(|| key.clone());
+            let update = self.set(key, entry);
+            update.or_else(|| {
+                resolved
+                    .filter(|key| !self.entries.contains_key(key))
+                    .map(|key| Update { key, old: None })
+            })
+        });
+        let changed = changed.collect();
+
+        self.undecodable.extend(undecodable);
+        changed
+    }
+
+    /// Replaces an entry. `None` if nothing changed.
+    pub fn set(&mut self, key: ObjectKey, entry: Option<V>) -> Option<Update<V>> {
+        if self.entries.get(&key) == entry.as_ref() {
+            return None;
+        }
+        let old = match entry {
+            Some(entry) => self.entries.insert(key.clone(), entry),
+            None => self.entries.remove(&key),
+        };
+        Some(Update { key, old })
+    }
+}
+
+impl<V> Index<V> {
+    /// Whether a complete list has arrived: before that, a missing object may just be late.
+    pub fn is_synced(&self) -> bool {
+        self.synced
+    }
+
+    /// Whether the object exists, but has never been decoded. What depends on it must not be deleted.
+    pub fn is_unknown(&self, key: &ObjectKey) -> bool {
+        self.undecodable.contains(key) && !self.entries.contains_key(key)
+    }
+
+    pub fn get(&self, key: &ObjectKey) -> Option<&V> {
+        self.entries.get(key)
+    }
+
+    /// In the order of their keys.
+    pub fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &V)> {
+        self.entries.iter()
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use k8s_openapi::api::core::v1::Namespace;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+    use super::*;
+
+    fn namespace(name: &str, team: &str) -> Arc<Namespace> {
+        let labels = [("team".to_string(), team.to_string())];
+        Arc::new(Namespace {
+            metadata: ObjectMeta {
+                name: Some(name.into()),
+                labels: Some(labels.into()),
+                ..ObjectMeta::default()
+            },
+            ..Namespace::default()
+        })
+    }
+
+    /// `KEY:OLD>NEW` for each update. Namespaces without a team are not relevant for this role.
+    fn take(index: &mut Index<String>, change: Change<Namespace>) -> Vec<String> {
+        let team = |namespace: &Namespace| {
+            let labels = namespace.metadata.labels.as_ref()?;
+            labels.get("team").filter(|team| !team.is_empty()).cloned()
+        };
+        let updates = index.take(change, team);
+        let text = |update: &Update<String>| {
+            let old = update.old.as_deref().unwrap_or("-");
+            let new = index.get(&update.key).map_or("-", String::as_str);
+            format!("{}:{old}>{new}", update.key)
+        };
+        updates.iter().map(text).collect()
+    }
+
+    #[test]
+    fn a_list_after_a_reconnect_becomes_the_changes_that_were_missed() {
+        let mut index = Index::default();
+        assert!(!index.is_synced());
+        assert_eq!(
+            take(&mut index, Change::Apply(namespace("a", "red"))),
+            ["a:->red"]
+        );
+        assert_eq!(
+            take(&mut index, Change::Apply(namespace("b", "red"))),
+            ["b:->red"]
+        );
+        assert_eq!(take(&mut index, Change::Apply(namespace("b", "red"))), [""; 0]);
+
+        let list = vec![namespace("b", "blue"), namespace("c", "red"), namespace("d", "")];
+        assert_eq!(
+            take(&mut index, Change::Reset(list.clone())),
+            ["a:red>-", "b:red>blue", "c:->red"]
+        );
+        assert!(index.is_synced());
+        assert_eq!(take(&mut index, Change::Reset(list)), [""; 0]);
+
+        assert_eq!(take(&mut index, Change::Apply(namespace("c", ""))), ["c:red>-"]);
+        assert_eq!(
+            take(&mut index, Change::Delete(namespace("b", "blue"))),
+            ["b:blue>-"]
+        );
+        assert_eq!(take(&mut index, Change::Delete(namespace("d", ""))), [""; 0]);
+        assert!(index.is_empty());
+    }
+}

@@ -1,0 +1,169 @@
+//! Delays bad news about nodes and their endpoints after this node was cut off from the API.
+//!
+//! While a node or a site is cut off, the controllers mark its Nodes as unknown and its endpoints as not ready. Its agents receive
+//! those changes when the link returns, seconds before their renewed Leases undo them. Acting on them would interrupt Services that
+//! worked throughout the outage. So such a change is held back until a later one supersedes it, or for [`HOLD_MAX`].
+
+use std::any::Any;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use svcnet_api::read::endpoint_slice::{self, Endpoint};
+use svcnet_api::read::node;
+use tokio::time::Instant;
+
+use super::{Watched, key, trimmed};
+use crate::watch::journal::Journal;
+
+/// After this time without a renewal, the node's Lease of 6 s may have expired.
+const LEASE_OVERDUE: Duration = Duration::from_secs(5);
+/// Watches resume within this time after the Lease is renewed again.
+const RESUME_MAX: Duration = Duration::from_secs(15);
+/// Enough for all nodes of a site to renew their Leases, and for the controllers to restore their endpoints.
+const HOLD_MAX: Duration = Duration::from_secs(10);
+
+/// Receives the renewals of this node's Lease, from which the watches infer that the node was cut off. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct LeaseRenewals(Arc<Mutex<Renewals>>);
+
+#[derive(Debug, Default)]
+struct Renewals {
+    last: Option<Instant>,
+    /// The first renewal after the last gap.
+    resumed: Option<Instant>,
+}
+
+impl LeaseRenewals {
+    pub fn renewed(&self) {
+        let mut renewals = self.lock();
+        if renewals.is_overdue() {
+            renewals.resumed = Some(Instant::now());
+        }
+        renewals.last = Some(Instant::now());
+    }
+
+    /// Reports that a kubelet renews the Lease from now on.
+    pub fn handed_over(&self) {
+        *self.lock() = Renewals::default();
+    }
+
+    fn was_cut_off(&self) -> bool {
+        let renewals = self.lock();
+        renewals.is_overdue() || renewals.resumed.is_some_and(|at| at.elapsed() < RESUME_MAX)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Renewals> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Renewals {
+    fn is_overdue(&self) -> bool {
+        self.last.is_some_and(|at| at.elapsed() > LEASE_OVERDUE)
+    }
+}
+
+/// The changes of one kind that are held back.
+pub(super) struct Settling<K> {
+    renewals: LeaseRenewals,
+    period: Option<Period<K>>,
+}
+
+struct Period<K> {
+    deadline: Instant,
+    has_held: bool,
+    /// The objects that the subscribers have.
+    delivered: BTreeMap<String, Arc<K>>,
+    held: BTreeMap<String, Arc<K>>,
+}
+
+impl<K: Watched> Settling<K> {
+    pub(super) fn new(renewals: LeaseRenewals) -> Self {
+        Self {
+            renewals,
+            period: None,
+        }
+    }
+
+    /// When to call [`release`](Self::release).
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.period.as_ref().map(|period| period.deadline)
+    }
+
+    /// Holds an object back if necessary, and then returns the version that the subscribers keep. Watches without a journal hold
+    /// nothing back: controllers need the present state.
+    pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&mut Journal>) -> Option<Arc<K>> {
+        if self.period.is_none() && is_degraded(&**object) && self.renewals.was_cut_off() {
+            let known = journal?.replay::<K>().ok().flatten().into_iter().flatten();
+            self.period = Some(Period {
+                deadline: Instant::now() + HOLD_MAX,
+                has_held: false,
+                delivered: known.map(|object| (key(&object), trimmed(object))).collect(),
+                held: BTreeMap::new(),
+            });
+        }
+        let period = self.period.as_mut()?;
+
+        let key = key(&**object);
+        let before = period.delivered.get(&key);
+        let Some(before) = before.filter(|before| has_degraded(&***before, object)).cloned() else {
+            period.held.remove(&key);
+            period.delivered.insert(key, object.clone());
+            return None;
+        };
+        if !std::mem::replace(&mut period.has_held, true) {
+            period.deadline = Instant::now() + HOLD_MAX;
+        }
+        period.held.insert(key, object.clone());
+        Some(before)
+    }
+
+    pub(super) fn deleted(&mut self, key: &str) {
+        if let Some(period) = &mut self.period {
+            period.held.remove(key);
+            period.delivered.remove(key);
+        }
+    }
+
+    /// Forgets the held objects, because a new list supersedes them.
+    pub(super) fn relisted(&mut self) {
+        if let Some(period) = &mut self.period {
+            period.held.clear();
+        }
+    }
+
+    pub(super) fn release(&mut self) -> Vec<Arc<K>> {
+        let held = self.period.take().map(|period| period.held);
+        held.unwrap_or_default().into_values().collect()
+    }
+}
+
+/// Whether an object looks as it does after a node's Lease has expired.
+fn is_degraded(object: &dyn Any) -> bool {
+    if let Some(slice) = object.downcast_ref::<EndpointSlice>() {
+        return endpoint_slice::endpoints(slice).any(|endpoint| is_unready(&endpoint));
+    }
+    let ready = object.downcast_ref::<Node>().and_then(node::ready);
+    ready.is_some_and(|ready| ready.status == "Unknown")
+}
+
+/// Whether the expiry of a node's Lease could explain a change.
+fn has_degraded<K: Any>(before: &K, after: &K) -> bool {
+    let (before, after): (&dyn Any, &dyn Any) = (before, after);
+    let (Some(before), Some(after)) = (before.downcast_ref(), after.downcast_ref()) else {
+        return is_degraded(after) && !is_degraded(before);
+    };
+    let ready = endpoint_slice::endpoints(before).filter(|endpoint| endpoint.ready);
+    let ready: HashSet<_> = ready.filter_map(|endpoint| endpoint.address()).collect();
+    let unready = endpoint_slice::endpoints(after).filter(is_unready);
+    unready
+        .filter_map(|endpoint| endpoint.address())
+        .any(|address| ready.contains(&address))
+}
+
+fn is_unready(endpoint: &Endpoint<'_>) -> bool {
+    !endpoint.ready && !endpoint.terminating && endpoint.node.is_some()
+}

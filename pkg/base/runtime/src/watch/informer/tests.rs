@@ -1,0 +1,125 @@
+use std::convert::Infallible;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Service;
+use kube::client::Body;
+use serde_json::{Value, json};
+use svcnet_api::types::ObjectKey;
+
+use super::*;
+use crate::watch::undecodable::{COMPONENT, Undecodable};
+use crate::{Index, reported};
+
+fn service(name: &str, port: Value) -> Value {
+    json!({"metadata": {"namespace": "ns", "name": name, "resourceVersion": "1"}, "spec": {"ports": [{"port": port}]}})
+}
+
+fn undecodable(name: &str) -> Value {
+    service(name, json!("eighty"))
+}
+
+fn event(type_: &str, object: Value) -> String {
+    format!("{}\n", json!({"type": type_, "object": object}))
+}
+
+fn list(items: &[Value]) -> String {
+    json!({"metadata": {"resourceVersion": "1"}, "items": items}).to_string()
+}
+
+/// Makes the watch list again.
+fn expired() -> String {
+    event(
+        "ERROR",
+        json!({"kind": "Status", "status": "Failure", "code": 410}),
+    )
+}
+
+/// A subscriber to an API server that sends these responses, and then none.
+struct Subscriber {
+    changes: mpsc::Receiver<Change<Service>>,
+    ports: Index<i32>,
+    health: Health,
+}
+
+impl Subscriber {
+    fn start(responses: Vec<String>, journal_dir: Option<PathBuf>) -> Self {
+        let mut responses = responses.into_iter();
+        let server = tower::service_fn(move |_: http::Request<Body>| {
+            let response = responses.next();
+            async move {
+                match response {
+                    Some(text) => Ok::<_, Infallible>(http::Response::new(Body::from(text.into_bytes()))),
+                    None => std::future::pending().await,
+                }
+            }
+        });
+        let health = Health::default();
+        let client = kube::Client::new(server, "ns");
+        let informers = Informers::new(client, journal_dir, CancellationToken::new()).reporting_to(&health);
+        let changes = informers.subscribe(Scope::default());
+        informers.start();
+        Self {
+            changes,
+            ports: Index::default(),
+            health,
+        }
+    }
+
+    /// The ports of all Services after the next change.
+    async fn next(&mut self) -> Vec<String> {
+        let change = tokio::time::timeout(Duration::from_secs(60), self.changes.recv()).await;
+        let port = |service: &Service| Some(service.spec.as_ref()?.ports.as_ref()?[0].port);
+        self.ports.take(change.unwrap().unwrap(), port);
+        self.ports
+            .iter()
+            .map(|(key, port)| format!("{}:{port}", key.name))
+            .collect()
+    }
+
+    fn reported(&self) -> Vec<String> {
+        let objects: Undecodable = reported(&self.health.components(), COMPONENT).unwrap();
+        objects.0.into_keys().collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undecodable_object_keeps_its_last_good_state_and_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    for journal_dir in [None, Some(dir.path().to_path_buf())] {
+        let mut incomplete = service("b", json!(81));
+        incomplete["status"] = json!({"conditions": [{"type": "Checked", "lastTransitionTime": null}]});
+        let responses = vec![
+            list(&[service("a", json!(80))]),
+            event("MODIFIED", undecodable("a")) + &event("ADDED", incomplete) + &expired(),
+            list(&[undecodable("a"), undecodable("c")]),
+        ];
+        let mut subscriber = Subscriber::start(responses, journal_dir.clone());
+
+        assert_eq!(subscriber.next().await, ["a:80"]);
+        assert_eq!(subscriber.next().await, ["a:80", "b:81"]);
+        assert_eq!(subscriber.reported(), ["services ns/a"]);
+        assert_eq!(subscriber.next().await, ["a:80"]);
+        assert_eq!(subscriber.reported(), ["services ns/a", "services ns/c"]);
+        assert!(subscriber.health.report().0);
+
+        match journal_dir {
+            Some(dir) => assert_eq!(Subscriber::start(Vec::new(), Some(dir)).next().await, ["a:80"]),
+            None => assert!(subscriber.ports.is_unknown(&ObjectKey::new("ns", "c"))),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undecodable_object_can_be_deleted_or_corrected() {
+    let responses = vec![
+        list(&[service("a", json!(80)), undecodable("b")]),
+        event("DELETED", undecodable("a")) + &event("MODIFIED", service("b", json!(81))),
+    ];
+    let mut subscriber = Subscriber::start(responses, None);
+
+    assert_eq!(subscriber.next().await, ["a:80"]);
+    assert_eq!(subscriber.next().await, [""; 0]);
+    assert_eq!(subscriber.next().await, ["b:81"]);
+    assert_eq!(subscriber.reported(), [""; 0]);
+    assert!(!subscriber.ports.is_unknown(&ObjectKey::new("ns", "b")));
+}

@@ -1,0 +1,73 @@
+//! The kinds that this user may not watch, for `svcnet status`: roles continue with the last known objects, so nothing else
+//! shows that these are outdated.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use crate::Health;
+use crate::watch::failures::Report;
+
+/// The component in `/status`.
+pub const COMPONENT: &str = "watches";
+
+/// Why each kind is refused, by its plural.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refused(pub BTreeMap<String, String>);
+
+#[derive(Debug, Default)]
+pub(crate) struct ForbiddenWatches {
+    health: Option<Health>,
+    refused: Mutex<Refused>,
+}
+
+impl ForbiddenWatches {
+    pub(crate) fn new(health: Health) -> Self {
+        Self {
+            health: Some(health),
+            refused: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn take(&self, report: &Report) {
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        match report {
+            Report::Forbidden(subject, _) => _ = refused.0.insert(subject.plural.clone(), report.to_string()),
+            Report::Watched(subject) if refused.0.remove(&subject.plural).is_some() => {}
+            _ => return,
+        }
+        if let Some(health) = &self.health {
+            let component = health.component(COMPONENT);
+            component.tell(&*refused);
+            component.ready();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::watch::failures::WatchedKind;
+
+    #[test]
+    fn refused_kinds_are_reported_until_they_can_be_watched() {
+        let health = Health::default();
+        let refusals = ForbiddenWatches::new(health.clone());
+        let subject = WatchedKind {
+            plural: "endpointslices".to_string(),
+            absence: None,
+        };
+        refusals.take(&Report::Back);
+        assert_eq!(health.status(), "{}");
+        refusals.take(&Report::Forbidden(subject.clone(), "no rights".to_string()));
+        assert!(
+            health
+                .status()
+                .contains("this user may not watch endpointslices: no rights")
+        );
+        assert!(health.report().0);
+        refusals.take(&Report::Watched(subject));
+        assert!(!health.status().contains("no rights"));
+    }
+}
