@@ -6,11 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::{HeaderMap, Request};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
+use http_body_util::Full;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use svcnet_grpc::{self as grpc, code};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -22,9 +21,8 @@ pub const SOCKETS: [&str; 3] = [
 ];
 /// Pulling an image or stopping a container takes a while.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Status codes of gRPC.
-const UNKNOWN: u32 = 2;
-const NOT_FOUND: u32 = 5;
+/// The kubelet's limit for responses of a container runtime.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, PartialEq, Message)]
 struct PodSandboxStatusRequest {
@@ -93,7 +91,8 @@ impl Runtime {
                 Ok(Some(labels))
             }
             Err(Error::Refused {
-                status: NOT_FOUND, ..
+                status: code::NOT_FOUND,
+                ..
             }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -120,50 +119,34 @@ impl Runtime {
         let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
             .await
             .map_err(failed)?;
+
         let driver = tokio::spawn(connection);
         let response = async {
-            let request = Request::post(format!("http://localhost/runtime.v1.{method}"))
-                .header("content-type", "application/grpc")
-                .header("te", "trailers")
-                .body(Full::new(framed(request)))
+            let request = grpc::request(format!("http://localhost/runtime.v1.{method}"))
+                .body(Full::new(grpc::frame(request)))
                 .unwrap_or_default();
-            let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
-            let body = body.collect().await.map_err(failed)?;
-            let trailers = body.trailers().cloned().unwrap_or_default();
-            let status = status(&trailers).or_else(|| status(&head.headers));
-            decode(status, &body.to_bytes()).map_err(|(status, message)| Error::Refused {
-                method: method.to_string(),
-                status,
-                message,
-            })
+            let response = sender
+                .send_request(request)
+                .await
+                .map_err(grpc::Error::Transport)?;
+            grpc::Reader::new(response, RESPONSE_BYTES_MAX)?.unary().await
         };
         let response = response.await;
         driver.abort();
-        response
+        response.map_err(|error| call_error(method, error))
     }
 }
 
-/// A message behind gRPC's header: a byte for "not compressed", and the length.
-fn framed(message: &impl Message) -> Bytes {
-    let length = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
-    [&[0], &length.to_be_bytes()[..], &message.encode_to_vec()]
-        .concat()
-        .into()
-}
-
-fn decode<T: Message + Default>(status: Option<(u32, String)>, body: &[u8]) -> Result<T, (u32, String)> {
-    match status {
-        None => Err((UNKNOWN, "the response has no gRPC status".to_string())),
-        Some((0, _)) => match body.get(5..) {
-            Some(message) => T::decode(message).map_err(|error| (UNKNOWN, error.to_string())),
-            None => Err((UNKNOWN, "the response has no message".to_string())),
-        },
-        Some(refused) => Err(refused),
+fn call_error(method: &str, error: grpc::Error) -> Error {
+    let method = method.to_string();
+    let (status, message) = match error {
+        grpc::Error::Transport(source) => return Error::Http { method, source },
+        grpc::Error::Status { code, message } => (code, message),
+        error => (code::UNKNOWN, error.to_string()),
+    };
+    Error::Refused {
+        method,
+        status,
+        message,
     }
-}
-
-fn status(headers: &HeaderMap) -> Option<(u32, String)> {
-    let text = |name| headers.get(name).and_then(|v| v.to_str().ok());
-    let status = text("grpc-status")?.parse().ok()?;
-    Some((status, text("grpc-message").unwrap_or_default().to_string()))
 }

@@ -1,5 +1,5 @@
-//! gRPC to one of several endpoints, over one HTTP/2 connection. When it breaks, the next endpoint is used. A message is
-//! five bytes (a compression flag and the length) and protocol buffers. Trailers have the status.
+//! gRPC calls to one of several etcd endpoints, over one HTTP/2 connection. When the connection fails, the
+//! next endpoint is used.
 
 use std::fmt;
 use std::io;
@@ -9,14 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes, BytesMut};
-use http::{HeaderMap, Request};
-use http_body_util::BodyExt as _;
-use hyper::body::{Body, Frame, Incoming};
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
 use rustls_pki_types::ServerName;
+use svcnet_grpc::{self as grpc, code};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -35,6 +34,8 @@ const PING_EVERY: Duration = Duration::from_secs(6);
 const PING_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Large, as lists are large and read as they arrive.
 const WINDOW: u32 = 4 << 20;
+/// The limit of etcd's own client. A list response can contain a whole collection.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Why a call has failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -99,8 +100,7 @@ impl Body for Messages {
 }
 
 pub(crate) struct Stream {
-    body: Incoming,
-    buffer: BytesMut,
+    reader: grpc::Reader,
     method: &'static str,
     number: usize,
 }
@@ -127,30 +127,30 @@ impl Channel {
     pub(crate) async fn call<A: Message + Default>(
         &self,
         method: &'static str,
-        question: &impl Message,
+        request: &impl Message,
     ) -> Result<A, CallError> {
         let begun = Instant::now();
         loop {
             let connection = self.connection().await?;
             let number = connection.number;
             let exchange = async {
-                let (questions, mut answers) = self.open(connection, method, question).await?;
-                drop(questions);
-                answers.next().await
+                let (requests, mut responses) = self.open(connection, method, request).await?;
+                drop(requests);
+                responses.next().await
             };
-            let answered = match timeout(CALL_MAX, exchange).await {
-                Ok(Ok(Some(answer))) => return Ok(answer),
+            let failed = match timeout(CALL_MAX, exchange).await {
+                Ok(Ok(Some(response))) => return Ok(response),
                 Ok(Ok(None)) => CallError::Broken(format!("{method}: empty response")),
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Broken(format!("{method}: no response within {CALL_MAX:?}")),
             };
-            if !self.moves_on(&answered, number, begun).await {
-                return Err(answered);
+            if !self.fail_over(&failed, number, begun).await {
+                return Err(failed);
             }
         }
     }
 
-    /// Starts a streaming call. Further requests are made with [`framed`].
+    /// Starts a streaming call. Further requests are made with [`grpc::frame`].
     pub(crate) async fn stream(
         &self,
         method: &'static str,
@@ -166,7 +166,7 @@ impl Channel {
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Broken(format!("{method}: no response within {CALL_MAX:?}")),
             };
-            if !self.moves_on(&failed, number, begun).await {
+            if !self.fail_over(&failed, number, begun).await {
                 return Err(failed);
             }
         }
@@ -174,7 +174,7 @@ impl Channel {
 
     /// Whether to repeat a failed call with the next member: if this one has done nothing because it has no leader. During
     /// an election no member has one.
-    async fn moves_on(&self, failed: &CallError, number: usize, begun: Instant) -> bool {
+    async fn fail_over(&self, failed: &CallError, number: usize, begun: Instant) -> bool {
         match failed {
             CallError::Leaderless(_) => {
                 self.leave(number).await;
@@ -195,33 +195,28 @@ impl Channel {
         method: &'static str,
         first: &impl Message,
     ) -> Result<(mpsc::Sender<Bytes>, Stream), CallError> {
-        let (questions, body) = mpsc::channel(4);
+        let (requests, body) = mpsc::channel(4);
         // Before any answer, as etcd sends its headers with the first message.
-        _ = questions.try_send(framed(first));
+        _ = requests.try_send(grpc::frame(first));
         let authority = &self.endpoints[connection.endpoint];
-        let request = Request::post(format!("{authority}{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
+        let request = grpc::request(format!("{authority}{method}"))
             // Makes a disconnected member refuse calls and end watches, instead of staying silent.
             .header("hasleader", "true")
             .body(Messages(body))
             .map_err(|e| CallError::Unreachable(e.to_string()))?;
-        let (head, body) = connection
+        let response = connection
             .sender
             .send_request(request)
             .await
-            .map_err(|e| CallError::Broken(format!("{method}: {}", chain(&e))))?
-            .into_parts();
-        if let Some(refused) = refused(&head.headers) {
-            return Err(refused);
-        }
+            .map_err(|e| CallError::Broken(format!("{method}: {}", chain(&e))))?;
+
+        let reader = grpc::Reader::new(response, RESPONSE_BYTES_MAX);
         let stream = Stream {
-            body,
-            buffer: BytesMut::new(),
+            reader: reader.map_err(|error| call_error(method, error))?,
             method,
             number: connection.number,
         };
-        Ok((questions, stream))
+        Ok((requests, stream))
     }
 
     /// The current connection, or a new one to the next endpoint that answers.
@@ -323,56 +318,20 @@ impl Stream {
 
     /// The next message; `None` if the server has ended the call without an error.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, CallError> {
-        let broken = |why: String| CallError::Broken(format!("{}: {why}", self.method));
-        loop {
-            if let Some((head, rest)) = self.buffer.split_at_checked(5) {
-                let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-                if head[0] != 0 {
-                    return Err(broken("unsupported compression in the response".to_string()));
-                }
-                if rest.len() >= len {
-                    self.buffer.advance(5);
-                    let message = self.buffer.split_to(len).freeze();
-                    return A::decode(message).map(Some).map_err(|e| broken(e.to_string()));
-                }
-            }
-            match self.body.frame().await {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.buffer.extend_from_slice(&data),
-                    Err(frame) => {
-                        let trailers = frame.into_trailers().unwrap_or_default();
-                        return refused(&trailers).map_or(Ok(None), Err);
-                    }
-                },
-                Some(Err(error)) => return Err(broken(chain(&error))),
-                None => return Err(broken("the response was truncated".to_string())),
-            }
-        }
+        let message = self.reader.message().await;
+        message.map_err(|error| call_error(self.method, error))
     }
 }
 
-/// Adds the five bytes before a message.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
-    let len = message.encoded_len();
-    let mut frame = Vec::with_capacity(5 + len);
-    frame.push(0);
-    frame.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
-    // Encoding into a Vec cannot fail.
-    _ = message.encode(&mut frame);
-    frame.into()
-}
-
-/// The error in the headers or trailers of a refused call.
-fn refused(headers: &HeaderMap) -> Option<CallError> {
-    let text = |name| headers.get(name).and_then(|v| v.to_str().ok());
-    let code: u32 = text("grpc-status")?.parse().ok()?;
-    let message = text("grpc-message").unwrap_or_default().to_string();
-    // UNAVAILABLE and DEADLINE_EXCEEDED: the result of the call is unknown.
+fn call_error(method: &str, error: grpc::Error) -> CallError {
+    let grpc::Error::Status { code, message } = error else {
+        return CallError::Broken(format!("{method}: {}", chain(&error)));
+    };
     match code {
-        0 => None,
-        14 if message == NO_LEADER => Some(CallError::Leaderless(message)),
-        4 | 14 => Some(CallError::Broken(message)),
-        _ => Some(CallError::Refused { code, message }),
+        code::UNAVAILABLE if message == NO_LEADER => CallError::Leaderless(message),
+        // The outcome of the call is unknown.
+        code::UNAVAILABLE | code::DEADLINE_EXCEEDED => CallError::Broken(message),
+        _ => CallError::Refused { code, message },
     }
 }
 

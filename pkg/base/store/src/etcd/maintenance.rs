@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::channel::{CallError, Channel, framed};
+use super::channel::{CallError, Channel};
 use super::codec::Codec;
 use super::values;
 use super::wire::{
@@ -138,7 +138,7 @@ impl ServerRecord {
         };
         let _: TxnResponse = self.channel.call("/etcdserverpb.KV/Txn", &request).await?;
         let alive = LeaseKeepAliveRequest { id: lease.id };
-        let (questions, mut answers) = self
+        let (requests, mut answers) = self
             .channel
             .stream("/etcdserverpb.Lease/LeaseKeepAlive", &alive)
             .await?;
@@ -160,7 +160,7 @@ impl ServerRecord {
                     return Ok(());
                 }
             }
-            if questions.send(framed(&alive)).await.is_err() {
+            if requests.send(svcnet_grpc::frame(&alive)).await.is_err() {
                 return Ok(());
             }
         }

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::REACH_MAX;
-use super::channel::{CallError, Channel, Stream, framed};
+use super::channel::{CallError, Channel, Stream};
 use super::codec::{Codec, DecodeError, Path};
 use super::wire::{
     KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
@@ -212,11 +212,11 @@ impl EtcdWatcher {
         };
         let opened = self.channel.stream("/etcdserverpb.Watch/Watch", &create).await;
         // The stream lasts as long as its request body.
-        let (questions, mut answers) = match opened {
+        let (requests, mut answers) = match opened {
             Ok(opened) => opened,
             Err(error) => return error.into(),
         };
-        let ended = self.read(position, &questions, &mut answers, told).await;
+        let ended = self.read(position, &requests, &mut answers, told).await;
         if matches!(ended, WatchEnd::Broken(_)) {
             // Watch another member next, as this one may be disconnected or lag behind.
             self.channel.leave(answers.connection()).await;
@@ -227,7 +227,7 @@ impl EtcdWatcher {
     async fn read(
         &mut self,
         position: u64,
-        questions: &mpsc::Sender<Bytes>,
+        requests: &mpsc::Sender<Bytes>,
         answers: &mut Stream,
         told: &mut bool,
     ) -> WatchEnd {
@@ -257,7 +257,7 @@ impl EtcdWatcher {
                         progress: Some(WatchProgressRequest {}),
                         ..WatchRequest::default()
                     };
-                    _ = questions.try_send(framed(&progress));
+                    _ = requests.try_send(svcnet_grpc::frame(&progress));
                     continue;
                 }
             };

@@ -4,12 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, HOST, LOCATION, TE, USER_AGENT};
+use bytes::Bytes;
+use http::header::{HOST, LOCATION, USER_AGENT};
 use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Full, Limited};
+use http_body_util::{Empty, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::ServerName;
+use svcnet_grpc as grpc;
 use svcnet_runtime::any_certificate;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
@@ -26,7 +27,19 @@ const OUTPUT_MAX: u64 = 1024;
 /// In bytes. A health response has 7.
 const GRPC_RESPONSE_MAX: usize = 4096;
 /// `SERVING` in grpc.health.v1.
-const SERVING: u8 = 1;
+const SERVING: i32 = 1;
+
+#[derive(prost::Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(prost::Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
@@ -139,45 +152,23 @@ pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
     let (mut sender, connection) = handshake.map_err(text)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
-        .header(CONTENT_TYPE, "application/grpc")
-        .header(TE, "trailers")
+
+    let service = service.to_string();
+    let request = grpc::request(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header(USER_AGENT, AGENT)
-        .body(Full::new(health_request(service)));
+        .body(Full::new(grpc::frame(&HealthCheckRequest { service })));
     let request = request.map_err(|error| error.to_string())?;
     let response = sender.send_request(request).await.map_err(text)?;
-    let (parts, body) = response.into_parts();
-    let body = Limited::new(body, GRPC_RESPONSE_MAX).collect().await;
-    let body = body.map_err(|error| error.to_string())?;
-    let code = |headers: &http::HeaderMap| headers.get("grpc-status").cloned();
-    let code = body.trailers().and_then(code).or_else(|| code(&parts.headers));
-    match code.as_ref().map(HeaderValue::as_bytes) {
-        None | Some(b"0") => {}
-        Some(b"12") => return Err("this server does not implement the grpc health protocol".to_string()),
-        Some(code) => return Err(format!("grpc status {}", String::from_utf8_lossy(code))),
-    }
-    let answer = body.to_bytes();
-    // The prefix of 5 bytes, then field 1 of the message.
-    match answer.get(5..) {
-        Some([0x08, SERVING, ..]) => Ok(()),
-        _ => Err("service unhealthy (responded with \"NOT_SERVING\")".to_string()),
-    }
-}
 
-/// A message with its prefix: not compressed, its length.
-fn health_request(service: &str) -> Bytes {
-    let service = service.as_bytes();
-    let mut message = BytesMut::new();
-    if !service.is_empty() {
-        // Field 1, a string. Names of Services are shorter than 128 characters.
-        message.put_slice(&[0x0a, u8::try_from(service.len()).unwrap_or(127)]);
-        message.put_slice(&service[..service.len().min(127)]);
+    match async { grpc::Reader::new(response, GRPC_RESPONSE_MAX)?.unary().await }.await {
+        Ok(HealthCheckResponse { status: SERVING }) => Ok(()),
+        Ok(_) => Err("service unhealthy (responded with \"NOT_SERVING\")".to_string()),
+        Err(grpc::Error::Status {
+            code: grpc::code::UNIMPLEMENTED,
+            ..
+        }) => Err("this server does not implement the grpc health protocol".to_string()),
+        Err(error) => Err(error.to_string()),
     }
-    let mut framed = BytesMut::new();
-    framed.put_u8(0);
-    framed.put_u32(u32::try_from(message.len()).unwrap_or_default());
-    framed.extend_from_slice(&message);
-    framed.freeze()
 }
 
 async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
