@@ -16,15 +16,15 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use svcnet_files::PRIVATE;
 
+use crate::aead::{Cipher, KEY_LEN};
+
 const MAGIC: &[u8] = b"\0s1";
-const KEY_LEN: usize = 32;
 const ID_LEN: usize = 4;
-const HEAD_LEN: usize = MAGIC.len() + ID_LEN + NONCE_LEN;
+const HEAD_LEN: usize = MAGIC.len() + ID_LEN;
 const FILE_HEADER: &str = "# Encryption keys of the Secrets in this store, one per line: NAME BASE64. Keep a copy with each backup of the data.
 # The first key encrypts, all keys decrypt. To rotate keys, insert a new first line, with a key from
 #   echo \"NAME $(head -c 32 /dev/urandom | base64)\"
@@ -63,7 +63,7 @@ pub(crate) enum DecryptError {
 
 struct Key {
     id: [u8; ID_LEN],
-    key: LessSafeKey,
+    cipher: Cipher,
 }
 
 /// Never empty. The first key encrypts.
@@ -72,7 +72,6 @@ pub struct Keyring {
     keys: Vec<Key>,
     /// Whether the file was just created.
     is_new: bool,
-    random: SystemRandom,
 }
 
 impl std::fmt::Debug for Keyring {
@@ -127,7 +126,6 @@ impl Keyring {
             path: path.to_path_buf(),
             keys,
             is_new: false,
-            random: SystemRandom::new(),
         })
     }
 
@@ -140,34 +138,21 @@ impl Keyring {
     }
 
     /// Encrypts a value with the first key.
-    pub(crate) fn seal(&self, place: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        let failed = |_| "cannot encrypt a value".to_string();
-        let Key { id, key } = &self.keys[0];
-        let mut nonce = [0; NONCE_LEN];
-        self.random.fill(&mut nonce).map_err(failed)?;
-        let mut sealed = Vec::with_capacity(HEAD_LEN + plain.len() + AES_256_GCM.tag_len());
-        sealed.extend_from_slice(MAGIC);
-        sealed.extend_from_slice(id);
-        sealed.extend_from_slice(&nonce);
-        let mut text = plain.to_vec();
-        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(place), &mut text)
-            .map_err(failed)?;
-        sealed.append(&mut text);
-        Ok(sealed)
+    pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        let Key { id, cipher } = &self.keys[0];
+        let sealed = cipher
+            .seal(associated_data, plain)
+            .map_err(|error| format!("cannot encrypt a value: {error}"))?;
+        Ok([MAGIC, id, &sealed].concat())
     }
 
-    pub(crate) fn unseal(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, DecryptError> {
+    pub(crate) fn unseal(&self, associated_data: &[u8], sealed: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let id = fingerprint(sealed).ok_or(DecryptError::Broken)?;
         let Some(key) = self.keys.iter().find(|key| key.id == id) else {
             return Err(DecryptError::Unknown(hex(id)));
         };
-        let (head, text) = sealed.split_at_checked(HEAD_LEN).ok_or(DecryptError::Broken)?;
-        let nonce = Nonce::try_assume_unique_for_key(&head[MAGIC.len() + ID_LEN..])
-            .map_err(|_| DecryptError::Broken)?;
-        let mut text = text.to_vec();
-        let plain = key.key.open_in_place(nonce, Aad::from(place), &mut text);
-        plain
-            .map(|plain| plain.to_vec())
+        key.cipher
+            .open(associated_data, &sealed[HEAD_LEN..])
             .map_err(|_| DecryptError::Broken)
     }
 
@@ -195,12 +180,11 @@ fn hex(bytes: &[u8]) -> String {
 
 fn key(line: &str) -> Option<Key> {
     let (_, text) = line.split_once(char::is_whitespace)?;
-    let bytes = STANDARD.decode(text.trim()).ok().filter(|b| b.len() == KEY_LEN)?;
-    let key = UnboundKey::new(&AES_256_GCM, &bytes).ok()?;
+    let bytes: [u8; KEY_LEN] = STANDARD.decode(text.trim()).ok()?.try_into().ok()?;
     let id = digest(&SHA256, &bytes).as_ref().first_chunk().copied()?;
     Some(Key {
         id,
-        key: LessSafeKey::new(key),
+        cipher: Cipher::new(&bytes),
     })
 }
 
@@ -262,6 +246,16 @@ mod tests {
             Err(DecryptError::Broken)
         );
         assert_ne!(sealed, keys.seal(b"secrets/default/a", b"{\"x\":1}").unwrap());
+    }
+
+    /// The ciphertext was computed with OpenSSL, independently of this code.
+    #[test]
+    fn the_stored_format_is_stable() {
+        let sealed = STANDARD
+            .decode("AHMxcs1uhAABAgMEBQYHCAkKC8/D7VIgpDFH3YN8420+TYLfq7z/")
+            .unwrap();
+        let keys = ring(&line(1)).unwrap();
+        assert_eq!(keys.unseal(b"secrets/default/a", &sealed).unwrap(), b"text");
     }
 
     #[test]

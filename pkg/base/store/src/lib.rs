@@ -55,6 +55,7 @@
 //! etcd's watch ([`etcd`]) fills it. Readers see only one difference: [`Store::sync`] waits until memory has all writes that
 //! other servers have acknowledged. `tests/contract.rs` runs the same cases against both.
 
+pub mod aead;
 mod blobs;
 mod commit_marker;
 mod compaction;

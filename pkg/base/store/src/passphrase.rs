@@ -4,9 +4,10 @@
 
 use std::num::NonZeroU32;
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::pbkdf2;
 use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::aead::{self, Cipher, KEY_LEN};
 
 const MAGIC: &[u8] = b"\0p1";
 const SALT_LEN: usize = 16;
@@ -26,32 +27,34 @@ pub enum PassphraseError {
 
 /// `place` is the name of the value, which [`open`] needs too.
 pub fn seal(passphrase: &str, place: &str, plain: &[u8]) -> Result<Vec<u8>, PassphraseError> {
-    let (mut salt, mut nonce) = ([0; SALT_LEN], [0; NONCE_LEN]);
-    let random = SystemRandom::new();
-    random.fill(&mut salt).map_err(|_| PassphraseError::Random)?;
-    random.fill(&mut nonce).map_err(|_| PassphraseError::Random)?;
-    let mut text = plain.to_vec();
-    key(passphrase, &salt)?
-        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(place), &mut text)
-        .map_err(|_| PassphraseError::Foreign)?;
-    Ok([MAGIC, &salt, &nonce, &text].concat())
+    let mut salt = [0; SALT_LEN];
+    SystemRandom::new()
+        .fill(&mut salt)
+        .map_err(|_| PassphraseError::Random)?;
+
+    let sealed = derive_cipher(passphrase, &salt).seal(place.as_bytes(), plain);
+    Ok([MAGIC, &salt, &sealed.map_err(passphrase_error)?].concat())
 }
 
 /// Decrypts a value of [`seal`].
 pub fn open(passphrase: &str, place: &str, sealed: &[u8]) -> Result<Vec<u8>, PassphraseError> {
     let rest = sealed.strip_prefix(MAGIC).ok_or(PassphraseError::Foreign)?;
     let (salt, rest) = rest.split_at_checked(SALT_LEN).ok_or(PassphraseError::Foreign)?;
-    let (nonce, text) = rest.split_at_checked(NONCE_LEN).ok_or(PassphraseError::Foreign)?;
-    let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| PassphraseError::Foreign)?;
-    let mut text = text.to_vec();
-    let plain = key(passphrase, salt)?.open_in_place(nonce, Aad::from(place), &mut text);
-    plain
-        .map(|plain| plain.to_vec())
-        .map_err(|_| PassphraseError::Other)
+    derive_cipher(passphrase, salt)
+        .open(place.as_bytes(), rest)
+        .map_err(passphrase_error)
 }
 
-fn key(passphrase: &str, salt: &[u8]) -> Result<LessSafeKey, PassphraseError> {
-    let mut bytes = [0; 32];
+fn passphrase_error(error: aead::Error) -> PassphraseError {
+    match error {
+        aead::Error::Authentication => PassphraseError::Other,
+        aead::Error::Truncated | aead::Error::TooLarge => PassphraseError::Foreign,
+        aead::Error::Random => PassphraseError::Random,
+    }
+}
+
+fn derive_cipher(passphrase: &str, salt: &[u8]) -> Cipher {
+    let mut bytes = [0; KEY_LEN];
     pbkdf2::derive(
         pbkdf2::PBKDF2_HMAC_SHA256,
         ROUNDS,
@@ -59,13 +62,24 @@ fn key(passphrase: &str, salt: &[u8]) -> Result<LessSafeKey, PassphraseError> {
         passphrase.as_bytes(),
         &mut bytes,
     );
-    let key = UnboundKey::new(&AES_256_GCM, &bytes).map_err(|_| PassphraseError::Foreign)?;
-    Ok(LessSafeKey::new(key))
+    Cipher::new(&bytes)
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
+
+    /// The ciphertext was computed with OpenSSL, independently of this code.
+    #[test]
+    fn the_stored_format_is_stable() {
+        let sealed = STANDARD
+            .decode("AHAxEBESExQVFhcYGRobHB0eHwABAgMEBQYHCAkKC3K5bxzR9QOVig1FH67SCssN80uiaI4=")
+            .unwrap();
+        assert_eq!(open("server:abc", "keys", &sealed).unwrap(), b"the CA");
+    }
 
     #[test]
     fn data_opens_only_with_its_passphrase_and_name() {

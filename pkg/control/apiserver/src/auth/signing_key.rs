@@ -5,14 +5,14 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::rand::{SecureRandom as _, SystemRandom};
+use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use svcnet_store::CommitError;
+use svcnet_store::aead::Cipher;
 
 use crate::pki::Authority;
 use crate::records::Records;
@@ -120,29 +120,12 @@ fn make(secret: &[u8; 32]) -> Result<(Vec<u8>, Vec<u8>), CommitError> {
     let random = SystemRandom::new();
     let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random);
     let plain = pkcs8.map_err(|_| no_random())?.as_ref().to_vec();
-    let (mut nonce, mut sealed) = ([0; NONCE_LEN], plain.clone());
-    random.fill(&mut nonce).map_err(|_| no_random())?;
-    let done = cipher(secret).and_then(|cipher| {
-        let place = Aad::from(RECORD);
-        let nonce = Nonce::assume_unique_for_key(nonce);
-        cipher.seal_in_place_append_tag(nonce, place, &mut sealed).ok()
-    });
-    done.ok_or_else(no_random)?;
-    Ok((plain, [&nonce[..], &sealed].concat()))
+    let sealed = Cipher::new(secret).seal(RECORD.as_bytes(), &plain);
+    Ok((plain, sealed.map_err(|_| no_random())?))
 }
 
 fn unseal(secret: &[u8; 32], sealed: &[u8]) -> Option<Vec<u8>> {
-    let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>()?;
-    let mut text = text.to_vec();
-    let nonce = Nonce::assume_unique_for_key(*nonce);
-    let plain = cipher(secret)?
-        .open_in_place(nonce, Aad::from(RECORD), &mut text)
-        .ok()?;
-    Some(plain.to_vec())
-}
-
-fn cipher(secret: &[u8; 32]) -> Option<LessSafeKey> {
-    UnboundKey::new(&AES_256_GCM, secret).ok().map(LessSafeKey::new)
+    Cipher::new(secret).open(RECORD.as_bytes(), sealed).ok()
 }
 
 #[cfg(test)]
@@ -176,6 +159,15 @@ mod tests {
         assert_eq!(unseal(&[1; 32], &sealed), Some(plain));
         assert_eq!(unseal(&[2; 32], &sealed), None);
         assert_eq!(unseal(&[1; 32], b"short"), None);
+    }
+
+    /// The ciphertext was computed with OpenSSL, independently of this code.
+    #[test]
+    fn the_stored_format_is_stable() {
+        let sealed = STANDARD
+            .decode("AAECAwQFBgcICQoLz87wBkubf2YFbOBbrDbxedCEOuPaTn4=")
+            .unwrap();
+        assert_eq!(unseal(&[1; 32], &sealed).unwrap(), b"the key");
     }
 
     #[test]
