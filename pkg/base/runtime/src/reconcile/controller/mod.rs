@@ -5,6 +5,7 @@
 
 mod deadlines;
 mod queue;
+mod retries;
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -114,7 +115,7 @@ pub async fn run<C: Controller>(
                 is_reported = synced.send(C::NAME).await.is_ok();
             }
             for _ in 0..BURST {
-                let next = (active.len() < PARALLEL).then(|| queue.take(Instant::now()));
+                let next = (active.len() < PARALLEL).then(|| queue.take());
                 let Some(key) = next.flatten() else { break };
                 let plan = controller.plan(&key);
                 controller.mark_dependents(&mut |key| queue.add(key));
@@ -135,7 +136,6 @@ pub async fn run<C: Controller>(
         }
 
         let has_work = controller.is_synced() && queue.depth() > 0 && active.len() < PARALLEL;
-        let retry: OptionFuture<_> = queue.next_due().map(tokio::time::sleep_until).into();
         let early: OptionFuture<_> = controller.next_tick().map(tokio::time::sleep_until).into();
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -151,8 +151,7 @@ pub async fn run<C: Controller>(
             Some(applied) = active.next() => {
                 observe_result(&mut controller, applied, &mut queue, &mut warned);
             }
-            // A deadline that stayed in place while no worker is free would fire again immediately.
-            Some(()) = retry => queue.release_due(Instant::now()),
+            () = queue.queue_retries() => {}
             Some(()) = early => controller.tick(Instant::now(), &mut |key| queue.add(key)),
             now = ticks.tick() => controller.tick(now, &mut |key| queue.add_unless_failing(key)),
         }
@@ -196,7 +195,7 @@ fn finish<C: Controller>(
         if warned.remove(&key) {
             tracing::info!(controller = C::NAME, object = %key, "the object no longer fails to reconcile");
         }
-        queue.done(key, Attempt::Succeeded, Instant::now());
+        queue.done(key, Attempt::Succeeded);
         return;
     };
 
@@ -206,7 +205,7 @@ fn finish<C: Controller>(
         }
         _ => Attempt::Failed,
     };
-    let failures = queue.done(key.clone(), attempt, Instant::now());
+    let failures = queue.done(key.clone(), attempt);
 
     // The watches log an unreachable server, once for all objects.
     let has_response = matches!(error, kube::Error::Api(_) | kube::Error::SerdeError(_));

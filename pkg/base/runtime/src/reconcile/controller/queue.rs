@@ -1,12 +1,17 @@
-//! A work queue of keys: each is queued once, processed by one worker at a time, and retried with exponential back-off.
+//! A work queue of keys: each is queued once, processed by one worker at a time, and retried with exponential
+//! back-off.
+//!
+//! kube-runtime's scheduler times and deduplicates the retries. Keys that are ready wait in a FIFO queue
+//! instead, because the scheduler returns due keys in no particular order, so a backlog could starve a key.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::deadlines::Deadlines;
+use super::retries::{Retries, RetryId};
 
 /// Delay after the first failure. It doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
@@ -31,9 +36,16 @@ pub(crate) struct Queue<K> {
     queued: HashSet<K>,
     /// Keys that are being processed; true if they were queued again in the meantime.
     active: HashMap<K, bool>,
-    retries: Deadlines<K, Instant>,
-    /// Consecutive failures.
-    failures: HashMap<K, u32>,
+    failing: HashMap<K, Failing>,
+    /// The keys in `failing`. The scheduler cannot cancel a retry, so IDs that are missing here are ignored.
+    by_retry_id: HashMap<RetryId, K>,
+    retries: Retries,
+}
+
+struct Failing {
+    /// The number of consecutive failures.
+    count: u32,
+    retry_id: RetryId,
 }
 
 impl<K> Default for Queue<K> {
@@ -42,40 +54,50 @@ impl<K> Default for Queue<K> {
             ready: VecDeque::new(),
             queued: HashSet::new(),
             active: HashMap::new(),
-            retries: Deadlines::default(),
-            failures: HashMap::new(),
+            failing: HashMap::new(),
+            by_retry_id: HashMap::new(),
+            retries: Retries::new(),
         }
     }
 }
 
-impl<K: Clone + Eq + Ord + Hash> Queue<K> {
-    /// Queues a key after a change, which may have removed the cause of a failure. The attempt replaces a pending retry.
+impl<K: Clone + Eq + Hash> Queue<K> {
+    /// Queues a key after a change, which may have removed the cause of a failure.
     pub(crate) fn add(&mut self, key: K) {
         if let Some(again) = self.active.get_mut(&key) {
             *again = true;
         } else if self.queued.insert(key.clone()) {
-            self.retries.set(&key, None);
             self.ready.push_back(key);
         }
     }
 
     /// Queues a key although nothing has changed. A failing key waits for its retry instead.
     pub(crate) fn add_unless_failing(&mut self, key: K) {
-        if !self.failures.contains_key(&key) {
+        if !self.failing.contains_key(&key) {
             self.add(key);
         }
     }
 
-    /// Queues the keys whose retries are due.
-    pub(crate) fn release_due(&mut self, now: Instant) {
-        while let Some(key) = self.retries.pop_due(now) {
-            self.add(key);
-        }
+    /// Waits until retries are due, and queues their keys. Cancel safe.
+    pub(crate) async fn queue_retries(&mut self) {
+        std::future::poll_fn(|context| {
+            let mut result = Poll::Pending;
+            while let Poll::Ready(Some(id)) = self.retries.poll_due(context) {
+                // A running attempt counts as the retry, and schedules the next one if it fails.
+                if let Some(key) = self.by_retry_id.get(&id)
+                    && !self.active.contains_key(key)
+                {
+                    self.add(key.clone());
+                    result = Poll::Ready(());
+                }
+            }
+            result
+        })
+        .await;
     }
 
-    /// The next key to process, until [`done`](Self::done).
-    pub(crate) fn take(&mut self, now: Instant) -> Option<K> {
-        self.release_due(now);
+    /// Returns the next key to process. It is active until [`done`](Self::done).
+    pub(crate) fn take(&mut self) -> Option<K> {
         let key = self.ready.pop_front()?;
         self.queued.remove(&key);
         self.active.insert(key.clone(), false);
@@ -83,21 +105,18 @@ impl<K: Clone + Eq + Ord + Hash> Queue<K> {
     }
 
     /// Returns the number of consecutive failures.
-    pub(crate) fn done(&mut self, key: K, attempt: Attempt, now: Instant) -> u32 {
+    pub(crate) fn done(&mut self, key: K, attempt: Attempt) -> u32 {
         let again = self.active.remove(&key).unwrap_or_default();
-        let delay_max = match attempt {
-            Attempt::Succeeded => None,
-            Attempt::Failed => Some(RETRY_MAX),
-            Attempt::Refused => Some(RETRY_REFUSED_MAX),
+        let failures = match attempt {
+            Attempt::Succeeded => {
+                if let Some(failing) = self.failing.remove(&key) {
+                    self.by_retry_id.remove(&failing.retry_id);
+                }
+                0
+            }
+            Attempt::Failed => self.schedule_retry(&key, RETRY_MAX),
+            Attempt::Refused => self.schedule_retry(&key, RETRY_REFUSED_MAX),
         };
-
-        let failures = self.failures.remove(&key).unwrap_or_default();
-        let failures = delay_max.map_or(0, |delay_max| {
-            let delay = RETRY_FIRST.saturating_mul(2u32.saturating_pow(failures));
-            self.retries.set(&key, Some(now + delay.min(delay_max)));
-            self.failures.insert(key.clone(), failures.saturating_add(1));
-            failures.saturating_add(1)
-        });
 
         if again {
             self.add(key);
@@ -105,9 +124,19 @@ impl<K: Clone + Eq + Ord + Hash> Queue<K> {
         failures
     }
 
-    /// When the next retry is due.
-    pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.retries.earliest()
+    /// Records a failure. Returns the number of consecutive failures.
+    fn schedule_retry(&mut self, key: &K, delay_max: Duration) -> u32 {
+        let failing = self.failing.entry(key.clone()).or_insert_with(|| {
+            let retry_id = self.retries.new_id();
+            self.by_retry_id.insert(retry_id, key.clone());
+            Failing { count: 0, retry_id }
+        });
+
+        let delay = RETRY_FIRST.saturating_mul(2u32.saturating_pow(failing.count));
+        self.retries
+            .schedule(failing.retry_id, Instant::now() + delay.min(delay_max));
+        failing.count = failing.count.saturating_add(1);
+        failing.count
     }
 
     /// Queued keys, without retries.
@@ -120,71 +149,95 @@ impl<K: Clone + Eq + Ord + Hash> Queue<K> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_key_has_one_worker_at_a_time() {
-        let now = Instant::now();
-        let mut queue = Queue::default();
-        queue.add("a");
-        queue.add("a");
-        assert_eq!((queue.take(now), queue.take(now)), (Some("a"), None));
-        queue.add("a");
-        assert_eq!((queue.take(now), queue.depth()), (None, 0));
-        queue.done("a", Attempt::Succeeded, now);
-        assert_eq!((queue.take(now), queue.take(now)), (Some("a"), None));
-        queue.done("a", Attempt::Succeeded, now);
-        assert_eq!((queue.take(now), queue.next_due()), (None, None));
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Whether a retry becomes due within `timeout` of simulated time.
+    async fn retries_within(queue: &mut Queue<&str>, timeout: Duration) -> bool {
+        tokio::time::timeout(timeout, queue.queue_retries()).await.is_ok()
+    }
+
+    fn attempt(queue: &mut Queue<&str>, result: Attempt) {
+        assert_eq!(queue.take(), Some("a"));
+        queue.done("a", result);
     }
 
     #[test]
-    fn retries_back_off() {
-        let start = Instant::now();
+    fn keys_are_taken_in_order_by_one_worker_at_a_time() {
         let mut queue = Queue::default();
-        queue.add("a");
-        let mut now = start;
-        let mut delays = Vec::new();
-        for _ in 0..12 {
-            assert_eq!(queue.take(now), Some("a"));
-            queue.done("a", Attempt::Failed, now);
-            let due = queue.next_due().unwrap();
-            assert_eq!(queue.take(due - Duration::from_millis(1)), None);
-            delays.push((due - now).as_millis());
-            now = due;
+        for key in ["a", "b", "a"] {
+            queue.add(key);
         }
-        assert_eq!(delays[..3], [50, 100, 200]);
-        assert_eq!(delays[11], 10_000);
-        queue.take(now);
-        queue.done("a", Attempt::Succeeded, now);
+        assert_eq!(
+            [queue.take(), queue.take(), queue.take()],
+            [Some("a"), Some("b"), None]
+        );
+
         queue.add("a");
-        queue.take(now);
-        queue.done("a", Attempt::Failed, now);
-        assert_eq!(queue.next_due(), Some(now + RETRY_FIRST));
+        assert_eq!((queue.take(), queue.depth()), (None, 0));
+        queue.done("a", Attempt::Succeeded);
+        attempt(&mut queue, Attempt::Succeeded);
+        assert_eq!(queue.take(), None);
     }
 
-    #[test]
-    fn changes_of_a_failing_key_do_not_multiply_its_retries() {
-        let start = Instant::now();
+    #[tokio::test(start_paused = true)]
+    async fn retries_back_off_until_a_success() {
         let mut queue = Queue::default();
-        for change in 0..30 {
-            let now = start + Duration::from_millis(change);
+        for _ in 0..2 {
             queue.add("a");
-            assert_eq!(queue.take(now), Some("a"));
-            queue.done("a", Attempt::Refused, now);
-        }
-
-        let mut attempts = 0;
-        for second in 1..=601 {
-            let now = start + Duration::from_secs(second);
-            queue.add_unless_failing("a");
-            while let Some(key) = queue.take(now) {
-                attempts += 1;
-                queue.done(key, Attempt::Refused, now);
+            let mut delays = Vec::new();
+            for _ in 0..12 {
+                attempt(&mut queue, Attempt::Failed);
+                let failed_at = Instant::now();
+                assert!(retries_within(&mut queue, HOUR).await);
+                delays.push(failed_at.elapsed().as_millis());
             }
+            assert_eq!(delays[..3], [50, 100, 200]);
+            assert_eq!(delays[11], 10_000);
+            attempt(&mut queue, Attempt::Succeeded);
         }
-        assert_eq!(attempts, 10);
+    }
 
+    #[tokio::test(start_paused = true)]
+    async fn changes_of_a_failing_key_do_not_multiply_its_retries() {
+        let mut queue = Queue::default();
+        for _ in 0..30 {
+            queue.add("a");
+            attempt(&mut queue, Attempt::Refused);
+        }
+
+        // One retry at the earliest deadline, then one a minute.
+        let (end, mut attempts) = (Instant::now() + Duration::from_secs(630), 0);
+        while retries_within(&mut queue, end - Instant::now()).await {
+            attempts += 1;
+            attempt(&mut queue, Attempt::Refused);
+            queue.add_unless_failing("a");
+            assert_eq!(queue.depth(), 0);
+        }
+        assert_eq!(attempts, 11);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_success_cancels_the_pending_retry() {
+        let mut queue = Queue::default();
+        for result in [Attempt::Failed, Attempt::Succeeded] {
+            queue.add("a");
+            attempt(&mut queue, result);
+        }
+        assert!(!retries_within(&mut queue, HOUR).await);
+        assert!(queue.failing.is_empty() && queue.by_retry_id.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_running_attempt_counts_as_the_retry() {
+        let mut queue = Queue::default();
         queue.add("a");
-        queue.take(start);
-        queue.done("a", Attempt::Succeeded, start);
-        assert_eq!(queue.next_due(), None);
+        attempt(&mut queue, Attempt::Failed);
+        queue.add("a");
+        assert_eq!(queue.take(), Some("a"));
+        assert!(!retries_within(&mut queue, HOUR).await);
+
+        queue.done("a", Attempt::Failed);
+        assert_eq!(queue.depth(), 0);
+        assert!(retries_within(&mut queue, HOUR).await);
     }
 }
