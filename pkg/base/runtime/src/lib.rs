@@ -34,6 +34,7 @@ pub use ops::{connections, health, histogram, memory, output, serve, telemetry};
 pub use reconcile::node_fields::{NodeCondition, NodePart, one_node};
 pub use reconcile::reconciler::{Reconciler, SyncError, Trigger, reconcile};
 pub use reconcile::{controller, events, leader};
+pub use watch::encoded::watch_json;
 pub use watch::index::{Index, Update};
 pub use watch::informer::{Change, Informers, ResourceName, Scope, last_known};
 pub use watch::whole_object::WholeObject;

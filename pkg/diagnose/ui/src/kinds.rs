@@ -7,7 +7,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
-use kube::api::DynamicObject;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use serde::de::DeserializeOwned;
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::{NAMESPACE_METALLB, NAMESPACE_NODE_LEASE};
@@ -19,8 +19,9 @@ pub(crate) type Object = Arc<dyn Any + Send + Sync>;
 #[derive(Debug, Clone)]
 pub(crate) struct Kind {
     pub(crate) plural: &'static str,
-    /// Of its collection.
-    pub(crate) path: String,
+    pub(crate) resource: ApiResource,
+    /// `None` for all namespaces.
+    pub(crate) namespace: Option<&'static str>,
     /// From JSON text, as the roles do: another source would put a second decoder of each kind into the binary.
     pub(crate) decode: fn(&str) -> serde_json::Result<Object>,
     pub(crate) purpose: WatchPriority,
@@ -51,9 +52,11 @@ fn typed<K: DeserializeOwned + Send + Sync + 'static>(json: &str) -> serde_json:
 
 pub(crate) fn all() -> Vec<Kind> {
     use WatchPriority::{Background, Balancing, Essential, Optional, Shown};
-    let kind = |parent: &str, plural, purpose, decode| Kind {
+    let kind = |(group, version): (&str, &str), plural, purpose, decode| Kind {
         plural,
-        path: format!("{parent}/{plural}"),
+        // Request paths do not contain the name of the kind.
+        resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), plural),
+        namespace: None,
         decode,
         purpose,
     };
@@ -61,14 +64,14 @@ pub(crate) fn all() -> Vec<Kind> {
     let route = |json: &str| Ok(Arc::new(GatewayRoute(serde_json::from_str(json)?)) as Object);
     let gateway = |json: &str| Ok(Arc::new(Gateway(serde_json::from_str(json)?)) as Object);
     let set = |json: &str| Ok(Arc::new(ListenerSet(serde_json::from_str(json)?)) as Object);
-    let (core, networking) = ("/api/v1", "/apis/networking.k8s.io/v1");
-    let gateways = format!("/apis/{}/v1", gateway::GROUP);
-    let metallb = format!("/apis/{}/{}", metallb::GROUP, metallb::VERSION);
-    let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE_NODE_LEASE}");
+    let (core, networking) = (("", "v1"), ("networking.k8s.io", "v1"));
+    let gateways = (gateway::GROUP, "v1");
+    let metallb = (metallb::GROUP, metallb::VERSION);
+
     let mut kinds = vec![
         kind(core, "services", Essential, typed::<Service> as fn(&str) -> _),
         kind(
-            "/apis/discovery.k8s.io/v1",
+            ("discovery.k8s.io", "v1"),
             "endpointslices",
             Essential,
             typed::<EndpointSlice>,
@@ -78,20 +81,26 @@ pub(crate) fn all() -> Vec<Kind> {
         kind(networking, "networkpolicies", Shown, typed::<NetworkPolicy>),
         kind(networking, "ingressclasses", Optional, typed::<IngressClass>),
         kind(networking, "ingresses", Shown, typed::<Ingress>),
-        kind(&gateways, GATEWAYS.plural, Optional, gateway),
-        kind(&gateways, LISTENER_SETS.plural, Optional, set),
-        kind(&leases, "leases", Background, typed::<Lease>),
+        kind(gateways, GATEWAYS.plural, Optional, gateway),
+        kind(gateways, LISTENER_SETS.plural, Optional, set),
+        Kind {
+            namespace: Some(NAMESPACE_NODE_LEASE),
+            ..kind(
+                ("coordination.k8s.io", "v1"),
+                "leases",
+                Background,
+                typed::<Lease>,
+            )
+        },
         kind(core, "namespaces", Balancing, unread),
-        kind(
-            &format!("{core}/namespaces/{NAMESPACE_METALLB}"),
-            "configmaps",
-            Balancing,
-            unread,
-        ),
-        kind(&metallb, "ipaddresspools", Balancing, unread),
-        kind(&metallb, "l2advertisements", Balancing, unread),
-        kind(&metallb, "servicel2statuses", Balancing, unread),
+        Kind {
+            namespace: Some(NAMESPACE_METALLB),
+            ..kind(core, "configmaps", Balancing, unread)
+        },
+        kind(metallb, "ipaddresspools", Balancing, unread),
+        kind(metallb, "l2advertisements", Balancing, unread),
+        kind(metallb, "servicel2statuses", Balancing, unread),
     ];
-    kinds.extend(RouteKind::ALL.map(|of| kind(&gateways, of.resource().plural, Optional, route)));
+    kinds.extend(RouteKind::ALL.map(|of| kind(gateways, of.resource().plural, Optional, route)));
     kinds
 }

@@ -1,30 +1,27 @@
-//! Keeps a copy of the objects that the picture depends on.
+//! Keeps a copy of the objects that the dashboard shows, with one kube-runtime watcher for each kind.
 //!
-//! The informers of the roles do not fit here: they log a refusal and wait, where a viewer must be told, and they drop the fields
-//! that explain why a pod does not start.
+//! The roles' informers are unsuitable here: they log a refusal and wait, whereas a viewer must see it, and
+//! they drop the fields that explain why a pod does not start.
 
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::{AsyncBufReadExt as _, StreamExt as _};
+use futures::TryStreamExt as _;
+use kube::runtime::watcher::{self, Event};
 use serde_json::Value;
+use svcnet_api::meta;
 use svcnet_api::types::ObjectKey;
-use svcnet_api::{Fields as _, meta};
-use svcnet_runtime::lenient::{self, limit_nesting};
-use svcnet_runtime::reason;
+use svcnet_runtime::{lenient, reason, watch_json};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::kinds::{self, Kind, Object, WatchPriority};
 
-const PAGE_LENGTH: usize = 500;
 const RETRY_UNREACHABLE: Duration = Duration::from_secs(1);
-/// Rights and kinds are seldom added, and each refusal is a line in the audit log.
+/// Permissions and kinds rarely change, and each refusal is a line in the audit log.
 const RETRY_REFUSED: Duration = Duration::from_secs(60);
-/// The server checks the user's rights only when a watch begins.
-const WATCH_SECONDS: u32 = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failure {
@@ -33,6 +30,25 @@ pub(crate) enum Failure {
     NotServed,
     /// The objects are the last known ones.
     Unreachable(String),
+}
+
+impl Failure {
+    /// Returns `None` for an expired resource version, which only requires a new list.
+    fn from_error(error: watcher::Error) -> Option<Self> {
+        let error = match error {
+            watcher::Error::InitialListFailed(error)
+            | watcher::Error::WatchStartFailed(error)
+            | watcher::Error::WatchFailed(error) => error,
+            watcher::Error::WatchError(status) if status.code == 410 => return None,
+            watcher::Error::WatchError(status) => return Some(Self::Unreachable(status.message)),
+            watcher::Error::NoResourceVersion => return Some(Self::Unreachable(error.to_string())),
+        };
+        Some(match error {
+            kube::Error::Api(status) if status.code == 404 => Self::NotServed,
+            kube::Error::Api(status) if matches!(status.code, 401 | 403) => Self::Refused(status.message),
+            error => Self::Unreachable(reason(&error)),
+        })
+    }
 }
 
 #[derive(Clone)]
@@ -51,7 +67,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// In the order of their keys.
+    /// Returns the objects of type `T`, ordered by key.
     pub(crate) fn all<T: Any + Send + Sync>(&self) -> impl Iterator<Item = Arc<T>> {
         let listings = self.listings.iter();
         listings.flat_map(|listing| {
@@ -82,7 +98,7 @@ impl Shared {
     }
 }
 
-/// The watches end when this is dropped.
+/// Dropping this stops the watches.
 pub(crate) struct Watches {
     shared: Arc<Shared>,
     _tasks: JoinSet<()>,
@@ -104,10 +120,10 @@ impl Watches {
             }),
             changed: Notify::new(),
         });
-        let watches = kinds.into_iter().enumerate().map(|(place, kind)| Watch {
+        let watches = kinds.into_iter().enumerate().map(|(index, kind)| Watch {
             client: client.clone(),
             shared: shared.clone(),
-            place,
+            index,
             kind,
         });
         Self {
@@ -116,7 +132,7 @@ impl Watches {
         }
     }
 
-    /// Returns if something has changed since the last call.
+    /// Waits until something has changed since the last call.
     pub(crate) async fn changed(&self) {
         self.shared.changed.notified().await;
     }
@@ -133,30 +149,28 @@ impl Watches {
 struct Watch {
     client: kube::Client,
     shared: Arc<Shared>,
-    /// Of its listing.
-    place: usize,
+    /// The index of this watch's listing in the snapshot.
+    index: usize,
     kind: Kind,
 }
 
 impl Watch {
     async fn run(self) {
         loop {
-            let Err(error) = self.follow().await else { continue };
-            let failure = match error.downcast_ref() {
-                Some(kube::Error::Api(status)) if status.code == 404 => Failure::NotServed,
-                Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
-                    Failure::Refused(status.message.clone())
-                }
-                _ => Failure::Unreachable(reason(&*error)),
+            // A resumed watch does not signal its recovery, so each error starts a new watcher. Its list
+            // clears the failure.
+            let Some(failure) = self.follow().await.err().and_then(Failure::from_error) else {
+                continue;
             };
-            let is_passing = matches!(failure, Failure::Unreachable(_));
+
+            let is_transient = matches!(failure, Failure::Unreachable(_));
             self.update(|listing| {
-                if !is_passing {
+                if !is_transient {
                     listing.objects.clear();
                 }
                 listing.failure = Some(failure);
             });
-            tokio::time::sleep(if is_passing {
+            tokio::time::sleep(if is_transient {
                 RETRY_UNREACHABLE
             } else {
                 RETRY_REFUSED
@@ -165,65 +179,44 @@ impl Watch {
         }
     }
 
-    /// Lists, and watches until the server no longer has the revision to continue from.
-    async fn follow(&self) -> anyhow::Result<()> {
-        let mut revision = self.list().await?;
-        loop {
-            let query = format!("watch=1&allowWatchBookmarks=true&timeoutSeconds={WATCH_SECONDS}");
-            let request = self.request(&query, ("resourceVersion", &revision))?;
-            let mut lines = std::pin::pin!(self.client.request_stream(request).await?.lines());
-            while let Some(line) = lines.next().await {
-                let mut event: Value = serde_json::from_str(&limit_nesting(&line?))?;
-                let object = event["object"].take();
-                revision = object["metadata"].text("resourceVersion").to_string();
-                match event.text("type") {
-                    "ADDED" | "MODIFIED" => {
-                        if let (key, Some(object)) = self.decode(object) {
-                            self.update(|listing| _ = listing.objects.insert(key, object));
-                        }
+    /// Lists and watches until the first error. The watcher renews its request every five minutes, and the
+    /// server then checks the user's permissions again.
+    async fn follow(&self) -> watcher::Result<()> {
+        let mut events = watch_json(self.client.clone(), &self.kind.resource, self.kind.namespace);
+        let mut listed = BTreeMap::new();
+        while let Some(event) = events.try_next().await? {
+            match event {
+                Event::Init => listed.clear(),
+                Event::InitApply(json) => {
+                    let (key, object) = self.decode(&json);
+                    let last_good = || self.shared.lock().listings[self.index].objects.get(&key).cloned();
+                    if let Some(object) = object.or_else(last_good) {
+                        listed.insert(key, object);
                     }
-                    "DELETED" => self.update(|listing| _ = listing.objects.remove(&key(&object))),
-                    "ERROR" if object.number("code") == 410 => return Ok(()),
-                    "ERROR" => anyhow::bail!("{}", object.text("message")),
-                    _ => {}
+                }
+                Event::InitDone => self.update(|listing| {
+                    listing.objects = std::mem::take(&mut listed);
+                    listing.is_listed = true;
+                    listing.failure = None;
+                }),
+                Event::Apply(json) => {
+                    if let (key, Some(object)) = self.decode(&json) {
+                        self.update(|listing| _ = listing.objects.insert(key, object));
+                    }
+                }
+                Event::Delete(json) => {
+                    let key = key(&serde_json::from_str(&json).unwrap_or_default());
+                    self.update(|listing| _ = listing.objects.remove(&key));
                 }
             }
-            tokio::time::sleep(RETRY_UNREACHABLE).await;
         }
+        Ok(())
     }
 
-    /// Returns the revision of the list.
-    async fn list(&self) -> anyhow::Result<String> {
-        let (mut objects, mut position) = (BTreeMap::new(), String::new());
-        loop {
-            let request = self.request(&format!("limit={PAGE_LENGTH}"), ("continue", &position))?;
-            let text = self.client.request_text(request).await?;
-            let mut page: Value = serde_json::from_str(&limit_nesting(&text))?;
-            for item in page["items"].as_array_mut().into_iter().flatten() {
-                let (key, object) = self.decode(item.take());
-                let last_good = || self.shared.lock().listings[self.place].objects.get(&key).cloned();
-                if let Some(object) = object.or_else(last_good) {
-                    objects.insert(key, object);
-                }
-            }
-            position = page["metadata"].text("continue").to_string();
-            if position.is_empty() {
-                self.update(|listing| {
-                    (listing.objects, listing.is_listed, listing.failure) = (objects, true, None)
-                });
-                return Ok(page["metadata"].text("resourceVersion").to_string());
-            }
-        }
-    }
-
-    fn request(&self, query: &str, (name, value): (&str, &str)) -> http::Result<http::Request<Vec<u8>>> {
-        let value: String = form_urlencoded::byte_serialize(value.as_bytes()).collect();
-        http::Request::get(format!("{}?{query}&{name}={value}", self.kind.path)).body(Vec::new())
-    }
-
-    /// An undecodable object keeps its last good state. The agents report it.
-    fn decode(&self, mut object: Value) -> (ObjectKey, Option<Object>) {
-        // Half of an object's memory.
+    /// Returns no object if it is undecodable. It then keeps its last good state, and the agents report it.
+    fn decode(&self, json: &str) -> (ObjectKey, Option<Object>) {
+        let mut object: Value = serde_json::from_str(json).unwrap_or_default();
+        // Managed fields take half of an object's memory.
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.remove("managedFields");
         }
@@ -235,7 +228,7 @@ impl Watch {
 
     fn update(&self, change: impl FnOnce(&mut Listing)) {
         let mut snapshot = self.shared.lock();
-        let listing = &mut snapshot.listings[self.place];
+        let listing = &mut snapshot.listings[self.index];
         let was_listed = listing.is_listed;
         change(listing);
         snapshot.balancing_version += u64::from(self.kind.purpose == WatchPriority::Balancing);
@@ -247,4 +240,78 @@ impl Watch {
 
 fn key(object: &Value) -> ObjectKey {
     ObjectKey::new(meta::namespace(object), meta::name(object))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::Router;
+    use axum::extract::State;
+    use http::{StatusCode, Uri};
+    use k8s_openapi::api::core::v1::Service;
+    use serde_json::json;
+
+    use super::*;
+
+    fn service(name: &str, spec: &Value) -> Value {
+        json!({"metadata": {"namespace": "default", "name": name, "resourceVersion": "1"}, "spec": spec})
+    }
+
+    fn status(code: u16) -> Value {
+        json!({"kind": "Status", "status": "Failure", "code": code, "message": "not for you"})
+    }
+
+    /// Refuses Pods and serves only Services. Their first watch adds `b` and expires. In the second list,
+    /// `a` is gone, `b` is undecodable and `c` is new. The second watch adds `d` and deletes `c`.
+    async fn respond(State(requests): State<Arc<AtomicUsize>>, uri: Uri) -> (StatusCode, String) {
+        match uri.path() {
+            "/api/v1/services" => {}
+            "/api/v1/pods" => return (StatusCode::FORBIDDEN, status(403).to_string()),
+            _ => return (StatusCode::NOT_FOUND, status(404).to_string()),
+        }
+
+        let valid = |name| service(name, &json!({}));
+        let list = |items| json!({"metadata": {"resourceVersion": "1"}, "items": items}).to_string();
+        let event = |kind, object| format!("{}\n", json!({"type": kind, "object": object}));
+        let body = match requests.fetch_add(1, Ordering::Relaxed) {
+            0 => list(vec![valid("a")]),
+            1 => event("ADDED", valid("b")) + &event("ERROR", status(410)),
+            2 => list(vec![service("b", &json!({"ports": "none"})), valid("c")]),
+            3 => event("ADDED", valid("d")) + &event("DELETED", valid("c")),
+            _ => std::future::pending().await,
+        };
+        (StatusCode::OK, body)
+    }
+
+    #[tokio::test]
+    async fn watches_follow_changes_keep_undecodable_objects_and_report_refusals() {
+        let server: Router = Router::new().fallback(respond).with_state(Arc::default());
+        let watches = Watches::start(&kube::Client::new(server, "default"));
+
+        let is_final = |snapshot: &Snapshot| {
+            let names = snapshot
+                .all::<Service>()
+                .filter_map(|service| service.metadata.name.clone());
+            names.eq(["b", "d"])
+        };
+        let converged = async {
+            loop {
+                watches.changed().await;
+                if let Some(snapshot) = watches.snapshot().filter(is_final) {
+                    return snapshot;
+                }
+            }
+        };
+        let snapshot = tokio::time::timeout(Duration::from_secs(60), converged)
+            .await
+            .unwrap();
+
+        assert_eq!(snapshot.failure("services"), None);
+        assert_eq!(
+            snapshot.failure("pods"),
+            Some(&Failure::Refused("not for you".into()))
+        );
+        assert_eq!(snapshot.failure("nodes"), Some(&Failure::NotServed));
+    }
 }

@@ -3,8 +3,8 @@
 
 use std::borrow::Cow;
 
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::core::{ApiResource, DynamicResourceScope};
@@ -52,6 +52,27 @@ pub(crate) fn watch(
     config: watcher::Config,
 ) -> BoxStream<'static, watcher::Result<Event<Encoded>>> {
     watcher(api, config).boxed()
+}
+
+/// Lists and watches a kind, in one namespace or in all, and yields its objects as JSON text. Unlike
+/// [`Informers`](crate::Informers), it passes errors to the caller, who must delay retries.
+pub fn watch_json(
+    client: kube::Client,
+    resource: &ApiResource,
+    namespace: Option<&str>,
+) -> BoxStream<'static, watcher::Result<Event<Box<str>>>> {
+    let api = match namespace {
+        Some(namespace) => Api::namespaced_with(client, namespace, resource),
+        None => Api::all_with(client, resource),
+    };
+    let events = watch(api, watcher::Config::default()).map_ok(|event| match event {
+        Event::Init => Event::Init,
+        Event::InitApply(object) => Event::InitApply(object.json),
+        Event::InitDone => Event::InitDone,
+        Event::Apply(object) => Event::Apply(object.json),
+        Event::Delete(object) => Event::Delete(object.json),
+    });
+    events.boxed()
 }
 
 impl<'de> Deserialize<'de> for Encoded {
