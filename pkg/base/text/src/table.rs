@@ -2,7 +2,12 @@
 
 /// Lines with columns as wide as their widest cell, separated by three spaces.
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    };
     let widths: Vec<usize> = (0..N).map(width).collect();
     let mut text = String::new();
     for row in rows {
@@ -12,4 +17,15 @@ pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
         text.push('\n');
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn widths_are_counted_in_characters() {
+        let rows = [["größe", "1"], ["name", "2"]].map(|row| row.map(String::from));
+        assert_eq!(table(&rows), "größe   1\nname    2\n");
+    }
 }
