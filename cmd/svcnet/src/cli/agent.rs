@@ -247,7 +247,7 @@ async fn choose_address(
     let Some(server) = host_address::server_on_another_link(&ctx.client, ips.primary()).await else {
         return Ok(ips);
     };
-    membership.stay_beside(server)?;
+    membership.pin_server(server)?;
     underlay.reach = Some(server);
     let chosen = host_address::node_ips(&process.start, None, underlay).await;
     tracing::info!(
@@ -301,7 +301,7 @@ impl Args {
     fn underlay(&self, membership: &Membership) -> Choice {
         let mut choice = self.agent.network.underlay(self.node.node_ip);
         if choice.is_open() && self.api.kubeconfig.is_none() {
-            choice.reach = membership.beside();
+            choice.reach = membership.pinned_server();
         }
         choice
     }

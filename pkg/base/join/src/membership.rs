@@ -117,10 +117,10 @@ async fn until_joined(
             Err(error) if error.is_passing() => {
                 let reason = reason(&error);
                 start.not_ready(format!("waiting for {server} to join the cluster: {reason}"));
-                if backoff.is_news(&reason) {
+                if backoff.should_log(&reason) {
                     tracing::info!("waiting for {server} to join the cluster: {reason}");
                 }
-                tokio::time::sleep(backoff.next_delay()).await;
+                tokio::time::sleep(backoff.next_jittered_delay()).await;
             }
             Err(error) => return Err(error),
         }
@@ -128,13 +128,23 @@ async fn until_joined(
 }
 
 impl Membership {
-    /// The server whose link this node has chosen when it joined.
+    #[deprecated(note = "renamed to `pinned_server`")]
     pub fn beside(&self) -> Option<IpAddr> {
+        self.pinned_server()
+    }
+
+    #[deprecated(note = "renamed to `pin_server`")]
+    pub fn stay_beside(&self, server: IpAddr) -> anyhow::Result<()> {
+        self.pin_server(server)
+    }
+
+    /// The server address that determined this node's interface when it joined.
+    pub fn pinned_server(&self) -> Option<IpAddr> {
         load(&self.facts)?.ok()?.beside
     }
 
-    /// Chooses the link to a server for all later starts.
-    pub fn stay_beside(&self, server: IpAddr) -> anyhow::Result<()> {
+    /// Records `server`, so that all later starts choose the interface that routes to it.
+    pub fn pin_server(&self, server: IpAddr) -> anyhow::Result<()> {
         let Some(Ok(joined)) = load(&self.facts) else {
             return Ok(());
         };

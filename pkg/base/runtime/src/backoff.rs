@@ -6,6 +6,8 @@ use crate::Component;
 
 /// The maximum number of different failures that are logged before the next success.
 const REPORTED_MAX: usize = 8;
+/// The largest fraction of a delay that jitter removes. Jitter only shortens, so the upper bound still holds.
+const JITTER: f64 = 0.25;
 
 /// Delays that double from `first` up to `most`.
 #[derive(Debug, Clone)]
@@ -26,49 +28,72 @@ impl Backoff {
         }
     }
 
+    /// Returns the next delay, without jitter.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next;
         self.next = (self.next * 2).min(self.most);
         delay
     }
 
+    /// Returns the next delay, shortened by a random amount. Use it for requests to a shared server, so that
+    /// its clients do not all retry at the same time after a restart.
+    pub fn next_jittered_delay(&mut self) -> Duration {
+        let delay = self.next_delay();
+        delay.saturating_sub(delay.mul_f64(JITTER * rand::random::<f64>()))
+    }
+
     /// Whether the delays have reached their upper bound.
-    pub fn is_at_most(&self) -> bool {
+    pub fn is_at_max(&self) -> bool {
         self.next == self.most
     }
 
     /// Whether to log a failure: it is the first of its kind since the last success. Texts that differ only in numbers,
     /// times or addresses are of the same kind.
-    pub fn is_news(&mut self, failure: &str) -> bool {
+    pub fn should_log(&mut self, failure: &str) -> bool {
         let failure = without_numbers(failure);
-        let news = self.reported.len() < REPORTED_MAX && !self.reported.contains(&failure);
-        if news {
+        let is_new = self.reported.len() < REPORTED_MAX && !self.reported.contains(&failure);
+        if is_new {
             self.reported.push(failure);
         }
-        news
+        is_new
     }
 
     /// Logs a failure, unless it is repeated, and returns the delay before the next attempt. `what` says what fails, as in `cannot
     /// renew the node's certificate, retrying`.
     pub fn failed(&mut self, what: &str, reason: &str) -> Duration {
-        if self.is_news(reason) {
+        if self.should_log(reason) {
             tracing::warn!(reason, "{what}");
         }
-        self.next_delay()
+        self.next_jittered_delay()
     }
 
     /// The same for a failure that is usual at a start, as information.
-    pub fn not_yet(&mut self, what: &str, reason: &str) -> Duration {
-        if self.is_news(reason) {
+    pub fn failed_quietly(&mut self, what: &str, reason: &str) -> Duration {
+        if self.should_log(reason) {
             tracing::info!(reason, "{what}");
         }
-        self.next_delay()
+        self.next_jittered_delay()
     }
 
     /// Starts over after a success. Returns whether a failure was logged, so that the recovery is logged too.
     pub fn reset(&mut self) -> bool {
         self.next = self.first;
         !std::mem::take(&mut self.reported).is_empty()
+    }
+
+    #[deprecated(note = "renamed to `is_at_max`")]
+    pub fn is_at_most(&self) -> bool {
+        self.is_at_max()
+    }
+
+    #[deprecated(note = "renamed to `should_log`")]
+    pub fn is_news(&mut self, failure: &str) -> bool {
+        self.should_log(failure)
+    }
+
+    #[deprecated(note = "renamed to `failed_quietly`")]
+    pub fn not_yet(&mut self, what: &str, reason: &str) -> Duration {
+        self.failed_quietly(what, reason)
     }
 }
 
@@ -125,9 +150,24 @@ mod tests {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(3));
         let delays: Vec<u64> = (0..4).map(|_| backoff.next_delay().as_secs()).collect();
         assert_eq!(delays, [1, 2, 3, 3]);
-        assert!(backoff.is_news("refused") && !backoff.is_news("refused") && backoff.is_news("timeout"));
+        assert!(
+            backoff.should_log("refused") && !backoff.should_log("refused") && backoff.should_log("timeout")
+        );
         assert!(backoff.reset() && !backoff.reset());
         assert_eq!(backoff.next_delay().as_secs(), 1);
+    }
+
+    #[test]
+    fn jitter_spreads_retries_within_the_bound() {
+        let max = Duration::from_secs(4);
+        let mut backoff = Backoff::new(max, max);
+        let delays: Vec<Duration> = (0..100).map(|_| backoff.failed("retrying", "refused")).collect();
+        assert!(
+            delays
+                .iter()
+                .all(|delay| (Duration::from_secs(3)..=max).contains(delay))
+        );
+        assert!(delays.iter().any(|delay| *delay != delays[0]));
     }
 
     #[test]
@@ -144,10 +184,10 @@ mod tests {
                 2 => format!("at 2024-01-01T00:{:02}:00Z from fe80::{attempt:x}", attempt % 60),
                 _ => "no route to host".to_string(),
             };
-            logged += usize::from(backoff.is_news(&failure));
+            logged += usize::from(backoff.should_log(&failure));
         }
         assert_eq!(logged, 4);
-        assert!(backoff.is_news("no pod web-1") && backoff.is_news("no pod web-2"));
+        assert!(backoff.should_log("no pod web-1") && backoff.should_log("no pod web-2"));
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,7 +217,7 @@ mod tests {
     #[test]
     fn different_texts_do_not_flood_the_log() {
         let mut backoff = Backoff::default();
-        let all = (0..1000).filter(|n| backoff.is_news(&format!("request x{n} failed")));
+        let all = (0..1000).filter(|n| backoff.should_log(&format!("request x{n} failed")));
         assert_eq!(all.count(), REPORTED_MAX);
     }
 }

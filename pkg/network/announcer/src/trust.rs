@@ -234,9 +234,8 @@ impl KeyClient<'_> {
                     + match self.request().await {
                         Ok(Answer::Keys) => REQUEST_INTERVAL,
                         Ok(Answer::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
-                        Err(reason) => {
-                            failures.not_yet("cannot get the key for heartbeats yet, retrying", &reason)
-                        }
+                        Err(reason) => failures
+                            .failed_quietly("cannot get the key for heartbeats yet, retrying", &reason),
                     };
             }
             match self.annotate().await {

@@ -185,8 +185,8 @@ impl Registrar {
         let Some(entry) = pending.get_mut(key).filter(|entry| entry.wanted == *wanted) else {
             return;
         };
-        entry.due = Instant::now() + entry.backoff.next_delay();
-        if entry.backoff.is_news(&error.to_string()) {
+        entry.due = Instant::now() + entry.backoff.next_jittered_delay();
+        if entry.backoff.should_log(&error.to_string()) {
             let (namespace, name) = key;
             tracing::warn!(object.kind = "Pod", object.ns = %namespace, object.name = %name, reason = reason(error),
                 "cannot register a pod's address, retrying");
@@ -199,10 +199,10 @@ impl Registrar {
             kube::Error::Api(status) => status.message.as_str(),
             _ => "unreachable",
         };
-        if backoff.is_news(news) {
+        if backoff.should_log(news) {
             tracing::warn!(reason = reason(error), "cannot register pod addresses, retrying");
         }
-        tokio::time::sleep(backoff.next_delay()).await;
+        tokio::time::sleep(backoff.next_jittered_delay()).await;
     }
 }
 
@@ -340,7 +340,7 @@ impl Reporter {
             let mut backoff = Backoff::default();
             while let Err(error) = ignore_gone(api.patch(&name, &PatchParams::default(), &patch).await) {
                 tracing::debug!(%error, "cannot set a pod's labels from the container runtime, retrying");
-                tokio::time::sleep(backoff.next_delay()).await;
+                tokio::time::sleep(backoff.next_jittered_delay()).await;
             }
         });
     }

@@ -197,7 +197,7 @@ async fn follow(client: kube::Client, name: String, news: mpsc::Sender<ObservedP
             }
             Err(reason) => {
                 tracing::debug!(reason, "cannot determine the type of the API server");
-                tokio::time::sleep(backoff.next_delay()).await;
+                tokio::time::sleep(backoff.next_jittered_delay()).await;
             }
         }
     }
@@ -261,7 +261,7 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
             (Err(kube::Error::Api(status)), _) if status.code < 500 => return,
             (Err(error), _) | (_, Err(error)) => {
                 tracing::debug!(%error, "cannot delete the Pod object of an earlier release");
-                tokio::time::sleep(backoff.next_delay()).await;
+                tokio::time::sleep(backoff.next_jittered_delay()).await;
             }
         }
     }

@@ -64,7 +64,8 @@ async fn label(nodes: Api<Node>, name: &str, mut is_missing: watch::Receiver<boo
                 _ = is_missing.changed().await;
             }
             Err(error) => {
-                let pause = backoff.not_yet("cannot label this server's Node, retrying", &reason(&error));
+                let pause =
+                    backoff.failed_quietly("cannot label this server's Node, retrying", &reason(&error));
                 tokio::time::sleep(pause).await;
             }
         }

@@ -50,7 +50,7 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
                     }
                     Err(error) => {
                         let what = format!("cannot write the Node's {}, retrying", self.name);
-                        retry = Some(backoff.not_yet(&what, &reason(&error)));
+                        retry = Some(backoff.failed_quietly(&what, &reason(&error)));
                     }
                 }
             }

@@ -150,14 +150,14 @@ impl Schedule {
                 self.has_failed = !matches!(error, SyncError::Waiting(_));
                 let (SyncError::Waiting(reason) | SyncError::NotYet(reason) | SyncError::Failed(reason)) =
                     error;
-                match self.backoff.is_news(&reason) {
+                match self.backoff.should_log(&reason) {
                     true if is_failure => tracing::warn!(role, reason, "sync failed, retrying"),
                     true => tracing::info!(role, reason, "cannot sync yet"),
                     false => {}
                 }
                 component.not_ready(reason);
                 if self.has_failed {
-                    pause = self.backoff.next_delay();
+                    pause = self.backoff.next_jittered_delay();
                 }
             }
         }

@@ -223,23 +223,23 @@ impl WatchFailures {
         let answers = !matches!(failure, Failure::Away(_));
         let back = (answers && self.shared.back(self.id)).then_some(Report::Back);
         let (report, delay) = match failure {
-            Failure::Outdated => (None, self.away.next_delay()),
-            Failure::Away(reason) => (self.shared.away(self.id, reason), self.away.next_delay()),
+            Failure::Outdated => (None, self.away.next_jittered_delay()),
+            Failure::Away(reason) => (self.shared.away(self.id, reason), self.away.next_jittered_delay()),
             Failure::NotServed => {
                 let report = Report::NotServed(self.subject.clone());
-                let news = self.refused.is_news("not served") && self.shared.is_missing(&report);
-                (news.then_some(report), self.refused.next_delay())
+                let news = self.refused.should_log("not served") && self.shared.is_missing(&report);
+                (news.then_some(report), self.refused.next_jittered_delay())
             }
             Failure::Forbidden(message) => {
-                let news = self.refused.is_news(&message);
+                let news = self.refused.should_log(&message);
                 let report = news.then_some(Report::Forbidden(self.subject.clone(), message));
-                (report, self.refused.next_delay())
+                (report, self.refused.next_jittered_delay())
             }
         };
         RetryDecision {
             reports: back.into_iter().chain(report).collect(),
             delay,
-            lasting: self.refused.is_at_most(),
+            lasting: self.refused.is_at_max(),
         }
     }
 
@@ -271,7 +271,10 @@ impl Shared {
         if previous.is_some_and(|(first, _)| now.duration_since(first) < SAME_EVENT) {
             return None;
         }
-        outage.reported.is_news(&reason).then_some(Report::Away(reason))
+        outage
+            .reported
+            .should_log(&reason)
+            .then_some(Report::Away(reason))
     }
 
     /// Whether the API has just become unavailable, so that the caller must run [`until_back`].
@@ -343,7 +346,7 @@ mod tests {
         let mut lines = Vec::new();
         for watching in &mut all {
             let (attempts, log) = an_hour(watching, failure);
-            assert!((700..750).contains(&attempts), "{attempts}");
+            assert!((700..1000).contains(&attempts), "{attempts}");
             lines.extend(log);
         }
         // The other failures happened at the same time for the clock of this test.
@@ -370,7 +373,7 @@ mod tests {
             "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1"
         );
         let (attempts, log) = an_hour(&mut pools, |_| Failure::NotServed);
-        assert!((60..70).contains(&attempts), "{attempts}");
+        assert!((60..90).contains(&attempts), "{attempts}");
         assert_eq!(log, Vec::<String>::new());
         assert!(pools.failed(Failure::NotServed).lasting);
         // The other kind of that API has the same consequence.
@@ -384,7 +387,7 @@ mod tests {
         let (attempts, log) = an_hour(&mut pods, |_| {
             Failure::Forbidden("pods is forbidden: User \"n1\" cannot list pods".to_string())
         });
-        assert!((60..70).contains(&attempts), "{attempts}");
+        assert!((60..90).contains(&attempts), "{attempts}");
         assert_eq!(log.len(), 1);
         assert!(log[0].contains("User \"n1\" cannot list pods"), "{log:?}");
     }

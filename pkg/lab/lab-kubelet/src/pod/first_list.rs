@@ -47,6 +47,6 @@ pub(super) async fn current_pods(client: kube::Client, node: String) -> PodList 
         if let Ok(Ok(list)) = tokio::time::timeout(SERVER_TIMEOUT, response).await {
             return by_uid(list.items.into_iter().map(Arc::new));
         }
-        tokio::time::sleep(backoff.next_delay()).await;
+        tokio::time::sleep(backoff.next_jittered_delay()).await;
     }
 }

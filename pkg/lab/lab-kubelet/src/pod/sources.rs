@@ -221,7 +221,7 @@ async fn follow(
             }
             Err(error) => tracing::debug!(object.name = name, %error, "cannot read an object of a pod"),
         }
-        tokio::time::sleep(backoff.next_delay()).await;
+        tokio::time::sleep(backoff.next_jittered_delay()).await;
     }
 }
 

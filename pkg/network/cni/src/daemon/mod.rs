@@ -354,7 +354,7 @@ impl BridgeMaintainer {
             return RESYNC;
         };
         let text = reason(&*error);
-        if self.backoff.is_news(&text) {
+        if self.backoff.should_log(&text) {
             // Every new node waits for a pod CIDR.
             if self.own.as_ref().is_none_or(|own| own.cidrs.is_empty()) {
                 tracing::info!(reason = %text, "this node's pod network is not ready yet");
@@ -364,7 +364,7 @@ impl BridgeMaintainer {
         }
         self.server.set_not_ready(&text);
         self.component.not_ready(text);
-        self.backoff.next_delay()
+        self.backoff.next_jittered_delay()
     }
 
     /// Removes leases without containers, and links without leases.
