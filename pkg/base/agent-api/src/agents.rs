@@ -32,22 +32,25 @@ const SELECTOR: &str = "app.kubernetes.io/name=svcnet";
 /// How long the list of these Pods is reused.
 const PODS_TTL: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Probes and measurements take seconds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
+/// The timeout of a request. Probes and measurements take seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 const BUFFER: usize = 64 << 10;
 
-/// Why an agent has not answered.
+/// Why a query to an agent failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
-    #[error("asking agents needs the right to pods/portforward in the namespace {NAMESPACE}")]
+    #[error("querying agents requires permission for pods/portforward in the namespace {NAMESPACE}")]
     Forbidden,
-    #[error("only root may ask the agent of this host directly")]
+    #[error("querying the agent of this host directly requires root")]
     NotRoot,
-    #[error("no agent of svcnet runs on {node}, or it cannot reach the API server")]
+    #[error("no svcnet agent runs on {node}, or it cannot reach the API server")]
     NoAgent { node: String },
     #[error("the agent of {node} does not answer: {why}")]
     Silent { node: String, why: String },
-    #[error("the agent of {node} cannot answer this: it is starting, lacks the role, or is an older release")]
+    #[error(
+        "the agent of {node} cannot serve this request: it is starting, lacks the role, or is an older \
+         release"
+    )]
     TooOld { node: String },
     #[error("the agent of {node} reports: {why}")]
     Failed { node: String, why: String },
@@ -85,7 +88,7 @@ impl Agents {
         }
     }
 
-    /// Asks this host's agent directly when the API server does not lead to it.
+    /// Queries this host's agent directly if the API server cannot forward to it.
     #[must_use]
     pub fn with_local(self, node: &str, address: SocketAddr) -> Self {
         Self {
@@ -113,9 +116,10 @@ impl Agents {
     }
 
     async fn ask(&self, node: &str, question: &Question<'_>) -> Result<Bytes, AskError> {
-        // The API server comes first: the kubeconfig may belong to another cluster with a node of the same name.
+        // Try the API server first: the kubeconfig may belong to another cluster with a node of the same
+        // name.
         let opened = timeout(CONNECT_TIMEOUT, self.open(node)).await;
-        let error = match opened.unwrap_or_else(|_| Err(AskError::silent(node, "no connection in time"))) {
+        let error = match opened.unwrap_or_else(|_| Err(AskError::silent(node, "the connection timed out"))) {
             Ok(socket) => return forward(node, socket, question).await,
             Err(error) => error,
         };
@@ -141,12 +145,7 @@ impl Agents {
         let mut request = request.map_err(|error| AskError::silent(node, error))?;
         *request.headers_mut() = svcnet_websocket::request_headers(port_forward::PROTOCOL);
         let response = self.client.send(request).await;
-        let unreachable = |error| {
-            format!(
-                "the API server, which leads to it, cannot be reached: {}",
-                reason(&error)
-            )
-        };
+        let unreachable = |error| format!("cannot reach the API server: {}", reason(&error));
         let response = response.map_err(|error: kube::Error| AskError::silent(node, unreachable(error)))?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
@@ -164,7 +163,8 @@ impl Agents {
         }
     }
 
-    /// The name of svcnet's Pod on a node. Without the right to list Pods, port-forwarding reports what is missing.
+    /// Returns the name of svcnet's Pod on a node. Without permission to list Pods, port-forwarding reports
+    /// what is missing.
     async fn pod_on(&self, node: &str) -> Option<String> {
         let mut known = self.pods.lock().await;
         if known
@@ -174,7 +174,7 @@ impl Agents {
             let api = Api::<Pod>::namespaced(self.client.clone(), NAMESPACE);
             let listed = api.list_leniently(&ListParams::default().labels(SELECTOR)).await;
             let mut pods = listed.map(|list| list.items).unwrap_or_default();
-            // During a rollout, the last one of a node counts.
+            // During a rollout, a node's last Pod in this order is used.
             pods.sort_by_key(|pod| {
                 (
                     pod::phase(pod) == "Running",
@@ -191,7 +191,7 @@ impl Agents {
     }
 }
 
-/// Asks the agent of this host, without the API server. `node` is its name, for errors.
+/// Queries the agent of this host, without the API server. `node` is its name, for error messages.
 pub async fn ask_local<T: DeserializeOwned>(
     node: &str,
     address: SocketAddr,
@@ -204,7 +204,7 @@ pub async fn ask_local<T: DeserializeOwned>(
 
 async fn direct(node: &str, address: SocketAddr, question: &Question<'_>) -> Result<Bytes, AskError> {
     let asking = async { exchange(TcpStream::connect(address).await?, question).await };
-    body_of(node, timeout(ANSWER_TIMEOUT, asking).await.ok())
+    body_of(node, timeout(RESPONSE_TIMEOUT, asking).await.ok())
 }
 
 async fn forward(node: &str, socket: Upgraded, question: &Question<'_>) -> Result<Bytes, AskError> {
@@ -212,17 +212,17 @@ async fn forward(node: &str, socket: Upgraded, question: &Question<'_>) -> Resul
     let asking = async {
         let relay = port_forward::relay(TokioIo::new(socket), far, Side::Client);
         match tokio::join!(relay, exchange(near, question)) {
-            // The kubelet knows why the connection has ended.
+            // The kubelet reports why the connection was closed.
             (Err(error), Err(_)) => Err(error.into()),
             (_, answer) => answer,
         }
     };
-    body_of(node, timeout(ANSWER_TIMEOUT, asking).await.ok())
+    body_of(node, timeout(RESPONSE_TIMEOUT, asking).await.ok())
 }
 
 /// `answer` is `None` after a timeout.
 fn body_of(node: &str, answer: Option<anyhow::Result<Answer>>) -> Result<Bytes, AskError> {
-    let answer = answer.ok_or_else(|| AskError::silent(node, "no answer in time"))?;
+    let answer = answer.ok_or_else(|| AskError::silent(node, "the request timed out"))?;
     let Answer { status, body } = answer.map_err(|error| AskError::silent(node, reason(&*error)))?;
     let node = node.to_string();
     match status {
@@ -244,6 +244,7 @@ fn encode(node: &str, parameters: &impl Serialize) -> Result<Bytes, AskError> {
 }
 
 fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, AskError> {
-    let why = |error| format!("its answer has another format, probably that of another release: {error}");
+    let why =
+        |error| format!("its response has an unexpected format, probably from another release: {error}");
     serde_json::from_slice(body).map_err(|error| AskError::silent(node, why(error)))
 }

@@ -7,8 +7,8 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The ruleset of 100,000 Services fits.
-const ANSWER_MAX: usize = 256 << 20;
+/// The maximum size of a response. It fits the ruleset of 100,000 Services.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// A GET, or a POST if it has a body.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ pub(crate) async fn exchange(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let answer = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, ANSWER_MAX).collect().await;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         Ok(Answer {
             status: head.status,
             body: body.map_err(anyhow::Error::from_boxed)?.to_bytes(),

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
-/// `TCP_ESTABLISHED`. The kernel shows closed sockets as those of root.
+/// `TCP_ESTABLISHED`. The kernel reports closed sockets as owned by root.
 const ESTABLISHED: &str = "01";
 
 /// The user ID of the socket at `from` that is connected to `to`.
 pub(crate) fn user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
-    // A socket of IPv6 can have a connection of IPv4.
+    // An IPv6 socket can carry an IPv4 connection.
     let mapped = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().into(),
         v6 @ IpAddr::V6(_) => v6,
@@ -35,7 +35,7 @@ fn owner(line: &str, from: &str, to: &str) -> Option<u32> {
     }
 }
 
-/// As in `/proc/net/tcp`: `0100007F:0035`, with words in host byte order.
+/// Formats an address as in `/proc/net/tcp`: `0100007F:0035`, with words in host byte order.
 fn text(ip: IpAddr, port: u16) -> String {
     let octets = match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),

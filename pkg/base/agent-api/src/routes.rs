@@ -20,10 +20,11 @@ use tokio::task::spawn_blocking;
 use crate::{Access, peer};
 
 const PATTERN: &str = "/inspect/{*name}";
-/// Each handler takes a thread and may copy the state of all Services. Further requests wait.
+/// The maximum number of concurrent handlers. Each takes a thread and may copy the state of all Services.
+/// Further requests wait.
 const RUNNING_MAX: usize = 8;
-/// A question about a Service with 20,000 endpoints fits.
-const QUESTION_MAX: usize = 4 << 20;
+/// The maximum size of a request. It fits a query about a Service with 20,000 endpoints.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 type Refusal = (StatusCode, String);
 type Handler = Arc<dyn Fn(&[u8]) -> Result<Response, Refusal> + Send + Sync>;
@@ -49,8 +50,9 @@ impl Default for Routes {
 }
 
 impl Routes {
-    /// Adds a handler, which may block. Its parameters are the body of a POST. A GET has none, so it cannot reach a handler that
-    /// requires some: those that act must, since kubelets send GET requests as root wherever the probe of a Pod says.
+    /// Adds a handler, which may block. Its parameters are the body of a POST. A GET has no body, so it
+    /// cannot reach a handler that requires parameters. Handlers with side effects must require them, because
+    /// kubelets send GET requests as root to any address in a Pod's probe.
     pub fn add<P: DeserializeOwned, A: Serialize>(
         &self,
         path: &'static str,
@@ -110,8 +112,9 @@ impl Routes {
         handlers.insert(path, (needs, Arc::new(handler)));
     }
 
-    /// For the operations port, which every user of the host reaches. The answers show connections and enter pods, so they are for
-    /// root and for the agent's own user. Container runtimes forward ports as root.
+    /// Returns the routes for the operations port, which every user of the host can reach. The handlers
+    /// expose connections and enter pods, so only root and the agent's own user may call them. Container
+    /// runtimes forward ports as root.
     pub fn for_root(&self) -> Router {
         let guarded = async |State(routes): State<Self>, request: Request| {
             let peer = request.extensions().get::<Peer>().copied();
@@ -120,7 +123,7 @@ impl Routes {
                 Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw() => {
                     routes.answer(request, Access::Full).await
                 }
-                _ => (StatusCode::FORBIDDEN, "only root on this host may ask\n").into_response(),
+                _ => (StatusCode::FORBIDDEN, "forbidden: requires root\n").into_response(),
             }
         };
         Router::new()
@@ -128,7 +131,7 @@ impl Routes {
             .with_state(self.clone())
     }
 
-    /// For clients that the API server has authorized.
+    /// Returns the routes for clients that the API server has authorized.
     pub(crate) fn for_authorized(&self, access: Access) -> Router {
         let answer =
             async move |State(routes): State<Self>, request: Request| routes.answer(request, access).await;
@@ -153,13 +156,13 @@ impl Routes {
         let body = match *request.method() {
             Method::GET => "{}".into(),
             Method::POST => {
-                let body = to_bytes(request.into_body(), QUESTION_MAX).await;
-                let why = |_| format!("the parameters are incomplete, or exceed {QUESTION_MAX} bytes");
+                let body = to_bytes(request.into_body(), REQUEST_BYTES_MAX).await;
+                let why = |_| format!("the parameters are incomplete, or exceed {REQUEST_BYTES_MAX} bytes");
                 body.map_err(|error| (StatusCode::BAD_REQUEST, why(error)))?
             }
             _ => return Err((StatusCode::METHOD_NOT_ALLOWED, "use GET or POST".to_string())),
         };
-        // The thread keeps the permit, because it goes on when the client disconnects.
+        // The thread keeps the permit, because it continues after the client disconnects.
         let permit = self.running.clone().acquire_owned().await;
         let answer = spawn_blocking(move || {
             let _permit = permit;

@@ -1,6 +1,8 @@
-//! The connection that an agent keeps open to svcnet's own API server, so that the server can forward questions to it.
+//! The connection that an agent keeps open to svcnet's own API server, so that the server can forward
+//! requests to it.
 //!
-//! It is silent until the server has a client for it. It then serves that client, and the agent opens the next one.
+//! It is idle until the server has a client for it. It then serves that client, and the agent opens the next
+//! one.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -37,7 +39,8 @@ pub enum Access {
 }
 
 impl Access {
-    /// The first byte that the server sends. Servers of earlier releases always send that of `Full`.
+    /// Returns the first byte that the server sends. Servers of earlier releases always send the byte for
+    /// `Full`.
     pub fn greeting(self) -> u8 {
         match self {
             Self::Full => b'?',
@@ -54,7 +57,7 @@ impl Access {
     }
 }
 
-/// Answers `/status` and the routes through the API server, until shutdown.
+/// Serves `/status` and the routes through the API server, until shutdown.
 pub async fn stand_by(context: Context, routes: Routes) -> Result<(), Infallible> {
     let router = |access| {
         let health = context.health.clone();
@@ -74,15 +77,16 @@ async fn keep(client: &kube::Client, router: impl Fn(Access) -> Router) {
             Ok(Some((stream, access))) => drop(tokio::spawn(serve(stream, router(access)))),
             Ok(None) => sleep(UNSUPPORTED_INTERVAL).await,
             Err(error) => {
-                // The watches report a server that is away.
-                tracing::debug!(reason = format!("{error:#}"), "the standby connection has ended");
+                // The watches already report an unreachable server.
+                tracing::debug!(reason = format!("{error:#}"), "the standby connection was closed");
                 sleep(backoff.next_delay()).await;
             }
         }
     }
 }
 
-/// Opens a connection and waits until the server has a client for it. `None` if the server takes no such connections.
+/// Opens a connection and waits until the server has a client for it. Returns `None` if the server does not
+/// support standby connections.
 async fn next_client(
     client: &kube::Client,
     backoff: &mut Backoff,
@@ -96,7 +100,7 @@ async fn next_client(
     match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => {}
         StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => return Ok(None),
-        status => bail!("the API server answers {status}"),
+        status => bail!("the API server returned {status}"),
     }
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     backoff.reset();

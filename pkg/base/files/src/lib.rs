@@ -25,7 +25,8 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     rename(&draft(path), path)
 }
 
-/// Replaces a file of the user, which keeps its owner, symbolic links to it, and without `mode` also its mode. A new file is private.
+/// Replaces a user's file and preserves its owner and symbolic links to it. Without `mode`, it also preserves
+/// the mode. A new file is private.
 pub fn rewrite(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     fs::create_dir_all(parent(&path))?;
@@ -44,7 +45,8 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     File::open(parent(to))?.sync_all()
 }
 
-/// Where the new content is written: in the same directory, as `.NAME.tmp`. A killed process may leave it.
+/// Returns the temporary path for new content: `.NAME.tmp` in the same directory. A killed process may leave
+/// it behind.
 pub fn draft(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -78,7 +80,7 @@ fn parent(path: &Path) -> &Path {
 /// Creates a directory that only its owner may enter. If it exists, it and its files become private: earlier versions left them
 /// readable.
 pub fn private_directory(dir: &Path) -> io::Result<()> {
-    // Directories above stay accessible.
+    // Parent directories stay accessible.
     fs::create_dir_all(parent(dir))?;
     match DirBuilder::new().mode(PRIVATE_DIRECTORY).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

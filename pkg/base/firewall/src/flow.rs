@@ -4,9 +4,9 @@ use ipnet::IpNet;
 use svcnet_netlink::ip_protocol::{TCP, UDP};
 use svcnet_netlink::nft::{Family, Packet, Rule};
 
-/// Which packets to trace, as they arrive at this host or leave it: before any address is translated.
+/// Selects the packets to trace, as they enter or leave this host, before NAT.
 ///
-/// A flow has one direction. To learn what drops the answers, trace [`Flow::answers`] too.
+/// A flow has one direction. To find what drops the replies, trace [`Flow::answers`] too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[must_use]
 pub struct Flow {
@@ -19,12 +19,12 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// Every packet.
+    /// Matches every packet.
     pub fn any() -> Self {
         Self::default()
     }
 
-    /// Packets between two networks or addresses. With different families it matches nothing.
+    /// Matches packets between two networks or addresses. With different families it matches nothing.
     pub fn between(from: impl Into<IpNet>, to: impl Into<IpNet>) -> Self {
         Self::any().from(from).to(to)
     }
@@ -39,32 +39,32 @@ impl Flow {
         Self { to, ..self }
     }
 
-    /// TCP to a port.
+    /// Restricts the flow to a TCP destination port.
     pub fn tcp(self, port: u16) -> Self {
         let port = Some(port);
         Self { port, ..self }.protocol(TCP)
     }
 
-    /// UDP to a port.
+    /// Restricts the flow to a UDP destination port.
     pub fn udp(self, port: u16) -> Self {
         let port = Some(port);
         Self { port, ..self }.protocol(UDP)
     }
 
-    /// `IPPROTO_…`
+    /// Restricts the flow to an IP protocol (`IPPROTO_…`).
     pub fn protocol(self, number: u8) -> Self {
         let protocol = Some(number);
         Self { protocol, ..self }
     }
 
-    /// Sets what the remedy should let through, where that is more than the traced packets: for a packet between two pods, the
-    /// pod network.
+    /// Sets the network that the remedy should allow, if that is more than the traced packets: for a packet
+    /// between two pods, the pod network.
     pub fn within(self, network: IpNet) -> Self {
         let network = Some(network);
         Self { network, ..self }
     }
 
-    /// The packets of the opposite direction.
+    /// Returns the flow of the replies.
     pub fn answers(self) -> Self {
         Self {
             from: self.to,

@@ -1,7 +1,9 @@
-//! Other software on the host that stops svcnet's traffic: firewalls, other container networks, and what those left behind.
+//! Other software on the host that blocks svcnet's traffic: firewalls, other container networks, and their
+//! leftovers.
 //!
-//! [`dropped_by`] traces packets through nf_tables and reports the rule or policy that drops them, with its [`Owner`] and a
-//! command that lets them through. [`leftovers`] finds problems without any traffic. Neither changes anything.
+//! [`dropped_by`] traces packets through nf_tables and reports the rule or policy that drops them, with its
+//! [`Owner`] and a command that allows them. [`leftovers`] finds problems without any traffic. Neither
+//! changes anything.
 
 mod flow;
 mod leftovers;

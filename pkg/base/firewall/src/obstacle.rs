@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Owner;
 
-/// What dropped a packet on this host, and what lets it through.
+/// The rule or policy that dropped a packet on this host, and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obstacle {
     /// Family of the table, as in `ip` or `inet`.
@@ -14,9 +14,9 @@ pub struct Obstacle {
     /// The rule as `nft` prints it, or the policy, as in `policy drop`.
     pub rule: String,
     pub owner: Owner,
-    /// The command that lets such packets through.
+    /// The command that allows such packets.
     pub remedy: String,
-    /// How to keep the change after a reboot; none if the command does that itself.
+    /// How to persist the change across reboots; `None` if the command does that itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The command that lets packets through a firewall, in that firewall's own syntax.
+//! Builds the command that allows packets through a firewall, in that firewall's own syntax.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use crate::{Flow, Owner};
 pub(crate) struct DropPoint<'a> {
     pub(crate) table: &'a Table,
     pub(crate) base: &'a str,
-    /// As in `forward`.
+    /// The netfilter hook, such as `forward`.
     pub(crate) hook: &'a str,
     pub(crate) owner: Owner,
 }
@@ -20,11 +20,11 @@ pub(crate) struct DropPoint<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Remedy {
     pub(crate) command: String,
-    /// How to keep the change after a reboot, if the command does not do that.
+    /// How to persist the change across reboots, if the command does not do that.
     pub(crate) keep: Option<String>,
 }
 
-/// Packets to let through.
+/// The packets to allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct AllowRule {
     from: Option<IpNet>,
@@ -74,7 +74,7 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
     }
 }
 
-/// The same for a chain of legacy iptables, which does not report the packet.
+/// Returns the remedy for a chain of legacy iptables, which does not report the packet.
 pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String {
     let service = flow.port.filter(|_| chain == "INPUT");
     let service = service.and_then(|port| Some((protocol_name(flow.protocol?)?, port)));
@@ -102,8 +102,9 @@ fn protocol_name(number: u8) -> Option<&'static str> {
     }
 }
 
-/// What to let through for a flow: one direction towards this host, both directions through it. Pods need more than one
-/// probe shows, such as the outside, and DNS over TCP: their whole network passes.
+/// Returns what to allow for a flow: one direction for traffic to this host, both for forwarded traffic. Pods
+/// need more than one probe shows, such as external destinations and DNS over TCP, so their whole network is
+/// allowed.
 fn passes(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
     let (from, to) = (flow.from, flow.to);
     let pass = |from, to, service| AllowRule {

@@ -15,7 +15,7 @@ use svcnet_netlink::nft::{
 use crate::remedy::{DropPoint, legacy_remedy, remedy};
 use crate::{Error, Flow, Obstacle, Owner};
 
-/// The last packets may still be on their way through the host.
+/// How long to wait for the last packets, which may still be traversing the host.
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// Traces packets of these flows while `send` runs, and returns what dropped one of them on this host.
@@ -70,7 +70,7 @@ impl Trace {
         })
     }
 
-    /// Ends the trace, and returns what dropped the first packet.
+    /// Stops the trace, and returns what dropped the first packet.
     pub fn finish(mut self) -> Result<Option<Obstacle>, Error> {
         let start = Instant::now();
         // By trace ID: the packet, and the base chain that it is in.
@@ -124,7 +124,7 @@ impl Trace {
 
     /// Describes what dropped a packet that had entered a base chain.
     fn obstacle(&mut self, step: &TraceEvent, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
-        // After address translation the packet may match none of the flows.
+        // After NAT, the packet may match none of the flows.
         let flow = self.flows.iter().find(|flow| flow.matches(packet));
         let flow = flow.or(self.flows.first()).copied().unwrap_or_default();
         let place = DroppedAt {
@@ -148,7 +148,7 @@ pub struct DroppedAt<'a> {
 }
 
 impl DroppedAt<'_> {
-    /// Describes it, with the command that lets the packet's flow through.
+    /// Describes the drop, with the command that allows the packet's flow.
     pub fn obstacle(&self, socket: &mut Socket, flow: &Flow, packet: &Packet) -> Result<Obstacle, Error> {
         let Self {
             table,

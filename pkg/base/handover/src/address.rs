@@ -15,12 +15,13 @@ const ABSTRACT_NAME_MAX: usize = 107;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Address {
-    /// In a private directory. Pods on the host's network could reach an abstract socket.
+    /// A socket file in a private directory. Pods on the host's network could reach an abstract socket.
     File(PathBuf),
     Abstract(Vec<u8>),
 }
 
-/// Contains the sockets of stopped processes. Those of processes that have exited stay until `svcnet cleanup`.
+/// Returns the directory with the sockets of stopped processes. Sockets of processes that have exited stay
+/// until `svcnet cleanup`.
 pub fn directory(run_dir: &Path) -> PathBuf {
     run_dir.join("handover")
 }

@@ -1,4 +1,5 @@
-//! What a role uses to hand its part of the process over, and to take it over from the previous process.
+//! The interface through which a role hands its part over to the next process, and takes it over from the
+//! previous one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,7 +25,7 @@ pub struct Handover {
     state: Arc<State>,
 }
 
-/// The sockets of the previous process. Those that are not claimed are closed on drop.
+/// The sockets of the previous process. Unclaimed sockets are closed on drop.
 #[derive(Debug, Default)]
 pub struct Inherited {
     sockets: Vec<(Type, SocketAddr, OwnedFd)>,
@@ -38,7 +39,8 @@ impl Handover {
         Self { keeper, state }
     }
 
-    /// For a role that runs without a keeper: there is nothing to take, and an offer expires immediately.
+    /// Creates a handover for a role that runs without a keeper: there is nothing to take, and an offer
+    /// expires immediately.
     pub fn none(part: Part) -> Self {
         let timeouts = Timeouts {
             grace: Duration::ZERO,
@@ -86,7 +88,7 @@ impl Handover {
                 kill_keepers(self.keeper.run_dir.as_ref()?);
                 None
             }
-            // Its grace period has just expired.
+            // The previous process's grace period has just expired.
             Err(_) => None,
         }
     }
@@ -113,7 +115,7 @@ impl Handover {
         }
     }
 
-    /// The socket on which the next process asks for this part.
+    /// Opens the socket on which the next process requests this part.
     pub fn listen(&self) -> io::Result<UnixListener> {
         // This process may have stopped before it took over from its own predecessor.
         if let Some(unclaimed) = self.take() {

@@ -17,7 +17,7 @@ use crate::part::{FINAL_DRAIN_MAX, Part, Release, State};
 use crate::shared::{AFTER_LEASE, Shared, Timeouts, lock};
 use crate::{terminate, threads};
 
-/// Cheap to clone.
+/// A handle to the keeper of this process. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Keeper(Arc<Shared>);
 
@@ -26,9 +26,9 @@ type Fork = fn() -> io::Result<ForkResult>;
 /// The side of a fork.
 #[derive(Debug)]
 pub enum Forked {
-    /// Must exit or execute another program.
+    /// The parent, which must exit or execute another program.
     Parent,
-    /// Must call [`Keeper::serve`].
+    /// The child, which must call [`Keeper::serve`].
     Keeper,
 }
 
@@ -63,7 +63,8 @@ impl Keeper {
         self.0.terminating.cancel();
     }
 
-    /// Releases the parts that were not offered, and returns whether any were. For when all roles have stopped.
+    /// Releases the parts that were not offered, and returns whether any part was offered. Call it after all
+    /// roles have stopped.
     pub fn has_offers(&self) -> bool {
         let parts = lock(&self.0.parts);
         let is_offered = |state: &Arc<State>| state.is_offered.load(Ordering::SeqCst);

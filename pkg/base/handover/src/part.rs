@@ -17,7 +17,7 @@ pub enum Part {
     Ingress,
     /// The proxy's userspace mode.
     Relays,
-    /// Heartbeats, and answers for LoadBalancer addresses.
+    /// Heartbeats, and ARP and NDP replies for LoadBalancer addresses.
     Announcer,
     /// Renewals of the node's Lease.
     Lease,
@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    /// The first reason counts.
+    /// Releases the part. Only the first reason is recorded.
     pub(crate) fn release(&self, reason: Release) {
         self.release
             .send_modify(|release| _ = release.get_or_insert(reason));

@@ -1,7 +1,9 @@
-//! Replaces a running process, for containers: a DaemonSet with `maxSurge` starts the new pod before it deletes the old one.
+//! Replaces a running process, for containers: a DaemonSet with `maxSurge` starts the new pod before it
+//! deletes the old one.
 //!
-//! The successor connects and sends a byte. The running process stops its roles, offers its parts, and answers with a byte. The
-//! connection stays open, so that the replaced process notices if its successor exits.
+//! The successor connects and sends a byte. The running process stops its roles, offers its parts, and
+//! replies with a byte. The connection stays open, so that the replaced process notices if its successor
+//! exits.
 
 use std::io::{self, Write as _};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What the keeper and the handovers of a process share.
+//! The state that the keeper and the handovers of a process share.
 
 use std::io;
 use std::os::fd::BorrowedFd;

@@ -24,7 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A future and its runtime, without a thread.
 pub(crate) struct Paused {
     name: &'static str,
-    /// Paused last and resumed first, because other nodes notice a gap.
+    /// Whether the thread is paused last and resumed first, because other nodes would notice a gap.
     is_urgent: bool,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     runtime: Runtime,

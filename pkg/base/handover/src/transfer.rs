@@ -1,7 +1,9 @@
-//! The protocol that passes descriptors to another process. Other releases speak it too, so it must not change.
+//! The protocol that passes descriptors to another process. Other releases implement it too, so it must not
+//! change.
 //!
-//! The sender writes messages of one byte with up to [`MAX`] descriptors; a full message is followed by another one. The receiver
-//! acknowledges them with one byte. Without that, the sender remains responsible for the descriptors.
+//! The sender writes messages of one byte with up to [`MAX`] descriptors; a full message is followed by
+//! another one. The receiver acknowledges them with one byte. Without that, the sender remains responsible
+//! for the descriptors.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{BorrowedFd, OwnedFd};

@@ -1,5 +1,6 @@
-//! Removes the join token from an agent's settings once the agent has joined: it no longer needs the token, which could admit
-//! other nodes. The agent deletes it from the configuration file; `svcnet status` names any other setting that still holds it.
+//! Removes the join token from an agent's settings once the agent has joined: it no longer needs the token,
+//! which could admit other nodes. The agent deletes it from the configuration file; `svcnet status` reports
+//! any other setting that still contains it.
 
 use std::path::Path;
 
@@ -14,9 +15,9 @@ const KEY: &str = "token";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LeftoverToken {
-    /// As in `SVCNET_TOKEN (--token)`.
+    /// The setting that contains the token, as in `SVCNET_TOKEN (--token)`.
     pub setting: String,
-    /// `server` for the server's own token.
+    /// The token's ID; `server` for the server's own token.
     pub id: String,
     pub expires: Option<Timestamp>,
 }

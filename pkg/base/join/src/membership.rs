@@ -11,15 +11,15 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::join::{self, ClusterFacts, JoinToken, TokenReach, join_as};
 use svcnet_runtime::{Component, HostId, reason, renew};
 
-/// Short at first, for a server that starts at the same time.
+/// The first retry delay. It is short, because the server may be starting at the same time.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// What an agent joins with, and the files that it keeps.
+/// The settings with which an agent joins, and the files that it keeps.
 pub struct Membership {
-    /// Given by the user, or written when joining.
+    /// The kubeconfig, which the user provides or the join writes.
     pub kubeconfig: PathBuf,
-    /// What the cluster reported about itself.
+    /// The file with the settings that the cluster reported.
     pub facts: PathBuf,
     /// The server to join; none to use the existing kubeconfig.
     pub server: Option<String>,
@@ -27,7 +27,7 @@ pub struct Membership {
     pub node: String,
 }
 
-/// Another CA or node name needs another certificate.
+/// The stored result of a join. A different CA or node name requires a new certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Joined {
@@ -38,7 +38,8 @@ struct Joined {
     /// The id of the token, and which nodes it admits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token: Option<(String, TokenReach)>,
-    /// A server's address. The link to it leads to the other nodes, unless a flag chooses another one.
+    /// The pinned server's address. The interface that routes to it is used to reach the other nodes, unless
+    /// a flag chooses another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     beside: Option<IpAddr>,
 }
@@ -47,7 +48,7 @@ pub struct Member {
     pub facts: ClusterFacts,
     /// The id and reach of a token that the node no longer needs.
     pub unneeded_token: Option<(String, Option<TokenReach>)>,
-    /// Whether the node has just joined, and was no member of this cluster before.
+    /// Whether the node has just joined, and was not a member of this cluster before.
     pub is_new: bool,
 }
 
@@ -80,8 +81,8 @@ pub async fn establish(
         let joined = membership.follow_servers(server, joined)?;
         return Ok(Some(joined.member(Some(token))));
     }
-    // A new token asks for a new certificate, for example after a revocation. The old one may still work, also if this host's
-    // clock says that it has expired.
+    // A new token requests a new certificate, for example after a revocation. The old one may still work,
+    // even if it has expired by this host's clock.
     let got = if has_expired {
         until_joined(membership, server, token, &host, start).await
     } else {

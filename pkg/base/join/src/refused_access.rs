@@ -1,16 +1,16 @@
-//! Why the API server and a kubeconfig of this host refuse each other, with the remedy.
+//! Explains why the API server and a kubeconfig of this host reject each other, with the remedy.
 
 use std::path::Path;
 
 use svcnet_runtime::{join_again, refused_certificate, renew};
 
-/// An error whose text is complete: nothing else has to be checked.
+/// An error whose message is a complete diagnosis: no further checks are needed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AccessRefused(String);
 
 impl AccessRefused {
-    /// None if the server did not refuse anything, or was not reached.
+    /// Returns `None` if the server did not refuse anything, or was not reached.
     pub fn of(error: &anyhow::Error, kubeconfig: &Path) -> Option<Self> {
         let user = renew::user(kubeconfig);
         if let Some(at) = renew::expired_at(kubeconfig) {
@@ -31,7 +31,7 @@ impl AccessRefused {
     }
 }
 
-/// `user` is that of the certificate; a kubeconfig without one holds a token.
+/// `user` is the certificate's user name; a kubeconfig without a certificate has a token.
 fn client(user: Option<&str>, kubeconfig: &Path, why: &str) -> String {
     let file = kubeconfig.display();
     match user {

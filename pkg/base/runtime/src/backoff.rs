@@ -9,20 +9,20 @@ const REPORTED_MAX: usize = 8;
 /// The largest fraction of a delay that jitter removes. Jitter only shortens, so the upper bound still holds.
 const JITTER: f64 = 0.25;
 
-/// Delays that double from `first` up to `most`.
+/// Delays that double from `first` up to `max`.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     first: Duration,
-    most: Duration,
+    max: Duration,
     next: Duration,
     reported: Vec<String>,
 }
 
 impl Backoff {
-    pub fn new(first: Duration, most: Duration) -> Self {
+    pub fn new(first: Duration, max: Duration) -> Self {
         Self {
             first,
-            most,
+            max,
             next: first,
             reported: Vec::new(),
         }
@@ -31,7 +31,7 @@ impl Backoff {
     /// Returns the next delay, without jitter.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next;
-        self.next = (self.next * 2).min(self.most);
+        self.next = (self.next * 2).min(self.max);
         delay
     }
 
@@ -44,7 +44,7 @@ impl Backoff {
 
     /// Whether the delays have reached their upper bound.
     pub fn is_at_max(&self) -> bool {
-        self.next == self.most
+        self.next == self.max
     }
 
     /// Whether to log a failure: it is the first of its kind since the last success. Texts that differ only in numbers,
@@ -67,7 +67,7 @@ impl Backoff {
         self.next_jittered_delay()
     }
 
-    /// The same for a failure that is usual at a start, as information.
+    /// Like [`failed`](Self::failed), but logs at the info level, for failures that are expected at startup.
     pub fn failed_quietly(&mut self, what: &str, reason: &str) -> Duration {
         if self.should_log(reason) {
             tracing::info!(reason, "{what}");
@@ -98,14 +98,14 @@ impl Backoff {
 }
 
 impl Default for Backoff {
-    /// From 100 ms to 5 s, so that a recovery is noticed within seconds.
+    /// Returns a back-off from 100 ms to 5 s, so that a recovery is noticed within seconds.
     fn default() -> Self {
         Self::new(Duration::from_millis(100), Duration::from_secs(5))
     }
 }
 
-/// Repeats an operation until it succeeds, and keeps a component not ready meanwhile. `what` is the purpose, as in `waiting for the
-/// API server`.
+/// Retries an operation until it succeeds, and reports `component` as not ready in the meantime. `what`
+/// describes the wait, as in `waiting for the API server`.
 pub async fn keep_trying<T>(
     what: &str,
     component: &Component,

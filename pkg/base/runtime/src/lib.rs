@@ -56,7 +56,7 @@ pub struct Context {
     pub run_dir: PathBuf,
 }
 
-/// Waits forever without a future, for optional branches of `tokio::select!`.
+/// Awaits `future`, or stays pending forever if it is `None`. For optional branches of `tokio::select!`.
 pub async fn if_any<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,

@@ -68,7 +68,7 @@ impl CommitMarker {
         self.write().map_err(|e| format!("{NAME}: {e}"))
     }
 
-    /// Has a fixed length, so that it always replaces the previous number completely.
+    /// Writes the number with a fixed length, so that it always overwrites the previous one completely.
     fn write(&self) -> std::io::Result<()> {
         self.file
             .write_all_at(format!("{:020}\n", self.last).as_bytes(), 0)

@@ -39,7 +39,7 @@ pub(crate) struct Compaction {
     first: Lsn,
     thread: Option<JoinHandle<io::Result<Builder>>>,
     canceled: Arc<AtomicBool>,
-    /// The writes since the start.
+    /// The writes since the compaction started.
     changes: Changes,
 }
 
@@ -53,8 +53,8 @@ pub(crate) fn is_overdue(used: u64, live: u64) -> bool {
     used > 4 * live + 2 * SLACK_BYTES
 }
 
-/// Deletes the files of an unfinished compaction.
-pub(crate) fn remove_remains(store: &Path) -> io::Result<()> {
+/// Deletes the files left by an unfinished compaction.
+pub(crate) fn remove_unfinished(store: &Path) -> io::Result<()> {
     if_found(fs::remove_dir_all(store.join(DIR))).map(drop)
 }
 
@@ -68,7 +68,7 @@ impl Compaction {
         let last = headers.iter().map(|(header, _)| header.lsn).max();
         let first = last.ok_or_else(|| io::Error::other("the log is unreadable"))? + LSN_DISTANCE;
 
-        remove_remains(store)?;
+        remove_unfinished(store)?;
         fs::create_dir(store.join(DIR))?;
         let mut builder = Builder::create(&store.join(DIR), first)?;
         let canceled = Arc::new(AtomicBool::new(false));
@@ -142,6 +142,6 @@ impl Drop for Compaction {
             _ = thread.join();
         }
         // Otherwise the next start removes them.
-        _ = remove_remains(&self.store);
+        _ = remove_unfinished(&self.store);
     }
 }

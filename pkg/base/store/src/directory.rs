@@ -72,8 +72,9 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Deletes an unfinished compaction, and an incomplete page table (`snap.….generating`), which sled 0.34 would use as the newest
-/// one. The previous table still exists, as it is deleted only when the new one is complete.
+/// Deletes an unfinished compaction, and an incomplete page table (`snap.….generating`), which sled 0.34
+/// would use as the newest one. The previous table still exists, because it is deleted only when the new one
+/// is complete.
 pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
     for name in names(dir)? {
         if name.starts_with("snap.") && name.ends_with(".generating") {
@@ -81,7 +82,7 @@ pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
             fs::remove_file(&path).map_err(|source| io(&path, source))?;
         }
     }
-    compaction::remove_remains(dir).map_err(|source| io(dir, source))
+    compaction::remove_unfinished(dir).map_err(|source| io(dir, source))
 }
 
 /// Locks the directory without changing it, or returns the owner of the lock. `None` if the lock file does not exist, so that no
@@ -154,7 +155,7 @@ pub(crate) fn format(dir: &Path) -> Result<Format, OpenError> {
         if names.iter().any(|name| name == LOG_FILE) {
             return Err(damaged(dir, "FORMAT is missing"));
         }
-        // The last two are drafts of this and of older versions.
+        // The last two are temporary files of this and of older versions.
         let is_own = |name: &String| ["LOCK", ".FORMAT.tmp", "FORMAT.new"].contains(&name.as_str());
         let path = dir.to_path_buf();
         let foreign = names.into_iter().find(|name| !is_own(name));

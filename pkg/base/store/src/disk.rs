@@ -30,9 +30,9 @@ use crate::log::{Changes, LOG_FILE, PageId, Record, Records};
 use crate::value::Entry;
 use crate::verified::{LoadedState, Verified};
 
-/// Revisions reserved at a time. At 100 heartbeats a second, a block lasts nearly three hours.
+/// The number of revisions reserved at a time. At 100 heartbeats a second, a block lasts nearly three hours.
 pub(crate) const REVISION_BLOCK: u64 = 1_000_000;
-/// Enough for sled's hot pages, as the values are in the store's own memory.
+/// The size of sled's cache. It only needs the hot pages, because the values are in the store's own memory.
 const CACHE_BYTES: u64 = 2 << 20;
 /// The free space that must remain. sled must not see a full disk: a failed flush may never return, and sometimes leaves a
 /// log that cannot be opened (`tests/full_disk.rs` showed both).

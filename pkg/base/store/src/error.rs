@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Why a store does not open.
+/// Why a store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot use {path}")]
@@ -98,7 +98,7 @@ pub enum CommitError {
     /// The write was not sent.
     #[error("the datastore is unreachable: {0}")]
     Unavailable(Arc<str>),
-    /// The write was sent but not answered, so its result is unknown.
+    /// The write was sent but not acknowledged, so its outcome is unknown.
     #[error("the datastore did not respond, so the write may or may not have been applied: {0}")]
     Unknown(Arc<str>),
     #[error("the store is closed")]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::key;
 use crate::value::Entry;
 
-/// Changes kept for each collection.
+/// The maximum number of changes kept for each collection.
 const EVENTS_MAX: usize = 8192;
 /// Total size of the previous values kept for each collection, in bytes.
 const BYTES_MAX: usize = 8 << 20;
@@ -26,7 +26,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Empty for objects of the cluster.
+    /// Returns the namespace, which is empty for cluster-scoped objects.
     pub fn namespace(&self) -> &str {
         key::split(&self.path).0
     }
@@ -86,7 +86,7 @@ impl History {
     }
 
     /// Whether the history after a revision is complete.
-    pub(crate) fn remembers(&self, revision: u64) -> Result<(), Compacted> {
+    pub(crate) fn check_retained(&self, revision: u64) -> Result<(), Compacted> {
         if revision < self.floor {
             return Err(Compacted {
                 asked: revision,
@@ -101,7 +101,7 @@ impl History {
         &self,
         revision: u64,
     ) -> Result<impl DoubleEndedIterator<Item = &Arc<Event>>, Compacted> {
-        self.remembers(revision)?;
+        self.check_retained(revision)?;
         let first = self.events.partition_point(|e| e.revision <= revision);
         Ok(self.events.range(first..))
     }

@@ -9,11 +9,11 @@ pub struct Collection(pub(crate) u16);
 /// A collection of the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CollectionSpec {
-    /// Its name on disk, such as `endpointslices.discovery.k8s.io`. Must not contain NUL.
+    /// The collection's name on disk, such as `endpointslices.discovery.k8s.io`. Must not contain NUL.
     pub name: String,
-    /// Only in memory, except for [durable](crate::Template::durable) values.
+    /// Whether values are kept only in memory, except for [durable](crate::Template::durable) ones.
     pub volatile: bool,
-    /// Encrypted on the disk, if the store has keys.
+    /// Whether values are encrypted on disk, if the store has keys.
     pub encrypted: bool,
 }
 
@@ -24,7 +24,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// The namespace is empty for objects of the cluster. Neither part may contain a `/`.
+    /// The namespace is empty for cluster-scoped objects. Neither part may contain a `/`.
     pub fn new(collection: Collection, namespace: &str, name: &str) -> Self {
         Self {
             collection,

@@ -44,12 +44,12 @@ pub enum KeyringError {
     #[error("line {line} of the key file {path} is not `NAME BASE64` with 32 bytes in base64")]
     Line {
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
     #[error("the key file {path} contains no key; restore it from a backup")]
     Empty { path: PathBuf },
-    #[error("cannot generate a key: the system provides no random bytes")]
+    #[error("cannot generate a key: the random number generator failed")]
     Random,
 }
 
@@ -66,7 +66,7 @@ struct Key {
     cipher: Cipher,
 }
 
-/// Never empty. The first key encrypts.
+/// A non-empty list of encryption keys. The first key encrypts.
 pub struct Keyring {
     path: PathBuf,
     keys: Vec<Key>,

@@ -91,8 +91,8 @@ impl Shared {
         _ = self.failed.set(why.clone());
     }
 
-    /// Sets why the disk has no space, or that it has. Returns whether this is a change.
-    pub(crate) fn set_short(&self, why: Option<&Arc<str>>) -> bool {
+    /// Records why the disk is full, or clears that state. Returns whether the state changed.
+    pub(crate) fn set_disk_full(&self, why: Option<&Arc<str>>) -> bool {
         let mut short = self.short.write().unwrap_or_else(PoisonError::into_inner);
         let news = short.is_some() != why.is_some();
         *short = why.cloned();

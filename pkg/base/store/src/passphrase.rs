@@ -16,16 +16,16 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PassphraseError {
-    /// Or the value was changed.
+    /// The passphrase is wrong, or the value was modified.
     #[error("wrong passphrase")]
     Other,
     #[error("not encrypted with a passphrase by svcnet")]
     Foreign,
-    #[error("the system provides no random bytes")]
+    #[error("the random number generator failed")]
     Random,
 }
 
-/// `place` is the name of the value, which [`open`] needs too.
+/// Encrypts a value. `place` is its name, which is authenticated and must be passed to [`open`] too.
 pub fn seal(passphrase: &str, place: &str, plain: &[u8]) -> Result<Vec<u8>, PassphraseError> {
     let mut salt = [0; SALT_LEN];
     SystemRandom::new()

@@ -18,7 +18,7 @@ use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals};
 use crate::log::builder::Builder;
 use crate::log::{Record, Records};
 use crate::salvage;
-use crate::snapshot::{self, Contents, JUMP, Object, Restored};
+use crate::snapshot::{self, Contents, Object, RESTORE_REVISION_GAP, Restored};
 
 /// Creates a store in `dir` from a snapshot. An existing store is refused, or renamed with `force`.
 ///
@@ -43,7 +43,7 @@ pub fn restore(
         None
     };
     let previous = there.then(|| salvage::last_revision(dir)).flatten();
-    let first = (revision + JUMP).max(previous.unwrap_or(0));
+    let first = (revision + RESTORE_REVISION_GAP).max(previous.unwrap_or(0));
 
     let draft = dir.with_extension("restoring");
     _ = fs::remove_dir_all(&draft);
@@ -99,7 +99,7 @@ fn fill(dir: &Path, specs: &[CollectionSpec], first: u64, objects: Vec<Object>) 
         };
         records.insert(layout::object_key(&object.collection, &object.path), record);
     }
-    // No watch can continue from before, as the objects are different ones.
+    // No earlier watch can resume, because the objects have been replaced.
     let collections = contents.collections.iter().map(|(name, ..)| name);
     for name in collections.chain(specs.iter().map(|spec| &spec.name)) {
         records.insert(layout::last_change_key(name), Record::number(first));

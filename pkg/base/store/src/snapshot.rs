@@ -25,8 +25,9 @@ use crate::value::Entry;
 use crate::verified::Verified;
 
 const MAGIC: &str = "svcnet-snapshot 1";
-/// The distance to new revisions: more than any server gives out between a snapshot and its restore.
-pub(crate) const JUMP: u64 = 100 * REVISION_BLOCK;
+/// The gap to the revisions of a restored store: more than any server allocates between a snapshot and its
+/// restore.
+pub(crate) const RESTORE_REVISION_GAP: u64 = 100 * REVISION_BLOCK;
 
 /// The content of a snapshot or store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -161,7 +162,7 @@ pub(crate) struct Object {
     pub(crate) collection: String,
     pub(crate) path: String,
     pub(crate) revision: u64,
-    /// As on the disk.
+    /// The value as stored on disk.
     pub(crate) value: Bytes,
 }
 
@@ -241,8 +242,8 @@ pub fn snapshot_stopped(dir: &Path, specs: &[CollectionSpec]) -> Result<Vec<Byte
     Ok(from_objects(dir, verified.limit(), objects)?.0)
 }
 
-/// Reads all data in the directory of a store, as a server would at start, without changing it. `look` returns what is wrong with
-/// an object.
+/// Reads all data in the directory of a store, as a server would at startup, without changing it. `look`
+/// validates each object and returns its problem.
 #[expect(clippy::needless_pass_by_value, reason = "a published signature")]
 pub fn check(
     dir: &Path,

@@ -22,7 +22,7 @@ use crate::watch::Watcher;
 use crate::write::{Committed, Write};
 use crate::writer::{Request, Writer, stored_size};
 
-/// Queued writes. Further ones wait.
+/// The maximum number of queued writes. Further writers wait.
 const QUEUE_MAX: usize = 4096;
 
 /// An open store. Clones share it.
@@ -48,8 +48,8 @@ impl Store {
         Self::open_with(dir, specs, None)
     }
 
-    /// The same, with keys for encrypted collections. Values that are not encrypted with the first key are encrypted again.
-    /// A key file that was just created is deleted if the data needs another key.
+    /// Like [`open`](Self::open), with keys for encrypted collections. Values that are not encrypted with the
+    /// first key are re-encrypted. A key file that was just created is deleted if the data needs another key.
     pub fn open_encrypted(dir: &Path, specs: &[CollectionSpec], keyring: Keyring) -> Result<Self, OpenError> {
         let new = keyring.is_new().then(|| keyring.path().to_path_buf());
         let opened = Self::open_with(dir, specs, Some(keyring));
@@ -139,7 +139,7 @@ impl Store {
             memory.insert(shared).clone()
         });
         let backend = Backend::Etcd(Arc::new(etcd.await?));
-        #[expect(clippy::expect_used, reason = "an etcd that is open has asked for it")]
+        #[expect(clippy::expect_used, reason = "`open_etcd` has created the memory")]
         let shared = memory.expect("invariant: memory of an open etcd");
         Ok(Self { shared, backend })
     }
@@ -179,8 +179,8 @@ impl Store {
         }
     }
 
-    /// Keeps an object, replacing any existing one, until the token is cancelled or a few seconds after this server dies. Only
-    /// for shared stores.
+    /// Keeps an object, replacing any existing one, until the token is cancelled or a few seconds after this
+    /// server exits. Only for shared stores.
     pub fn present(&self, key: &Key, value: &Template) -> Option<CancellationToken> {
         match &self.backend {
             Backend::Etcd(etcd) => Some(etcd.present(key, value)),
@@ -219,7 +219,7 @@ impl Store {
             });
         }
         let history = &state.table(collection).history;
-        history.remembers(after).map_err(ListError::Compacted)?;
+        history.check_retained(after).map_err(ListError::Compacted)?;
         drop(state);
         Ok(Watcher {
             shared: self.shared.clone(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 pub struct Entry {
     /// The revision of its last change.
     pub revision: u64,
-    /// Includes the revision.
+    /// The object's bytes, which include the revision.
     pub value: Bytes,
 }
 

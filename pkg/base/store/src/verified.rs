@@ -37,13 +37,13 @@ pub(crate) struct Verified {
 
 #[derive(Debug)]
 pub(crate) struct LoadedState {
-    /// By collection, in the order of the specs.
+    /// The objects of each collection, in the order of the specs.
     pub(crate) entries: Vec<BTreeMap<Arc<str>, Entry>>,
     /// Objects to encrypt with the first key: the index of the collection, and the path.
     pub(crate) stale: Vec<(usize, Arc<str>)>,
-    /// By collection, the revision of its last durable change.
+    /// The revision of each collection's last durable change.
     pub(crate) last: Vec<u64>,
-    /// Revisions up to this one may have been given out.
+    /// Revisions up to this one may have been allocated.
     pub(crate) limit: u64,
 }
 

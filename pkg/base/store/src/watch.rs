@@ -8,7 +8,7 @@ use crate::history::{Compacted, Event};
 use crate::key::Collection;
 use crate::memory::Shared;
 
-/// Changes taken at a time, so that a long backlog does not block writers.
+/// The maximum number of changes returned at a time, so that a long backlog does not block writers.
 const TAKE_MAX: usize = 512;
 
 /// A position in the history of a collection.

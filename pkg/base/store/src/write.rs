@@ -3,7 +3,7 @@ use bytes::Bytes;
 use crate::key::Key;
 use crate::value::Change;
 
-/// A change on condition that its checks pass.
+/// A change that is applied only if its checks pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     pub key: Key,

@@ -31,9 +31,9 @@ pub(crate) struct Writer {
     pub(crate) shared: Arc<Shared>,
     pub(crate) disk: Disk,
     pub(crate) specs: Vec<CollectionSpec>,
-    /// The last revision given out.
+    /// The last allocated revision.
     pub(crate) revision: u64,
-    /// The last revision that may be given out. It is on disk.
+    /// The last revision that may be allocated. It is on disk.
     pub(crate) limit: u64,
     /// The objects of volatile collections on disk.
     pub(crate) kept: HashSet<Key>,
@@ -109,7 +109,7 @@ impl Writer {
             }
             self.finish(round);
         }
-        // Close the files and release the lock before answering.
+        // Close the files and release the lock before acknowledging the close.
         drop(self);
         if let Some(answer) = closing {
             _ = answer.send(());
@@ -164,14 +164,14 @@ impl Writer {
     fn check_space(&self, bytes: usize) -> Result<(), CommitError> {
         match self.disk.check_space(bytes) {
             Ok(()) => {
-                if self.shared.set_short(None) {
+                if self.shared.set_disk_full(None) {
                     tracing::info!("the disk has free space again: the store accepts writes");
                 }
                 Ok(())
             }
             Err(why) => {
                 let why: Arc<str> = why.into();
-                if self.shared.set_short(Some(&why)) {
+                if self.shared.set_disk_full(Some(&why)) {
                     tracing::error!(reason = %why, "the disk is full: the store refuses writes until there \
                         is free space; reads still work");
                 }

@@ -50,7 +50,7 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 
 fn read(path: &Path) -> io::Result<String> {
     let text = crate::with_line_ends(&fs::read(path)?).map_err(invalid)?;
-    // Only `\r`, as on old Macs.
+    // Lines may end with `\r` alone, as on classic Mac OS.
     Ok(if text.contains('\n') {
         text
     } else {

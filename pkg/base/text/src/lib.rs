@@ -1,5 +1,5 @@
-//! Reads text files that users may have written: UTF-8 or UTF-16, with or without a byte-order mark, with any line
-//! ends. [`config_file`] edits one of them. [`table()`] is for text in the other direction.
+//! Reads text files that users may have written: UTF-8 or UTF-16, with or without a byte-order mark, with any
+//! line endings. [`config_file`] edits one of them. [`table()`] formats output.
 
 pub mod config_file;
 mod table;
@@ -11,7 +11,7 @@ pub use table::table;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// Perhaps text in a Windows code page.
+    /// The file is not UTF-8. It may use a Windows code page.
     #[error("line {line} is not UTF-8 text (byte 0x{byte:02X}); save the file as UTF-8")]
     Encoding {
         line: usize,
@@ -26,14 +26,14 @@ pub enum NotText {
     Nul { line: usize },
 }
 
-/// Reads a text without its byte-order mark and with `\n` as line end. The error for other files is `InvalidData` with
-/// [`NotText`].
+/// Reads a text file, removes its byte-order mark and normalizes line endings to `\n`. Fails with
+/// `InvalidData` and [`NotText`] if the file is not text.
 pub fn read(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
     decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// For system files, whose comments may be in any code page.
+/// Reads a text file and tolerates invalid bytes. For system files, whose comments may be in any code page.
 pub fn read_lossy(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
     Ok(decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
@@ -47,7 +47,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     Ok(text)
 }
 
-/// The text with the line ends of the file.
+/// Decodes the text and keeps its line endings.
 fn with_line_ends(bytes: &[u8]) -> Result<String, NotText> {
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(NotText::Utf32),

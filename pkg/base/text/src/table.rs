@@ -1,6 +1,7 @@
 //! Tables as kubectl prints them.
 
-/// Lines with columns as wide as their widest cell, separated by three spaces.
+/// Formats rows as lines. Columns are as wide as their widest cell, in characters, and separated by three
+/// spaces.
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
     let width = |column: usize| {
         rows.iter()

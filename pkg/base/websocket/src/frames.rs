@@ -7,16 +7,16 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Limit on the chunks in which messages are read, in bytes.
 pub const CHUNK_MAX: usize = 32 << 10;
-/// Limit on the content of a control frame, in bytes (section 5.5).
+/// The maximum payload of a control frame, in bytes (section 5.5).
 const CONTROL_MAX: u64 = 125;
-/// In the first byte, whether the frame ends its message, the bits for extensions, and the type.
-const LAST: u8 = 0x80;
+/// The fields of the first byte: FIN, the reserved bits for extensions, and the opcode.
+const FIN: u8 = 0x80;
 const RESERVED: u8 = 0x70;
 const OPCODE: u8 = 0x0f;
-/// In the second byte, whether the frame is masked.
+/// The MASK bit of the second byte.
 const MASKED: u8 = 0x80;
 
-/// The type of a frame that is a whole message.
+/// The type of an unfragmented frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Frame {
     Text = 1,
@@ -26,7 +26,7 @@ pub enum Frame {
     Pong = 10,
 }
 
-/// What the other side has sent.
+/// Input from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// A part of a message. The first one may be empty.
@@ -41,14 +41,14 @@ pub enum Input {
     Close(Bytes),
 }
 
-/// Reads the frames of the other side.
+/// Reads the peer's frames.
 #[derive(Debug)]
 pub struct Reader<R> {
     stream: R,
     buffer: BytesMut,
-    /// Bytes that the current data frame still has.
+    /// The number of unread bytes in the current data frame.
     left: u64,
-    /// Turned such that its first byte belongs to the next byte.
+    /// The masking key, rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
     is_of_client: bool,
 }
@@ -72,7 +72,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// Fails at the end of the connection, and at the first invalid frame. It must not be cancelled.
+    /// Reads the next input. Fails when the connection is closed, and at the first invalid frame. Not cancel
+    /// safe.
     pub async fn next(&mut self) -> io::Result<Input> {
         if self.left > 0 {
             return Ok(Input::Data {
@@ -83,7 +84,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         let (kind, length) = (self.stream.read_u8().await?, self.stream.read_u8().await?);
         // Clients must mask their frames, and servers must not (section 5.1).
         if (length & MASKED != 0) != self.is_of_client || kind & RESERVED != 0 {
-            return Err(invalid("a frame is masked wrongly, or uses an extension"));
+            return Err(invalid("a frame has invalid masking, or uses an extension"));
         }
         self.left = match length & !MASKED {
             126 => u64::from(self.stream.read_u16().await?),
@@ -100,8 +101,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 bytes: self.chunk().await?,
             });
         }
-        if self.left > CONTROL_MAX || kind & LAST == 0 {
-            return Err(invalid("a control frame is too long, or a part of a message"));
+        if self.left > CONTROL_MAX || kind & FIN == 0 {
+            return Err(invalid("a control frame is too long, or fragmented"));
         }
         let mut content = BytesMut::new();
         while self.left > 0 {
@@ -115,7 +116,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// What has arrived of the current frame.
+    /// Reads the available bytes of the current frame.
     async fn chunk(&mut self) -> io::Result<Bytes> {
         let most = usize::try_from(self.left).map_or(CHUNK_MAX, |left| left.min(CHUNK_MAX));
         if most == 0 {
@@ -140,9 +141,9 @@ fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// What precedes the content of a message, given its length.
+/// Returns the frame header for a message of this length.
 pub fn head(frame: Frame, length: usize) -> Vec<u8> {
-    let mut head = vec![LAST | frame as u8];
+    let mut head = vec![FIN | frame as u8];
     match (u8::try_from(length), u16::try_from(length)) {
         (Ok(length @ ..126), _) => head.push(length),
         (_, Ok(length)) => {
@@ -164,7 +165,7 @@ pub async fn write<W: AsyncWrite + Unpin>(writer: &mut W, frame: Frame, content:
     writer.flush().await
 }
 
-/// The same for a client.
+/// Sends a masked message or control frame, as a client must.
 pub(crate) async fn write_masked<W: AsyncWrite + Unpin>(
     writer: &mut W,
     frame: Frame,

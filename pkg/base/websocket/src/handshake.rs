@@ -1,4 +1,4 @@
-//! The HTTP request that asks for a WebSocket, and its response.
+//! The WebSocket upgrade request and its response.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,7 +29,7 @@ pub enum HandshakeError {
     Key,
 }
 
-/// The handshake of a request; `None` if it does not ask for a WebSocket.
+/// Parses the handshake of a request; `None` if it is not a WebSocket upgrade.
 pub fn handshake(method: &Method, headers: &HeaderMap) -> Result<Option<Handshake>, HandshakeError> {
     let has = |name: &HeaderName, word: &str| words(headers, name).any(|w| w.eq_ignore_ascii_case(word));
     if method != Method::GET || !has(&UPGRADE, "websocket") || !has(&CONNECTION, "upgrade") {
@@ -49,7 +49,7 @@ pub fn handshake(method: &Method, headers: &HeaderMap) -> Result<Option<Handshak
     }))
 }
 
-/// The headers with which a client asks for a WebSocket with this subprotocol.
+/// Returns the headers of a client's upgrade request with this subprotocol.
 pub fn request_headers(protocol: &str) -> HeaderMap {
     let key = STANDARD.encode(rand::random::<[u8; 16]>());
     let headers = [
@@ -63,7 +63,7 @@ pub fn request_headers(protocol: &str) -> HeaderMap {
     headers.into_iter().filter_map(valid).collect()
 }
 
-/// The elements of a header's list.
+/// Returns the elements of a comma-separated header.
 fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     let values = headers
         .get_all(name)

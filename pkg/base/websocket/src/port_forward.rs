@@ -1,6 +1,8 @@
-//! Port-forwarding of Kubernetes for one connection to one port (k8s.io/kubelet, pkg/cri/streaming/portforward/websocket.go).
+//! Kubernetes port-forwarding of one connection to one port (k8s.io/kubelet,
+//! pkg/cri/streaming/portforward/websocket.go).
 //!
-//! The first byte of each message names its channel: data, or the reason of a failure. The server begins both with the port's number.
+//! The first byte of each message identifies its channel: data or error. The server begins both channels with
+//! the port number.
 
 use std::io;
 
@@ -15,7 +17,7 @@ use crate::frames::{CHUNK_MAX, Frame, Input, Reader, write, write_masked};
 pub const PROTOCOL: &str = "v4.channel.k8s.io";
 const DATA: u8 = 0;
 const ERROR: u8 = 1;
-/// Limit on the reason of a failure, in bytes.
+/// The maximum length of an error message, in bytes.
 const REASON_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +41,8 @@ impl<W: AsyncWrite + Unpin> Sender<W> {
     }
 }
 
-/// Copies between a WebSocket and a stream until one of them ends. A failure that the server reports becomes the error.
+/// Copies between a WebSocket and a stream until one of them is closed. A failure that the server reports
+/// becomes the error.
 pub async fn relay(
     socket: impl AsyncRead + AsyncWrite,
     stream: impl AsyncRead + AsyncWrite,
@@ -86,7 +89,7 @@ async fn receive(
     sender: &Sender<impl AsyncWrite + Unpin>,
     reason: &mut Vec<u8>,
 ) -> io::Result<()> {
-    // For each channel, the bytes of the port's number that are still to come.
+    // For each channel, the number of bytes of the port number that have not arrived yet.
     let (mut reader, mut numbers) = match sender.side {
         Side::Client => (Reader::of_server(socket), [2, 2]),
         Side::Server { .. } => (Reader::new(socket), [0, 0]),

@@ -26,7 +26,7 @@ pub struct Handle {
     pub implementation: Implementation,
 }
 
-/// Where a device in user space takes its changes.
+/// Returns the path of a userspace device's control socket.
 pub fn control_socket(run_dir: &Path, name: &str) -> PathBuf {
     run_dir.join(format!("{name}.sock"))
 }
@@ -84,14 +84,14 @@ impl Devices {
         Ok(handle)
     }
 
-    /// Returns whether the link can stay. A process of another release is replaced, so that an upgrade reaches the code that handles
-    /// packets.
+    /// Returns whether the link can be kept. A process of another release is replaced, so that an upgrade
+    /// also updates the data plane.
     fn adopt(&self, link: &Link, port: u16) -> anyhow::Result<bool> {
         match &link.kind {
             Kind::Other(kind) if kind == KIND => Ok(true),
             Kind::Other(kind) if kind == "tun" => {
                 let identity = control::identity(&self.socket(&link.name));
-                let identity = identity.with_context(|| format!("ask the process of {}", link.name))?;
+                let identity = identity.with_context(|| format!("query the process of {}", link.name))?;
                 let Some(identity) = identity.filter(|identity| identity.port == port) else {
                     return Ok(false);
                 };
@@ -103,7 +103,7 @@ impl Devices {
     }
 
     async fn create(&self, rt: &mut Rtnl<Shared>, name: &str, port: u16) -> anyhow::Result<Link> {
-        // Fails without a former process, and may fail with one of another release.
+        // Fails if there is no previous process, and may fail with one of another release.
         let former = control::read(&self.socket(name)).unwrap_or_default();
         rt.delete_link_named(name).await?;
         match rt.add_wireguard(name).await {
@@ -112,7 +112,7 @@ impl Devices {
                 std::fs::create_dir_all(directory)
                     .with_context(|| format!("create {}", directory.display()))?;
                 process::start(name, port, &self.socket(name))?;
-                // Finding the ways through routers again would take seconds.
+                // Keep peer endpoints: NAT traversal takes seconds.
                 let endpoints = former.peers.iter().map(|peer| {
                     Change::Peer(PeerChange {
                         key: peer.key,
@@ -152,7 +152,9 @@ impl Devices {
         if self.kernel.is_none() {
             self.kernel = Wireguard::open()?;
         }
-        self.kernel.as_mut().context("the kernel has no WireGuard")
+        self.kernel
+            .as_mut()
+            .context("the kernel does not support WireGuard")
     }
 
     fn socket(&self, name: &str) -> PathBuf {

@@ -48,7 +48,7 @@ impl PrivateKey {
         let secret = bytes.and_then(|bytes| bytes.try_into().ok());
         secret.map(Self::new).with_context(|| {
             format!(
-                "{} holds no WireGuard key: delete it to get a new one",
+                "{} does not contain a WireGuard key: delete it to generate a new one",
                 path.display()
             )
         })
@@ -97,6 +97,6 @@ mod tests {
         assert!(!format!("{key:?}").contains(&key.reveal()));
         std::fs::write(&path, "half").unwrap();
         let error = PrivateKey::read_or_create(&path).unwrap_err().to_string();
-        assert!(error.ends_with("holds no WireGuard key: delete it to get a new one"));
+        assert!(error.ends_with("does not contain a WireGuard key: delete it to generate a new one"));
     }
 }

@@ -1,5 +1,6 @@
-//! WireGuard devices and their keys. A device is the kernel's where the kernel has WireGuard, and otherwise a process of its own on a
-//! tun device ([`userspace`]). Both outlive the agent, take the same changes, and end when their link is deleted.
+//! WireGuard devices and their keys. A device uses the kernel module if there is one, and otherwise a
+//! separate process on a tun device ([`userspace`]). Both outlive the agent, accept the same changes, and
+//! stop when their link is deleted.
 
 mod devices;
 mod key;

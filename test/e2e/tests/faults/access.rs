@@ -13,7 +13,7 @@ pub(crate) fn commands_agree(askers: &Askers<'_>) {
     ] {
         askers.agree(arguments, wanted, |ran| ran.ok && ran.out.contains(wanted));
     }
-    let unknown = "no agent of svcnet runs on n9";
+    let unknown = "no svcnet agent runs on n9";
     askers.agree("proxy diff --node n9", unknown, |ran| {
         !ran.ok && ran.err.contains(unknown)
     });
@@ -55,7 +55,7 @@ pub(crate) fn only_some_may_ask(lab: &Lab) {
     let as_viewer = |words: &[&str]| -> Ran {
         lab.exec("client", &[&["sh", "-ec", script, "sh", &binary], words].concat())
     };
-    let right = "asking agents needs the right to pods/portforward in the namespace svcnet-system";
+    let right = "querying agents requires permission for pods/portforward in the namespace svcnet-system";
     let why = as_viewer(&["why", "visitor", "web:80", "--probe"]);
     let unchecked = format!("--  kernel    unchecked  the kernel of n3 was not checked: {right}");
     assert!(

@@ -116,8 +116,8 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
     assert_eq!(status_code(lab, &url("changes"), &headers(token)[..1]), "403");
     let viewer = stream(token);
     viewer.prints("almost: hidden has app=crat");
-    viewer.prints("needs the right to pods/portforward");
-    viewer.prints("Connections on n1, n2 are unknown: asking agents needs the right");
+    viewer.prints("requires permission for pods/portforward");
+    viewer.prints("Connections on n1, n2 are unknown: querying agents requires permission");
     let seen = viewer.output.lock().unwrap().concat();
     assert!(!seen.contains("VXLAN") && !seen.contains(r#""from":"#), "{seen}");
     lab.exec("n1", &["svcnet", "token", "revoke", "--user", "alice"])

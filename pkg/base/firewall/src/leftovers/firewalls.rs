@@ -1,4 +1,5 @@
-//! Firewalls that drop pod traffic and where svcnet adds no rules of its own. In tables of iptables-nft it does.
+//! Firewalls that drop pod traffic, and to which svcnet adds no rules. It does add rules to the tables of
+//! iptables-nft.
 
 use ipnet::IpNet;
 use svcnet_netlink::iptables::DropPolicy;

@@ -52,7 +52,7 @@ struct ObservedLink {
     name: String,
     /// VNI and UDP port of a VXLAN link.
     vxlan: Option<(u32, u16)>,
-    /// Its addresses with their networks.
+    /// The link's addresses, with their prefix lengths.
     nets: Vec<IpNet>,
 }
 
@@ -71,9 +71,9 @@ struct ObservedChain {
 /// Other software that interferes with svcnet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftover {
-    /// In two or three words.
+    /// A description in two or three words.
     pub what: String,
-    /// Whether svcnet fails because of it, rather than some traffic only.
+    /// Whether it breaks svcnet as a whole, rather than only some traffic.
     pub breaks: bool,
     pub detail: String,
     /// The command that removes it.
@@ -91,7 +91,7 @@ pub fn leftovers(settings: &Settings) -> Result<Vec<Leftover>, Error> {
     Ok(evaluate(settings, &observe::observe(settings)?))
 }
 
-/// What makes svcnet fail comes first.
+/// Returns the leftovers. Fatal ones come first.
 fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
     let mut found: Vec<Leftover> = cni_network(settings, &observed.cni).into_iter().collect();
     found.extend(
@@ -208,8 +208,8 @@ fn dns_port(settings: &Settings, observed: &Observed) -> Option<Leftover> {
 
 /// Rules of other container networks.
 fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
-    // Chain prefix, owner, marker in the owner's rules, harm. The kubelet creates some KUBE- chains of its own: KUBE-FIREWALL,
-    // KUBE-MARK-DROP, KUBE-KUBELET-CANARY.
+    // Each entry has the chain prefix, the owner, a marker in the owner's rules, and the effect. The kubelet
+    // creates some KUBE- chains of its own: KUBE-FIREWALL, KUBE-MARK-DROP, KUBE-KUBELET-CANARY.
     let known = [
         (
             "KUBE-SERVICES",
@@ -233,7 +233,7 @@ fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
             "FLANNEL-",
             Owner::Flannel,
             "FLANNEL-",
-            "they hide the addresses of clients from pods",
+            "they masquerade client addresses, so pods do not see them",
         ),
     ];
     let mut found = Vec::new();

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// For a client that trusts any server.
+/// Returns a client configuration that trusts any server.
 pub fn client_config() -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone())
@@ -25,7 +25,7 @@ pub fn client_config() -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// The SHA-256 of the certificate that a server shows, in hexadecimal.
+/// Returns the SHA-256 hash of the certificate that a server presents, in hexadecimal.
 pub async fn hash_of_server(address: SocketAddr) -> io::Result<String> {
     let config = client_config().map_err(io::Error::other)?;
     let stream = TcpStream::connect(address).await?;
@@ -33,7 +33,7 @@ pub async fn hash_of_server(address: SocketAddr) -> io::Result<String> {
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
     let certificates = stream.get_ref().1.peer_certificates();
     let first = certificates.and_then(|all| all.first());
-    let first = first.ok_or_else(|| io::Error::other("the server shows no certificate"))?;
+    let first = first.ok_or_else(|| io::Error::other("the server presented no certificate"))?;
     Ok(Sha256::digest(first)
         .iter()
         .map(|byte| format!("{byte:02x}"))
@@ -49,7 +49,7 @@ impl AnyCertificate {
     }
 }
 
-/// For the ingress, which rejects requests later, by the rules of their Ingress.
+/// The ingress accepts any client certificate, and rejects requests later by the rules of their Ingress.
 impl ClientCertVerifier for AnyCertificate {
     fn client_auth_mandatory(&self) -> bool {
         false

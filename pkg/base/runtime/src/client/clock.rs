@@ -31,7 +31,8 @@ pub const AUTHORITY_NAME: &str = "svcnet-ca@";
 /// The common name in the certificates of API servers.
 pub const SERVER_NAME: &str = "svcnet-apiserver";
 
-/// An error text that stays the same all day.
+/// Returns the error message for a clock that is behind. It contains only the date, so it is stable for a
+/// day.
 pub(crate) fn behind() -> String {
     let today = Timestamp::now().strftime("%Y-%m-%d");
     format!("this host's clock says {today}, before the certificate becomes valid: set the clock")
@@ -84,7 +85,7 @@ pub(crate) enum ServerVerifier {
 
 impl ServerVerifier {
     /// `None` unless svcnet created all of these CAs.
-    pub(crate) fn of_roots(authorities: &[Vec<u8>]) -> Option<Self> {
+    pub(crate) fn from_roots(authorities: &[Vec<u8>]) -> Option<Self> {
         let is_ours = |der: &Vec<u8>| common_name(der).is_some_and(|name| name.starts_with(AUTHORITY_NAME));
         if !authorities.iter().all(is_ours) {
             return None;
@@ -161,7 +162,7 @@ impl ServerCertVerifier for ServerVerifier {
 
 /// Decides which client certificates are valid beyond their date.
 pub trait Extensions: Debug + Send + Sync {
-    /// The certificate has not been verified yet.
+    /// Whether `certificate` is accepted after its expiry. It has not been verified yet.
     fn is_extended(&self, certificate: &CertificateDer<'_>) -> bool;
 }
 
@@ -265,7 +266,7 @@ mod tests {
     #[test]
     fn certificates_are_accepted_while_the_clock_is_behind() {
         let (ca, server) = certificates("svcnet-ca@1");
-        let verifier = ServerVerifier::of_roots(&[ca]).unwrap();
+        let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
         let verify = |name: &str, now| {
             let name = ServerName::try_from(name.to_string()).unwrap();
             verifier.verify_server_cert(&server, &[], &name, &[], now)
@@ -283,7 +284,7 @@ mod tests {
         let (_, foreign) = certificates_of("svcnet-ca@1", SERVER_NAME);
         let pinned = ServerVerifier::Pinned(Sha256::digest(&ca).into());
         let chain = [CertificateDer::from(ca.clone())];
-        for verifier in [ServerVerifier::of_roots(&[ca]).unwrap(), pinned] {
+        for verifier in [ServerVerifier::from_roots(&[ca]).unwrap(), pinned] {
             let accepts = |certificate, name: &'static str| {
                 let name = ServerName::try_from(name).unwrap();
                 verifier
@@ -298,11 +299,11 @@ mod tests {
     #[test]
     fn certificates_of_other_authorities_get_no_leniency() {
         let (ca, _) = certificates("kubernetes");
-        assert!(ServerVerifier::of_roots(&[ca]).is_none());
+        assert!(ServerVerifier::from_roots(&[ca]).is_none());
         let (ca, _) = certificates("svcnet-ca@1");
         let (_, server) = certificates("svcnet-ca@1");
         let name = ServerName::try_from("box").unwrap();
-        let verifier = ServerVerifier::of_roots(&[ca]).unwrap();
+        let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
         assert!(
             verifier
                 .verify_server_cert(&server, &[], &name, &[], year(1970))

@@ -90,7 +90,7 @@ fn from_config(
         .root_cert
         .as_deref()
         .filter(|_| !config.accept_invalid_certs);
-    if let Some(verifier) = authorities.and_then(ServerVerifier::of_roots) {
+    if let Some(verifier) = authorities.and_then(ServerVerifier::from_roots) {
         tls.dangerous().set_certificate_verifier(Arc::new(verifier));
     }
     if let Some(identity) = identity {
@@ -119,7 +119,7 @@ fn from_config(
         })
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)
-        // `as` and `as-groups` of the user.
+        // Adds the impersonation headers for the user's `as` and `as-groups`.
         .layer(config.extra_headers_layer()?)
         .map_err(tower::BoxError::from)
         .service_fn(move |request| transport.clone().send(request));

@@ -20,7 +20,7 @@ use crate::client::kubeconfig::{self, certificate_pem, current_user};
 #[derive(Debug)]
 pub(crate) struct ClientIdentity {
     path: PathBuf,
-    /// Presented while the file is missing or incomplete.
+    /// The last certificate that was read. It is presented while the file is missing or incomplete.
     last: Mutex<Arc<CertifiedKey>>,
 }
 

@@ -20,7 +20,7 @@ pub enum Error {
     Blank(String),
     #[error("it has no current-context: choose one of {0} (kubectl config use-context NAME)")]
     NoContext(String),
-    #[error("it names no cluster: the file is empty, or not a kubeconfig")]
+    #[error("it defines no cluster: the file is empty, or not a kubeconfig")]
     Empty,
     #[error("{field}: cannot read {path}")]
     Named {
@@ -54,12 +54,12 @@ fn parse(text: &str, dir: &Path) -> Result<Kubeconfig, Error> {
         .clusters
         .iter_mut()
         .filter_map(|named| named.cluster.as_mut());
-    clusters.for_each(|cluster| tidy_cluster(cluster, dir));
+    clusters.for_each(|cluster| normalize_cluster(cluster, dir));
     let users = config
         .auth_infos
         .iter_mut()
         .filter_map(|named| named.auth_info.as_mut());
-    users.for_each(|user| tidy_user(user, dir));
+    users.for_each(|user| normalize_user(user, dir));
     // Files of other contexts may be missing.
     if config.current_context.is_none() {
         let names = config.contexts.iter().map(|named| named.name.as_str());
@@ -147,7 +147,7 @@ fn unless_empty(field: &mut Option<String>) {
     *field = field.take().filter(|text| !text.trim().is_empty());
 }
 
-fn tidy_file(field: &mut Option<String>, dir: &Path) {
+fn normalize_file(field: &mut Option<String>, dir: &Path) {
     unless_empty(field);
     if let Some(file) = field
         && let Some(path) = dir.join(&*file).to_str()
@@ -156,21 +156,21 @@ fn tidy_file(field: &mut Option<String>, dir: &Path) {
     }
 }
 
-fn tidy_cluster(cluster: &mut Cluster, dir: &Path) {
-    tidy_file(&mut cluster.certificate_authority, dir);
+fn normalize_cluster(cluster: &mut Cluster, dir: &Path) {
+    normalize_file(&mut cluster.certificate_authority, dir);
     unless_empty(&mut cluster.certificate_authority_data);
     unless_empty(&mut cluster.tls_server_name);
     unless_empty(&mut cluster.proxy_url);
     cluster.server = cluster.server.take().map(|server| server.trim().to_string());
 }
 
-fn tidy_user(user: &mut AuthInfo, dir: &Path) {
+fn normalize_user(user: &mut AuthInfo, dir: &Path) {
     for file in [
         &mut user.client_certificate,
         &mut user.client_key,
         &mut user.token_file,
     ] {
-        tidy_file(file, dir);
+        normalize_file(file, dir);
     }
     unless_empty(&mut user.client_certificate_data);
     unless_empty(&mut user.username);
@@ -281,7 +281,7 @@ mod tests {
             "client-key contains no PEM data, which begins with -----BEGIN"
         );
         let parse = |text: &str| parse(text, Path::new("")).unwrap_err().to_string();
-        assert!(parse("\n").starts_with("it names no cluster"));
+        assert!(parse("\n").starts_with("it defines no cluster"));
         assert!(
             parse("kind:\u{a0}Config\nusers: []\n").starts_with("line 1 contains an unusual space character")
         );

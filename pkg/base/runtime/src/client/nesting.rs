@@ -6,7 +6,8 @@
 
 use std::borrow::Cow;
 
-/// Above the 100 levels that svcnet's own API server stores, plus those of a list or a watch event.
+/// The nesting limit. It exceeds the 100 levels that svcnet's own API server stores, plus those of a list or
+/// a watch event.
 const DEPTH_MAX: usize = 120;
 
 /// The position in a stream of JSON values that arrives in chunks.

@@ -1,4 +1,4 @@
-//! Error texts for users.
+//! Formats errors for users.
 
 use std::error::Error;
 

@@ -77,7 +77,8 @@ impl ResolvConf {
     }
 }
 
-/// A search domain without its final dot. systemd-resolved also writes `~.`, which only routes queries, and `.`.
+/// Returns a search domain without its trailing dot. systemd-resolved also writes `~.`, which only routes
+/// queries, and `.`.
 fn domain(word: &str) -> Option<String> {
     let name = word.trim_end_matches('.');
     let is_label = |label: &str| {

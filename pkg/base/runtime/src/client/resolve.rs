@@ -46,8 +46,8 @@ impl tower_service::Service<Name> for Resolver {
     }
 }
 
-/// All addresses of a host, with port 0. Reads the configuration at each call: it may have changed, and connections to
-/// the API are rare.
+/// Returns all addresses of a host, with port 0. Reads the configuration on each call: it may have changed,
+/// and connections to the API are rare.
 pub async fn lookup(host: &str) -> io::Result<vec::IntoIter<SocketAddr>> {
     // Containers may lack either file.
     let hosts = svcnet_text::read_lossy(Path::new(HOSTS)).unwrap_or_default();
@@ -62,7 +62,7 @@ async fn find(
     conf: &ResolvConf,
     link_index: impl Fn(&str) -> Option<u32>,
 ) -> io::Result<Vec<SocketAddr>> {
-    let known = of_hosts(hosts, host);
+    let known = lookup_hosts_file(hosts, host);
     if !known.is_empty() {
         return Ok(known);
     }
@@ -87,7 +87,7 @@ async fn find(
     let found = resolver.lookup_ip(host).await.map_err(|error| {
         if servers.is_empty() {
             io::Error::other(format!(
-                "{host} is not in {HOSTS}, and {RESOLV_CONF} names no name server"
+                "{host} is not in {HOSTS}, and {RESOLV_CONF} lists no name server"
             ))
         } else {
             io::Error::other(error)
@@ -120,7 +120,7 @@ fn config(conf: &ResolvConf, servers: &[SocketAddr]) -> (ResolverConfig, HashMap
 }
 
 /// The addresses of a name in `/etc/hosts` (hosts(5)).
-fn of_hosts(text: &str, host: &str) -> Vec<SocketAddr> {
+fn lookup_hosts_file(text: &str, host: &str) -> Vec<SocketAddr> {
     let host = host.trim_end_matches('.');
     let lines = text.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
@@ -229,8 +229,8 @@ mod tests {
             let found: Vec<String> = found.iter().map(ToString::to_string).collect();
             assert_eq!(found, ["192.0.2.1:0", "[2001:db8::1]:0"]);
         }
-        assert_eq!(of_hosts(hosts, "API.example.com.").len(), 1);
-        assert_eq!(of_hosts(hosts, "server"), []);
+        assert_eq!(lookup_hosts_file(hosts, "API.example.com.").len(), 1);
+        assert_eq!(lookup_hosts_file(hosts, "server"), []);
     }
 
     #[test]

@@ -91,7 +91,8 @@ pub fn split(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|server| !server.is_empty())
 }
 
-/// Nodes that send from another address than their Node objects list: the listed addresses, and that one.
+/// Nodes whose source address differs from the addresses in their Node objects. Each value has the listed
+/// addresses and the observed one.
 pub type MovedNodes = BTreeMap<Box<str>, (Vec<IpAddr>, IpAddr)>;
 
 /// The servers, separated by commas, with the new addresses of these nodes. `None` if none of them has moved.
@@ -125,7 +126,7 @@ pub(crate) fn read_discovered(path: &Path) -> Vec<Uri> {
         .collect()
 }
 
-/// Leaves the file alone if it is up to date.
+/// Writes the discovered servers, unless the file is up to date.
 pub(crate) fn write_discovered(path: &Path, servers: &BTreeSet<SocketAddr>) -> io::Result<()> {
     let urls: Vec<String> = servers
         .iter()

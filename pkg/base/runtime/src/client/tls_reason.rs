@@ -8,7 +8,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 use crate::client::causes::tls_error;
 use crate::client::clock;
 
-/// How a node with a rejected certificate can join again. `node` may be a placeholder.
+/// Returns instructions for rejoining a node whose certificate is rejected. `node` may be a placeholder.
 pub fn join_again(node: &str) -> String {
     format!(
         "create a token on the server (svcnet token create --role join --node {node}) and start the agent with it (--token-file)"
@@ -20,17 +20,18 @@ pub fn refused_certificate(error: &(dyn error::Error + 'static)) -> Option<Strin
     tls_error(error).and_then(tls_reason)
 }
 
-/// None for errors whose own text is sufficient. The text is the same for repeated attempts.
+/// Explains a TLS error, identically for repeated attempts. Returns `None` if the error's own message is
+/// sufficient.
 pub(crate) fn tls_reason(error: &Error) -> Option<String> {
     match error {
-        Error::InvalidCertificate(why) => of_server(why),
-        Error::AlertReceived(alert) => of_client(*alert),
+        Error::InvalidCertificate(why) => server_rejection(why),
+        Error::AlertReceived(alert) => client_rejection(*alert),
         _ => None,
     }
 }
 
 /// Why this host rejects the server's certificate.
-fn of_server(why: &CertificateError) -> Option<String> {
+fn server_rejection(why: &CertificateError) -> Option<String> {
     Some(match why {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => clock::behind(),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -57,7 +58,7 @@ fn of_server(why: &CertificateError) -> Option<String> {
 }
 
 /// Why the server rejects this client's certificate.
-fn of_client(alert: AlertDescription) -> Option<String> {
+fn client_rejection(alert: AlertDescription) -> Option<String> {
     let why = match alert {
         AlertDescription::CertificateExpired => "has expired",
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {

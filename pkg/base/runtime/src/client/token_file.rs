@@ -8,7 +8,7 @@ use http::HeaderValue;
 
 use crate::client::kubeconfig::{Error, check_token};
 
-/// As client-go (transport/token_source.go).
+/// How often the file is read again, as in client-go (transport/token_source.go).
 const REREAD_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct TokenFile {
@@ -51,7 +51,7 @@ fn read(path: &Path) -> Result<HeaderValue, Error> {
     })?;
     let token = text.trim();
     if token.is_empty() {
-        let why = "names an empty file";
+        let why = "refers to an empty file";
         return Err(Error::Field { field: FIELD, why });
     }
     check_token(FIELD, token)?;

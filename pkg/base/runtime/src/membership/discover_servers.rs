@@ -30,7 +30,8 @@ pub fn discover_servers(
                 Change::Apply(slice) => api_servers(slice),
                 Change::Delete(_) => None,
             };
-            // With a single endpoint there is no other server, or the others are down and worth remembering.
+            // With a single endpoint, either there is no other server, or the others are down and must stay
+            // in the file.
             let Some(found) = found.filter(|found| found.len() > 1) else {
                 continue;
             };
@@ -52,7 +53,7 @@ pub fn discover_servers(
     }
 }
 
-/// `None` for any other slice than that of the API servers.
+/// Returns the URLs of the API servers, or `None` for any other slice.
 fn api_servers(slice: &EndpointSlice) -> Option<BTreeSet<SocketAddr>> {
     let key = (
         slice.metadata.namespace.as_deref()?,

@@ -1,5 +1,5 @@
-//! Follows an API server whose host has got another address. The other nodes cannot read that from the API, but they notice it by the
-//! heartbeats of that host.
+//! Follows an API server whose host has changed its address. The other nodes cannot read the new address from
+//! the API, but they learn it from that host's heartbeats.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::client::connect;
 use crate::client::node_kubeconfig::NodeKubeconfig;
 use crate::client::servers::{self, MovedNodes};
 
-/// Between checks, and the time for an answer.
+/// The interval between checks, and the timeout of each.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits until a server of a node's kubeconfig answers at another address of its node, and no longer at the one in the file. Then
-/// replaces that. The caller needs a new client.
+/// Waits until a server in a node's kubeconfig responds at a new address of its node and no longer at the
+/// configured one, then updates the file. The caller must create a new client.
 pub async fn follow_servers(
     client: &kube::Client,
     kubeconfig: &Path,

@@ -21,7 +21,7 @@ const NETWORK: &str = "/proc/self/ns/net";
 const BOOT_BYTES: usize = 8;
 const UNKNOWN: &str = "-";
 
-/// As text: `3f1c0a9b5d2e7788 02:00:00:00:00:0b 192.0.2.11`.
+/// The identity of a host. Its text form is `3f1c0a9b5d2e7788 02:00:00:00:00:0b 192.0.2.11`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostId {
     boot: String,
@@ -58,7 +58,7 @@ impl fmt::Display for HostId {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not the identity of a host")]
+#[error("invalid host identity")]
 pub struct NoHostId;
 
 impl FromStr for HostId {
@@ -88,7 +88,7 @@ impl FromStr for HostId {
 )]
 pub struct NameTaken {
     node: String,
-    /// As in ` (192.0.2.11)`.
+    /// The other host's address, formatted as in ` (192.0.2.11)`.
     place: String,
 }
 

@@ -33,7 +33,7 @@ use crate::client::node_kubeconfig::NodeKubeconfig;
 use crate::client::servers;
 use crate::client::transport::Connector;
 
-/// The time limit for one attempt.
+/// The timeout of one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `K10<sha256 of the CA certificate, hex>::<secret>`, the format of k3s's tokens.
@@ -74,7 +74,7 @@ impl FromStr for JoinToken {
 }
 
 impl JoinToken {
-    /// As in `svcnet token list`; `server` for the server's own.
+    /// Returns the token's ID as `svcnet token list` shows it; `server` for the server's own token.
     pub fn id(&self) -> &str {
         let (_, secret) = self.text.split_once("::").unwrap_or_default();
         secret.split_once('.').map_or("server", |(id, _)| id)
@@ -118,7 +118,7 @@ pub struct TokenReach {
 struct JoinAnswer {
     ca: String,
     certificate: String,
-    /// Missing in earlier releases.
+    /// The token's remaining permissions. Earlier releases do not send them.
     #[serde(default)]
     token: Option<TokenReach>,
     #[serde(flatten)]
@@ -252,7 +252,7 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(token.ca_sha256)))
         .with_no_client_auth();
-    // The same type as in `connect`, so that the binary contains the code of the HTTP client only once.
+    // Use the same type as `connect`, so that the binary contains the HTTP client's code only once.
     let name = Arc::new(DefaultServerNameResolver::default());
     let connector = Connector::new(None, tls, name, CancellationToken::new());
     let client: HyperClient<_, Body> = HyperClient::builder(TokioExecutor::new()).build(connector);

@@ -21,20 +21,20 @@ use crate::reason;
 /// The server backdates certificates by this much, because clocks differ.
 const BACKDATED: Duration = Duration::from_secs(24 * 60 * 60);
 /// A certificate is renewed when this fraction of its lifetime remains.
-const LEFT_FRACTION: u64 = 3;
+const REMAINING_FRACTION: u64 = 3;
 /// Upper bound between checks for certificate expiry, because clocks jump and files change.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const SERVER_TIME_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_FIRST: Duration = Duration::from_secs(1);
-const RETRY_MOST: Duration = Duration::from_secs(60);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Deserialize)]
 struct Answer {
     certificate: String,
 }
 
-/// In seconds since 1970.
+/// The validity period of a certificate, in seconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Validity {
     made: u64,
@@ -61,7 +61,7 @@ impl Validity {
             return Duration::ZERO;
         }
         let lifetime = self.end.saturating_sub(self.made);
-        let due = self.end.saturating_sub(lifetime / LEFT_FRACTION);
+        let due = self.end.saturating_sub(lifetime / REMAINING_FRACTION);
         Duration::from_secs(due.saturating_sub(now))
     }
 }
@@ -72,7 +72,7 @@ fn now() -> u64 {
         .map_or(0, |since| since.as_secs())
 }
 
-/// The server's clock in seconds since 1970, from the header `Date`.
+/// Returns the server's time in seconds since the Unix epoch, from the `Date` header.
 async fn server_time(client: &kube::Client) -> Option<u64> {
     let request = http::Request::get("/version")
         .body(kube::client::Body::empty())
@@ -114,7 +114,7 @@ pub async fn keep(
     node: String,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MOST);
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     let mut pause = Duration::ZERO;
     while shutdown
         .run_until_cancelled(tokio::time::sleep(pause))
@@ -151,7 +151,7 @@ async fn renew_if_due(
         tracing::info!(node, "renewed the node's certificate");
     }
 
-    let interval_max = server_time.map_or(RETRY_MOST, |_| CHECK_INTERVAL_MAX);
+    let interval_max = server_time.map_or(RETRY_MAX, |_| CHECK_INTERVAL_MAX);
     Ok(match due_in() {
         // The new certificate is due too, so a clock is wrong, and another renewal would not help.
         Duration::ZERO => interval_max,

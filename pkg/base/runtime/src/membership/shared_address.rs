@@ -50,7 +50,8 @@ impl fmt::Display for SharedAddress {
     }
 }
 
-/// Whether no server runs on a node, and when it registered. The lowest one keeps a shared address.
+/// A node's priority for a shared address: whether it is an agent-only node, and when it registered. The
+/// lowest rank keeps the address.
 type Rank = (bool, Timestamp);
 
 /// The nodes with each address.
@@ -108,7 +109,8 @@ impl AddressHolders {
         addresses.iter().find_map(|address| self.shared(*address, node))
     }
 
-    /// The same for a node with these addresses. It comes last if it has not registered them yet.
+    /// Like [`shared_by`](Self::shared_by), for a node with these addresses. The node ranks last if it has
+    /// not registered them yet.
     pub fn shared_with(&self, node: &str, addresses: &[IpAddr]) -> Option<SharedAddress> {
         addresses.iter().find_map(|address| self.shared(*address, node))
     }
@@ -136,7 +138,7 @@ fn runs_svcnet(node: &Node) -> bool {
         || info.is_some_and(|info| info.kubelet_version.ends_with(VERSION_SUFFIX))
 }
 
-/// WireGuard finds a node by its key, and two homes may well use the same private address.
+/// WireGuard identifies a node by its key, and two sites behind NAT may use the same private address.
 fn has_wireguard(node: &Node) -> bool {
     Announcement::of(node).is_some_and(|announced| !announced.leaving)
 }

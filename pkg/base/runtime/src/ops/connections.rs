@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// More connections would not fit into a node's memory.
+/// The cap on file descriptors. More connections would not fit into a node's memory.
 const FILES_MAX: u64 = 1 << 20;
 const HEALTH_MAX: usize = 1024;
 
@@ -64,7 +64,7 @@ pub struct Permit {
 }
 
 impl Connections {
-    /// At most `total_max` connections, and a quarter of that from one address.
+    /// Allows at most `total_max` connections, and a quarter of that from one address.
     pub fn new(total_max: usize) -> Self {
         Self(Arc::new(Inner {
             total_max,

@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// Cheap to clone.
+/// The health of all components of a process. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     components: Arc<Mutex<BTreeMap<&'static str, ComponentStatus>>>,
     became_ready: Arc<watch::Sender<()>>,
 }
 
-/// The answer of `/status`: components by name.
+/// The response of `/status`: components by name.
 pub type Status = BTreeMap<String, ComponentStatus>;
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -25,12 +25,12 @@ pub struct ComponentStatus {
     /// Why it is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Defined by its role.
+    /// Details whose format the component's role defines.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub facts: serde_json::Value,
 }
 
-/// What a component reports besides its readiness; none if it does not run.
+/// Returns the details that a component reports besides its readiness; `None` if it does not run.
 pub fn reported<T: DeserializeOwned>(status: &Status, component: &str) -> Option<T> {
     serde_json::from_value(status.get(component)?.facts.clone()).ok()
 }

@@ -9,19 +9,19 @@ use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// By name and labels.
+/// All histograms, by name and labels.
 static ALL: Mutex<BTreeMap<(&'static str, String), Arc<Buckets>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
 struct Buckets {
     bounds: &'static [f64],
-    /// One for each bound, and one for larger values.
+    /// One counter for each bound, and one for larger values.
     counts: Box<[AtomicU64]>,
-    /// The bits of a floating-point number.
+    /// The sum of all values, as the bits of an `f64`.
     sum: AtomicU64,
 }
 
-/// Cheap to clone.
+/// A handle to a shared histogram. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Histogram(Arc<Buckets>);
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};
 
-/// A listening socket for root. If another program deletes its file, clients cannot find it.
+/// A listening socket that only root may use. If another program deletes its file, clients cannot connect.
 #[derive(Debug)]
 pub struct LocalSocket {
     path: PathBuf,
@@ -19,7 +19,7 @@ pub struct LocalSocket {
 type FileId = (u64, u64);
 
 impl LocalSocket {
-    /// Replaces an existing socket: the caller knows that its process has ended.
+    /// Replaces an existing socket: the caller knows that its process has exited.
     pub fn open(path: &Path) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
@@ -46,7 +46,7 @@ impl LocalSocket {
         self.listener.accept().await.map(|(stream, _)| stream)
     }
 
-    /// Makes later calls fail immediately instead of waiting for an answer.
+    /// Closes the socket, so that later calls fail immediately instead of waiting for a response.
     pub fn close(self) {
         if self.exists() {
             let _ = fs::remove_file(&self.path);

@@ -12,7 +12,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum growth before memory is returned: this much, and at least a quarter.
 const GROWTH_KIB: u64 = 16 << 10;
 
-/// Runs until shutdown.
+/// Periodically returns free memory to the kernel, until shutdown.
 pub async fn give_back(shutdown: CancellationToken) {
     let mut memory_use = MemoryUse::default();
     loop {
@@ -20,7 +20,7 @@ pub async fn give_back(shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-        if !memory::held_kib().is_some_and(|held| memory_use.is_over(held)) {
+        if !memory::held_kib().is_some_and(|held| memory_use.should_trim(held)) {
             continue;
         }
         let given = tokio::task::spawn_blocking(|| {
@@ -38,13 +38,13 @@ pub async fn give_back(shutdown: CancellationToken) {
 struct MemoryUse {
     /// The smallest size since memory was last returned.
     settled: Option<u64>,
-    /// At the last check.
+    /// The size at the last check.
     last: Option<u64>,
 }
 
 impl MemoryUse {
     /// Whether the process has grown and its size is now stable.
-    fn is_over(&mut self, held: u64) -> bool {
+    fn should_trim(&mut self, held: u64) -> bool {
         let is_stable = self
             .last
             .replace(held)
@@ -69,24 +69,24 @@ mod tests {
     #[test]
     fn a_start_is_over_when_the_size_is_stable() {
         let mut memory_use = MemoryUse::default();
-        let over = [1000, 5000, 9000, 9050].map(|held| memory_use.is_over(held));
+        let over = [1000, 5000, 9000, 9050].map(|held| memory_use.should_trim(held));
         assert_eq!(over, [false, false, false, true]);
         memory_use.settle(Some(4000));
-        assert!(!memory_use.is_over(4000), "once");
-        assert!(!memory_use.is_over(4100), "little more is no growth");
+        assert!(!memory_use.should_trim(4000), "once");
+        assert!(!memory_use.should_trim(4100), "little more is no growth");
     }
 
     #[test]
     fn growth_counts_from_the_smallest_size() {
         let mut memory_use = MemoryUse::default();
         memory_use.settle(Some(100_000));
-        let over = [110_000, 120_000, 120_000].map(|held| memory_use.is_over(held));
+        let over = [110_000, 120_000, 120_000].map(|held| memory_use.should_trim(held));
         assert_eq!(over, [false; 3], "not a quarter");
-        let over = [180_000, 250_000, 251_000].map(|held| memory_use.is_over(held));
+        let over = [180_000, 250_000, 251_000].map(|held| memory_use.should_trim(held));
         assert_eq!(over, [false, false, true]);
         memory_use.settle(Some(240_000));
-        assert!(!memory_use.is_over(240_000), "it is all used");
-        let over = [50_000, 70_000, 70_000].map(|held| memory_use.is_over(held));
+        assert!(!memory_use.should_trim(240_000), "it is all used");
+        let over = [50_000, 70_000, 70_000].map(|held| memory_use.should_trim(held));
         assert_eq!(over, [false, false, true], "since it shrank");
     }
 }

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Queued lines.
+/// The maximum number of queued lines.
 const QUEUE_LENGTH: usize = 1024;
 /// How long the process waits for its last lines at exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ enum Message {
     Flush(SyncSender<()>),
 }
 
-/// `None` until the first line, and again after a fork.
+/// The queue of the writer thread. `None` until the first line, and again after a fork.
 static WRITER: Mutex<Option<SyncSender<Message>>> = Mutex::new(None);
 
 fn lock() -> MutexGuard<'static, Option<SyncSender<Message>>> {

@@ -15,7 +15,7 @@ use crate::ops::connections::Connections;
 /// The pause after a failure to accept, for example without free file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The time limit for a request's headers, also on idle connections.
+/// The timeout for a request's headers, which also applies to idle connections.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The two ends of a connection, as an extension of its requests.

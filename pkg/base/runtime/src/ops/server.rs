@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::ops::health::{Health, Status};
 use crate::ops::serve::serve;
 
-/// For requests to another process on this host.
+/// The timeout of requests to another process on this host.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +82,7 @@ impl OpsServer {
         })
     }
 
-    /// Serves further routes.
+    /// Adds routes to the server.
     #[must_use]
     pub fn with_routes(self, more: Router) -> Self {
         Self { more, ..self }
@@ -99,12 +99,8 @@ impl OpsServer {
 /// Requests `/status` from a process on this host.
 pub fn status(address: SocketAddr) -> io::Result<Status> {
     let body = get(address, "/status")?;
-    serde_json::from_str(&body).map_err(|_| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            "another program than svcnet responded",
-        )
-    })
+    serde_json::from_str(&body)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the response is not from svcnet"))
 }
 
 /// Requests `/metrics` from a process on this host, as text.

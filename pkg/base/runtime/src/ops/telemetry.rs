@@ -59,7 +59,7 @@ pub fn render(metrics: &PrometheusHandle) -> String {
     text
 }
 
-/// For log lines, to a tenth of a millisecond.
+/// Converts a duration to milliseconds for log lines, rounded to one decimal place.
 pub fn milliseconds(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 10_000.0).round() / 10.0
 }

@@ -23,12 +23,12 @@ use tokio::time::Instant;
 use crate::create;
 use crate::reconcile::event_limit::EventLimit;
 
-/// Events waiting to be written. When an ingress starts, there may be one for each Ingress.
+/// The maximum number of queued Events. When an ingress starts, there may be one for each Ingress.
 const QUEUE_LENGTH: usize = 4096;
 /// The maximum number of distinct Events that are cached for counting.
-const REMEMBERED_MAX: usize = 1024;
+const CACHED_MAX: usize = 1024;
 const ATTEMPTS: u32 = 5;
-/// The pause before the first retry; each further one is twice as long.
+/// The delay before the first retry. It doubles with each further one.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -119,7 +119,7 @@ impl Notices {
         }
     }
 
-    /// A queued notice.
+    /// Returns a queued notice without waiting.
     pub fn try_next(&mut self) -> Option<Notice> {
         self.queue.try_recv().ok()
     }
@@ -129,7 +129,7 @@ struct Writer {
     client: kube::Client,
     component: &'static str,
     node: Option<String>,
-    /// By the name of the Event.
+    /// The count of each Event, by its name.
     counts: HashMap<String, i32>,
 }
 
@@ -173,7 +173,7 @@ impl Writer {
             }
             created => created.map(|_| 1)?,
         };
-        if self.counts.len() >= REMEMBERED_MAX {
+        if self.counts.len() >= CACHED_MAX {
             self.counts.clear();
         }
         self.counts.insert(name, count);

@@ -17,11 +17,11 @@ use crate::{Change, reason};
 /// The desired and the observed value.
 #[derive(Debug)]
 pub struct NodePart<D, O> {
-    /// For the log, such as "condition ProxyMode".
+    /// The name in log messages, such as "condition ProxyMode".
     pub name: &'static str,
-    /// `None` until the role knows it.
+    /// The desired value. `None` until the role has computed it.
     pub desired: watch::Receiver<Option<D>>,
-    /// `None` without a Node.
+    /// The observed value. `None` if the Node does not exist.
     pub observed: watch::Receiver<Option<O>>,
 }
 
@@ -101,7 +101,8 @@ impl NodeCondition {
     }
 }
 
-/// The Node in a change: `None` if the change concerns other Nodes, `Some(None)` if the Node does not exist.
+/// Extracts one Node from a change: `None` if the change concerns other Nodes, `Some(None)` if the Node does
+/// not exist.
 pub fn one_node<'a>(change: &'a Change<Node>, name: &str) -> Option<Option<&'a Node>> {
     let is_it = |node: &&Arc<Node>| node.metadata.name.as_deref() == Some(name);
     match change {

@@ -25,9 +25,9 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 pub enum Trigger {
     /// The event changes nothing, or is already applied.
     Nothing,
-    /// A sync. After a failure, it waits for the back-off.
+    /// Sync now, or after the back-off if the last sync failed.
     Sync,
-    /// A sync within this time, even after a failure, because the event may have removed its cause.
+    /// Sync within this time, even after a failure, because the event may have removed its cause.
     SyncWithin(Duration),
 }
 

@@ -30,7 +30,7 @@ impl Encoded {
         lenient::from_str(&self.json)
     }
 
-    /// An object with nothing but the identity of this one, for when it cannot be decoded.
+    /// Returns an object with only the identity of this one, as a placeholder if it cannot be decoded.
     pub(crate) fn placeholder<K: DeserializeOwned>(&self) -> Option<K> {
         serde_json::from_str(&self.identity()).ok()
     }

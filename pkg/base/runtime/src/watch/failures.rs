@@ -1,11 +1,12 @@
 //! Decides what to log after a watch failure, and when to retry.
 //!
-//! - **The API is unreachable or fails**: this affects all watches of the process, so the failure and the recovery are
-//!   logged once for all of them. They retry every few seconds. A watch that resumes without news does not show that, so
-//!   [`until_back`] asks.
-//! - **The API refuses a watch**: it does not serve the kind (MetalLB's without their CustomResourceDefinitions,
-//!   ServiceCIDR before Kubernetes 1.33), or this user may not list it. Only an administrator can change that, so the
-//!   watch retries about once a minute, and the log names the consequence once.
+//! - **The API is unreachable or fails**: this affects all watches of the process, so the failure and the
+//!   recovery are logged once for all of them. They retry every few seconds. A watch that resumes without
+//!   events does not reveal the recovery, so [`until_recovered`] polls for it.
+//! - **The API refuses a watch**: it does not serve the kind (MetalLB's without their
+//!   CustomResourceDefinitions, ServiceCIDR before Kubernetes 1.33), or this user may not list it. Only an
+//!   administrator can change that, so the watch retries about once a minute, and the log reports the
+//!   consequence once.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,20 +24,20 @@ use crate::watch::encoded::Encoded;
 
 /// The back-off after refusals. A starting API server refuses some kinds for a few seconds.
 const REFUSED_FIRST: Duration = Duration::from_secs(1);
-const REFUSED_MOST: Duration = Duration::from_secs(60);
+const REFUSED_MAX: Duration = Duration::from_secs(60);
 /// A stopping server breaks each watch with a different error: only the first one is logged.
-const SAME_EVENT: Duration = Duration::from_secs(5);
-/// Watches that do not work fail again within this time.
+const LOG_COALESCE_WINDOW: Duration = Duration::from_secs(5);
+/// A broken watch fails again within this time.
 const QUIET: Duration = Duration::from_secs(10);
-const RETURN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A server that restarts answers again within this time. One that has another address does not.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A restarting server responds again within this time. A server whose address has changed does not.
 const RESTART_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The last revision was compacted. This is normal after a server restart, and a new list resolves it.
     Outdated,
-    Away(String),
+    Unreachable(String),
     NotServed,
     Forbidden(String),
 }
@@ -50,25 +51,25 @@ impl Failure {
             | watcher::Error::WatchError(status) => status,
             watcher::Error::InitialListFailed(source)
             | watcher::Error::WatchStartFailed(source)
-            | watcher::Error::WatchFailed(source) => return Self::Away(reason(source)),
-            watcher::Error::NoResourceVersion => return Self::Away(error.to_string()),
+            | watcher::Error::WatchFailed(source) => return Self::Unreachable(reason(source)),
+            watcher::Error::NoResourceVersion => return Self::Unreachable(error.to_string()),
         };
         match status.code {
             410 => Self::Outdated,
             404 => Self::NotServed,
             403 => Self::Forbidden(status.message.clone()),
-            401 => Self::Away(format!(
+            401 => Self::Unreachable(format!(
                 "{} (HTTP status 401: the certificate or token was revoked or has expired)",
                 status.message
             )),
-            code => Self::Away(format!("{} (HTTP status {code})", status.message)),
+            code => Self::Unreachable(format!("{} (HTTP status {code})", status.message)),
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WatchedKind {
-    /// As in `ipaddresspools`.
+    /// The plural name, as in `ipaddresspools`.
     pub(crate) plural: String,
     /// The consequence if the API does not serve this kind. `None` for kinds that every cluster has.
     pub(crate) absence: Option<&'static str>,
@@ -76,8 +77,8 @@ pub(crate) struct WatchedKind {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Report {
-    Away(String),
-    Back,
+    Unreachable(String),
+    Recovered,
     NotServed(WatchedKind),
     Forbidden(WatchedKind, String),
     Watched(WatchedKind),
@@ -85,23 +86,23 @@ pub(crate) enum Report {
 
 impl Report {
     pub(crate) fn is_recovery(&self) -> bool {
-        matches!(self, Self::Back | Self::Watched(_))
+        matches!(self, Self::Recovered | Self::Watched(_))
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Away(reason) => write!(
+            Self::Unreachable(reason) => write!(
                 f,
                 "the API server is not responding: {reason}. Retrying, and using the last known state"
             ),
-            Self::Back => f.write_str("the API server answers again"),
+            Self::Recovered => f.write_str("the API server is reachable again"),
             Self::NotServed(subject) => match subject.absence {
                 Some(absence) => f.write_str(absence),
                 None => write!(
                     f,
-                    "the API does not serve {}: roles that need them wait",
+                    "the API does not serve {}: roles that need them are waiting",
                     subject.plural
                 ),
             },
@@ -124,8 +125,8 @@ struct Outage {
     reported: Backoff,
     /// The first and the last failure, while the API is down.
     span: Option<(Instant, Instant)>,
-    /// Whether [`until_back`] runs.
-    is_followed: bool,
+    /// Whether [`until_recovered`] runs.
+    is_polling: bool,
     /// Watches that have not recovered.
     failing: BTreeSet<u64>,
     /// Reported consequences. Several missing kinds of an API may have the same one.
@@ -142,45 +143,46 @@ impl Outage {
     }
 }
 
-/// Returns when the API answers this list request again, with a report unless a watch has already made one.
+/// Waits until the API serves this list request again. Returns a report, unless a watch has already reported
+/// the recovery.
 ///
-/// Other requests are not sufficient: without its datastore, an API server still answers `/version`, and still refuses
-/// unauthorized lists.
-pub(crate) async fn until_back(api: Api<Encoded>, list: &ListParams, shared: &Shared) -> Option<Report> {
+/// Other requests are not sufficient: without its datastore, an API server still serves `/version`, and still
+/// refuses unauthorized lists.
+pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared: &Shared) -> Option<Report> {
     let mut remedy_at = Some(Instant::now() + RESTART_MAX);
     loop {
-        sleep(RETURN_CHECK_INTERVAL).await;
+        sleep(RECOVERY_POLL_INTERVAL).await;
         let last = {
             let mut outage = shared.lock();
             let Some((_, last)) = outage.span else {
-                outage.is_followed = false;
+                outage.is_polling = false;
                 return None;
             };
             last
         };
         if remedy_at.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::warn!(
-                "the API server has not answered for a minute. If its address has changed, restart svcnet here with the new one: \
-                 --server, or the kubeconfig's server"
+                "the API server has not responded for a minute. If its address has changed, restart \
+                 svcnet here with the new one: --server, or the kubeconfig's server"
             );
         }
         if last.elapsed() < QUIET {
             continue;
         }
-        let is_served = match timeout(RETURN_CHECK_INTERVAL, api.list(list)).await {
+        let is_served = match timeout(RECOVERY_POLL_INTERVAL, api.list(list)).await {
             Ok(Ok(_)) => true,
             // A refusal is also a response.
             Ok(Err(error)) => !matches!(
                 Failure::of(&watcher::Error::InitialListFailed(error)),
-                Failure::Away(_)
+                Failure::Unreachable(_)
             ),
             Err(_) => false,
         };
         let mut outage = shared.lock();
         let has_failed_since = outage.span.is_some_and(|(_, latest)| latest != last);
         if is_served && !has_failed_since {
-            outage.is_followed = false;
-            return outage.end().then_some(Report::Back);
+            outage.is_polling = false;
+            return outage.end().then_some(Report::Recovered);
         }
     }
 }
@@ -190,7 +192,7 @@ pub(crate) struct WatchFailures {
     id: u64,
     subject: WatchedKind,
     shared: Arc<Shared>,
-    away: Backoff,
+    unreachable: Backoff,
     refused: Backoff,
 }
 
@@ -213,26 +215,30 @@ impl WatchFailures {
             id,
             subject,
             shared,
-            away: Backoff::default(),
-            refused: Backoff::new(REFUSED_FIRST, REFUSED_MOST),
+            unreachable: Backoff::default(),
+            refused: Backoff::new(REFUSED_FIRST, REFUSED_MAX),
         }
     }
 
     pub(crate) fn failed(&mut self, failure: Failure) -> RetryDecision {
         // A refusal is also a response.
-        let answers = !matches!(failure, Failure::Away(_));
-        let back = (answers && self.shared.back(self.id)).then_some(Report::Back);
+        let has_response = !matches!(failure, Failure::Unreachable(_));
+        let back = (has_response && self.shared.record_recovery(self.id)).then_some(Report::Recovered);
         let (report, delay) = match failure {
-            Failure::Outdated => (None, self.away.next_jittered_delay()),
-            Failure::Away(reason) => (self.shared.away(self.id, reason), self.away.next_jittered_delay()),
+            Failure::Outdated => (None, self.unreachable.next_jittered_delay()),
+            Failure::Unreachable(reason) => (
+                self.shared.record_failure(self.id, reason),
+                self.unreachable.next_jittered_delay(),
+            ),
             Failure::NotServed => {
                 let report = Report::NotServed(self.subject.clone());
-                let news = self.refused.should_log("not served") && self.shared.is_missing(&report);
-                (news.then_some(report), self.refused.next_jittered_delay())
+                let should_log =
+                    self.refused.should_log("not served") && self.shared.mark_not_served(&report);
+                (should_log.then_some(report), self.refused.next_jittered_delay())
             }
             Failure::Forbidden(message) => {
-                let news = self.refused.should_log(&message);
-                let report = news.then_some(Report::Forbidden(self.subject.clone(), message));
+                let should_log = self.refused.should_log(&message);
+                let report = should_log.then_some(Report::Forbidden(self.subject.clone(), message));
                 (report, self.refused.next_jittered_delay())
             }
         };
@@ -244,15 +250,15 @@ impl WatchFailures {
     }
 
     /// Call after a complete list or a change.
-    pub(crate) fn worked(&mut self) -> Vec<Report> {
-        self.away.reset();
-        let back = self.shared.back(self.id).then_some(Report::Back);
+    pub(crate) fn succeeded(&mut self) -> Vec<Report> {
+        self.unreachable.reset();
+        let back = self.shared.record_recovery(self.id).then_some(Report::Recovered);
         let watched = self
             .refused
             .reset()
             .then_some(Report::Watched(self.subject.clone()));
         if watched.is_some() {
-            self.shared.is_there(&Report::NotServed(self.subject.clone()));
+            self.shared.mark_served(&Report::NotServed(self.subject.clone()));
         }
         back.into_iter().chain(watched).collect()
     }
@@ -263,37 +269,37 @@ impl Shared {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn away(&self, watch: u64, reason: String) -> Option<Report> {
+    fn record_failure(&self, watch: u64, reason: String) -> Option<Report> {
         let (mut outage, now) = (self.lock(), Instant::now());
         outage.failing.insert(watch);
         let previous = outage.span;
         outage.span = Some((previous.map_or(now, |(first, _)| first), now));
-        if previous.is_some_and(|(first, _)| now.duration_since(first) < SAME_EVENT) {
+        if previous.is_some_and(|(first, _)| now.duration_since(first) < LOG_COALESCE_WINDOW) {
             return None;
         }
         outage
             .reported
             .should_log(&reason)
-            .then_some(Report::Away(reason))
+            .then_some(Report::Unreachable(reason))
     }
 
-    /// Whether the API has just become unavailable, so that the caller must run [`until_back`].
-    pub(crate) fn must_follow(&self) -> bool {
+    /// Whether the API has just become unavailable, so that the caller must run [`until_recovered`].
+    pub(crate) fn should_poll_recovery(&self) -> bool {
         let mut outage = self.lock();
-        outage.span.is_some() && !std::mem::replace(&mut outage.is_followed, true)
+        outage.span.is_some() && !std::mem::replace(&mut outage.is_polling, true)
     }
 
     /// Whether this was the last watch to recover from a reported failure.
-    fn back(&self, watch: u64) -> bool {
+    fn record_recovery(&self, watch: u64) -> bool {
         let mut outage = self.lock();
         outage.failing.remove(&watch) && outage.failing.is_empty() && outage.end()
     }
 
-    fn is_missing(&self, report: &Report) -> bool {
+    fn mark_not_served(&self, report: &Report) -> bool {
         self.lock().not_served.insert(report.to_string())
     }
 
-    fn is_there(&self, report: &Report) {
+    fn mark_served(&self, report: &Report) {
         self.lock().not_served.remove(&report.to_string());
     }
 }
@@ -337,7 +343,7 @@ mod tests {
             .map(|_| WatchFailures::new(pods(), shared.clone()))
             .collect();
         let failure = |attempt: u64| {
-            Failure::Away(match attempt % 3 {
+            Failure::Unreachable(match attempt % 3 {
                 0 => "connection refused".to_string(),
                 1 => format!("no answer to port {} in time", 30_000 + attempt),
                 _ => "no route to host".to_string(),
@@ -352,13 +358,13 @@ mod tests {
         // The other failures happened at the same time for the clock of this test.
         assert_eq!(lines.len(), 1, "{lines:?}");
         // The last watch reports the recovery.
-        let back: Vec<Report> = all.iter_mut().flat_map(WatchFailures::worked).collect();
-        assert_eq!(back, [Report::Back]);
-        assert_eq!(all[0].worked(), []);
+        let back: Vec<Report> = all.iter_mut().flat_map(WatchFailures::succeeded).collect();
+        assert_eq!(back, [Report::Recovered]);
+        assert_eq!(all[0].succeeded(), []);
         assert_eq!(all[0].failed(failure(0)).reports.len(), 1);
         // A refusal is an answer.
         let refused = all[0].failed(Failure::NotServed).reports;
-        assert_eq!(refused, [Report::Back, Report::NotServed(pods())]);
+        assert_eq!(refused, [Report::Recovered, Report::NotServed(pods())]);
     }
 
     #[test]
@@ -378,7 +384,7 @@ mod tests {
         assert!(pools.failed(Failure::NotServed).lasting);
         // The other kind of that API has the same consequence.
         assert!(advertisements.failed(Failure::NotServed).reports.is_empty());
-        assert_eq!(pools.worked(), [Report::Watched(address_pools())]);
+        assert_eq!(pools.succeeded(), [Report::Watched(address_pools())]);
     }
 
     #[test]
@@ -402,18 +408,18 @@ mod tests {
             1
         );
         assert_eq!(
-            all.failed(Failure::Away("connection refused".to_string()))
+            all.failed(Failure::Unreachable("connection refused".to_string()))
                 .reports
                 .len(),
             1
         );
-        assert_eq!(all.worked(), [Report::Back, Report::Watched(pods())]);
+        assert_eq!(all.succeeded(), [Report::Recovered, Report::Watched(pods())]);
     }
 
     #[test]
     fn compacted_revisions_are_not_logged() {
         let mut pods = WatchFailures::new(pods(), Arc::default());
         assert!(pods.failed(Failure::Outdated).reports.is_empty());
-        assert_eq!(pods.worked(), []);
+        assert_eq!(pods.succeeded(), []);
     }
 }

@@ -13,9 +13,9 @@ use crate::Change;
 use crate::watch::undecodable::is_placeholder;
 
 impl<K: Resource> Change<K> {
-    /// The change as one update an object, `None` for a deleted one. After a relist, `known` objects that are missing
-    /// from the list come first, so that their addresses and names are free for new objects. Undecodable objects
-    /// have no update.
+    /// Splits the change into one update per object, with `None` for a deleted one. After a relist, `known`
+    /// objects that are missing from the list come first, so that their addresses and names are free for new
+    /// objects. Undecodable objects have no update.
     pub fn into_updates(
         self,
         known: impl IntoIterator<Item = ObjectKey>,
@@ -51,7 +51,7 @@ pub struct Index<V> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update<V> {
     pub key: ObjectKey,
-    /// The entry before; `None` for a new object.
+    /// The previous entry; `None` for a new object.
     pub old: Option<V>,
 }
 
@@ -102,7 +102,8 @@ impl<V: PartialEq> Index<V> {
         let updates = change.into_updates(self.entries.keys().chain(unknown).cloned());
         let changed = updates.into_iter().filter_map(|(key, object)| {
             let entry = object.and_then(|object| reduce(&object, self.entries.get(&key)));
-            // What depends on an unknown object was left alone, so the end of that state is an update even without an entry.
+            // Dependents of an unknown object were left unchanged, so resolving it is an update even without
+            // an entry.
             let resolved = self.undecodable.remove(&key).then(|| key.clone());
             let update = self.set(key, entry);
             update.or_else(|| {
@@ -145,7 +146,7 @@ impl<V> Index<V> {
         self.entries.get(key)
     }
 
-    /// In the order of their keys.
+    /// Iterates over the entries, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &V)> {
         self.entries.iter()
     }

@@ -58,8 +58,8 @@ watched!(
     Pod, trimmed by trim::pod;
     Service, trimmed by trim::annotated;
     ServiceCIDR, without it:
-        "Services have addresses of --service-cluster-ip-range alone: the API does not serve ServiceCIDRs (Kubernetes \
-         before 1.33)";
+        "Services get addresses only from --service-cluster-ip-range: the API does not serve ServiceCIDRs \
+         (Kubernetes before 1.33)";
 );
 
 impl Watched for PodWithRequests {

@@ -58,7 +58,7 @@ mod tests {
             plural: "endpointslices".to_string(),
             absence: None,
         };
-        refusals.take(&Report::Back);
+        refusals.take(&Report::Recovered);
         assert_eq!(health.status(), "{}");
         refusals.take(&Report::Forbidden(subject.clone(), "no rights".to_string()));
         assert!(

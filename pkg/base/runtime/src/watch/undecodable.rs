@@ -15,7 +15,7 @@ use crate::Health;
 pub const COMPONENT: &str = "decoding";
 /// The `resourceVersion` of placeholders. Clients cannot forge it, because the API server sets that field.
 pub(crate) const PLACEHOLDER_VERSION: &str = "undecodable";
-/// Objects in `/status`.
+/// The maximum number of objects in `/status`.
 const REPORTED_MAX: usize = 20;
 
 /// The decoding error of each object, by a name such as `services default/web`.
@@ -33,7 +33,8 @@ impl Undecodable {
     }
 }
 
-/// Whether an item of [`Change::Reset`](crate::Change::Reset) only says that the object exists.
+/// Whether an item of [`Change::Reset`](crate::Change::Reset) is a placeholder, which only records that the
+/// object exists.
 pub fn is_placeholder(meta: &ObjectMeta) -> bool {
     meta.resource_version.as_deref() == Some(PLACEHOLDER_VERSION)
 }

@@ -7,7 +7,8 @@ use kube::core::{ApiResource, DynamicResourceScope};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Unlike `DynamicObject`, it keeps all annotations. Subscribe with [`Scope::resource`](crate::Scope::resource).
+/// An object of any kind. Unlike `DynamicObject`, it keeps all annotations. Subscribe with
+/// [`Scope::resource`](crate::Scope::resource).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct WholeObject {
     pub metadata: ObjectMeta,

@@ -24,15 +24,15 @@ use tokio_rustls::TlsConnector;
 use super::config::{Endpoint, EtcdConfig, Resolve};
 use crate::error::EtcdTlsError;
 
-const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// Timeout of a call. etcd itself gives up on a proposal after seven seconds by default.
-const CALL_MAX: Duration = Duration::from_secs(8);
-/// Pause before asking another member for a leader.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a call. etcd itself times out a proposal after seven seconds by default.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// The delay before retrying with another member while there is no leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(50);
 /// etcd closes connections with more than one ping in five seconds (`--grpc-keepalive-min-time`).
-const PING_EVERY: Duration = Duration::from_secs(6);
-const PING_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Large, as lists are large and read as they arrive.
+const PING_INTERVAL: Duration = Duration::from_secs(6);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The flow-control window. It is large, because lists are large and are read as they arrive.
 const WINDOW: u32 = 4 << 20;
 /// The limit of etcd's own client. A list response can contain a whole collection.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
@@ -42,7 +42,7 @@ const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 pub(crate) enum CallError {
     #[error("no etcd endpoint is reachable ({0})")]
     Unreachable(String),
-    /// The call was sent but not answered, so its result is unknown.
+    /// The call was sent but got no response, so its outcome is unknown.
     #[error("etcd did not respond ({0})")]
     Broken(String),
     /// The member is disconnected from its cluster, and has done nothing.
@@ -63,7 +63,7 @@ struct Connection {
     number: usize,
 }
 
-/// A client of an etcd.
+/// An etcd client.
 pub(crate) struct Channel {
     endpoints: Vec<Endpoint>,
     tls: Option<TlsConnector>,
@@ -138,11 +138,11 @@ impl Channel {
                 drop(requests);
                 responses.next().await
             };
-            let failed = match timeout(CALL_MAX, exchange).await {
+            let failed = match timeout(CALL_TIMEOUT, exchange).await {
                 Ok(Ok(Some(response))) => return Ok(response),
                 Ok(Ok(None)) => CallError::Broken(format!("{method}: empty response")),
                 Ok(Err(error)) => error,
-                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_MAX:?}")),
+                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
             if !self.fail_over(&failed, number, begun).await {
                 return Err(failed);
@@ -160,11 +160,11 @@ impl Channel {
         loop {
             let connection = self.connection().await?;
             let number = connection.number;
-            let opened = timeout(CALL_MAX, self.open(connection, method, first)).await;
+            let opened = timeout(CALL_TIMEOUT, self.open(connection, method, first)).await;
             let failed = match opened {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(error)) => error,
-                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_MAX:?}")),
+                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
             if !self.fail_over(&failed, number, begun).await {
                 return Err(failed);
@@ -172,14 +172,14 @@ impl Channel {
         }
     }
 
-    /// Whether to repeat a failed call with the next member: if this one has done nothing because it has no leader. During
-    /// an election no member has one.
+    /// Moves on to the next member if this one has failed, and returns whether to retry. A retry is safe only
+    /// if the member has no leader, because it then did nothing. During an election no member has one.
     async fn fail_over(&self, failed: &CallError, number: usize, begun: Instant) -> bool {
         match failed {
             CallError::Leaderless(_) => {
                 self.leave(number).await;
                 sleep(ELECTION_PAUSE).await;
-                begun.elapsed() < CALL_MAX
+                begun.elapsed() < CALL_TIMEOUT
             }
             CallError::Broken(_) => {
                 self.leave(number).await;
@@ -196,11 +196,12 @@ impl Channel {
         first: &impl Message,
     ) -> Result<(mpsc::Sender<Bytes>, Stream), CallError> {
         let (requests, body) = mpsc::channel(4);
-        // Before any answer, as etcd sends its headers with the first message.
+        // Queue the request before awaiting the response, because etcd sends its headers with the first
+        // message.
         _ = requests.try_send(grpc::frame(first));
         let authority = &self.endpoints[connection.endpoint];
         let request = grpc::request(format!("{authority}{method}"))
-            // Makes a disconnected member refuse calls and end watches, instead of staying silent.
+            // Makes a disconnected member refuse calls and close watches, instead of hanging.
             .header("hasleader", "true")
             .body(Messages(body))
             .map_err(|e| CallError::Unreachable(e.to_string()))?;
@@ -219,10 +220,12 @@ impl Channel {
         Ok((requests, stream))
     }
 
-    /// The current connection, or a new one to the next endpoint that answers.
+    /// Returns the current connection, or a new one to the next reachable endpoint.
     async fn connection(&self) -> Result<Connection, CallError> {
-        let late = || CallError::Unreachable(format!("no connection within {CALL_MAX:?}"));
-        timeout(CALL_MAX, self.connected()).await.map_err(|_| late())?
+        let late = || CallError::Unreachable(format!("no connection within {CALL_TIMEOUT:?}"));
+        timeout(CALL_TIMEOUT, self.connected())
+            .await
+            .map_err(|_| late())?
     }
 
     async fn connected(&self) -> Result<Connection, CallError> {
@@ -234,7 +237,7 @@ impl Channel {
         let mut why = Vec::new();
         for _ in 0..self.endpoints.len() {
             let index = self.next.load(Ordering::Relaxed) % self.endpoints.len();
-            match timeout(CONNECT_MAX, self.connect(index)).await {
+            match timeout(CONNECT_TIMEOUT, self.connect(index)).await {
                 Ok(Ok(sender)) => {
                     let connection = Connection {
                         sender,
@@ -246,7 +249,7 @@ impl Channel {
                 }
                 Ok(Err(error)) => why.push(format!("{}: {}", self.endpoints[index], chain(&error))),
                 Err(_) => why.push(format!(
-                    "{}: no response within {CONNECT_MAX:?}",
+                    "{}: no response within {CONNECT_TIMEOUT:?}",
                     self.endpoints[index]
                 )),
             }
@@ -297,8 +300,8 @@ where
         .timer(TokioTimer::new())
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_WAIT_MAX)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .handshake(io)
         .await
         .map_err(io::Error::other)?;
@@ -316,7 +319,7 @@ impl Stream {
         self.number
     }
 
-    /// The next message; `None` if the server has ended the call without an error.
+    /// Returns the next message; `None` if the server has completed the call without an error.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, CallError> {
         let message = self.reader.message().await;
         message.map_err(|error| call_error(self.method, error))

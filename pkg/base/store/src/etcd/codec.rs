@@ -44,8 +44,8 @@ impl Codec {
         }
     }
 
-    /// The same, with these revisions.
-    pub(crate) fn counting(self, revisions: Revisions) -> Self {
+    /// Returns this codec with another revision offset.
+    pub(crate) fn with_revisions(self, revisions: Revisions) -> Self {
         Self { revisions, ..self }
     }
 
@@ -62,19 +62,19 @@ impl Codec {
     }
 
     /// The range of all keys.
-    pub(crate) fn everything(&self) -> (Bytes, Bytes) {
-        between(format!("{}/", self.prefix))
+    pub(crate) fn all_keys(&self) -> (Bytes, Bytes) {
+        prefix_range(format!("{}/", self.prefix))
     }
 
     /// The range of all objects.
     pub(crate) fn objects(&self) -> (Bytes, Bytes) {
-        between(format!("{}/o/", self.prefix))
+        prefix_range(format!("{}/o/", self.prefix))
     }
 
     /// The range of the objects of a collection.
     pub(crate) fn collection(&self, collection: Collection) -> (Bytes, Bytes) {
         let name = &self.specs[usize::from(collection.0)].name;
-        between(format!("{}/o/{name}/", self.prefix))
+        prefix_range(format!("{}/o/{name}/", self.prefix))
     }
 
     pub(crate) fn key(&self, key: &Key) -> Bytes {
@@ -144,7 +144,7 @@ fn fill(value: &[u8], revision: u64) -> Result<Bytes, DecodeError> {
 }
 
 /// The range of all keys with a prefix.
-fn between(first: String) -> (Bytes, Bytes) {
+fn prefix_range(first: String) -> (Bytes, Bytes) {
     let mut end = first.clone().into_bytes();
     // The prefix ends with a slash, so the next character exists.
     if let Some(last) = end.last_mut() {
@@ -175,7 +175,7 @@ mod tests {
             let key = Key::new(Collection(collection), namespace, "a");
             let there = codec.key(&key);
             assert_eq!(codec.place(&there), Some((key.collection, key.path().as_ref())));
-            let (first, end) = codec.everything();
+            let (first, end) = codec.all_keys();
             assert!(first <= there && there < end);
         }
         for foreign in [

@@ -15,7 +15,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::error::EtcdTlsError;
 
-/// The port of etcd's clients (IANA).
+/// etcd's client port (IANA).
 const CLIENT_PORT: u16 = 2379;
 
 /// Resolves a name. A static binary cannot use the C library for that.

@@ -13,19 +13,20 @@ use std::collections::BTreeSet;
 use tokio::time::timeout;
 
 use super::wire::{Compare, RequestOp, TxnRequest, TxnResponse};
-use super::{Etcd, SEE_MAX, refused, values};
+use super::{Etcd, VISIBILITY_TIMEOUT, refused, values};
 use crate::error::CommitError;
 use crate::key::Collection;
 use crate::state::State;
 use crate::value::Change;
 use crate::write::Write;
 
-/// Comparisons or operations of one transaction.
+/// The maximum number of comparisons or operations in one transaction.
 pub(super) const OPERATIONS_MAX: usize = 128;
-/// Operations of a nested transaction. Its limit is what the outer one leaves, which has up to half.
+/// The maximum number of operations in a nested transaction. It gets what the outer one leaves, which uses up
+/// to half.
 const INNER: usize = OPERATIONS_MAX / 2;
-/// Attempts while other servers write to the same collections.
-const TRIES: usize = 20;
+/// The maximum number of attempts while other servers write to the same collections.
+const ATTEMPTS_MAX: usize = 20;
 /// LESS of `Compare.CompareResult`.
 const LESS: i32 = 2;
 
@@ -44,9 +45,9 @@ fn is_covered(write: &Write) -> bool {
 }
 
 impl Etcd {
-    /// Applies the writes atomically. Returns the revision in etcd's own count.
+    /// Applies the writes atomically. Returns etcd's revision, without the offset.
     pub(super) async fn commit_large(&self, writes: &[Write]) -> Result<TxnResponse, CommitError> {
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let seen = {
                 let state = self.shared.read();
                 check(&state, writes)?;
@@ -59,7 +60,7 @@ impl Etcd {
                 return Ok(answer);
             }
             let revision = self.codec.revisions.of_header(answer.header);
-            if timeout(SEE_MAX, self.sync()).await.is_err() {
+            if timeout(VISIBILITY_TIMEOUT, self.sync()).await.is_err() {
                 let why = format!("the etcd watch has not reached revision {revision}");
                 return Err(CommitError::Unavailable(why.into()));
             }
@@ -108,7 +109,7 @@ impl Etcd {
             target: values::TARGET_MOD,
             key,
             range_end,
-            mod_revision: Some(self.codec.revisions.etcds(seen) + 1),
+            mod_revision: Some(self.codec.revisions.to_etcd(seen) + 1),
         }
     }
 }
@@ -123,7 +124,7 @@ fn inner(operations: &[RequestOp]) -> RequestOp {
     }
 }
 
-/// The expectations of the writes that memory does not meet.
+/// Checks the expected revisions of the writes against memory.
 fn check(state: &State, writes: &[Write]) -> Result<(), CommitError> {
     let revision = |key| state.get(key).map(|entry| entry.revision);
     for (at, write) in writes.iter().enumerate() {

@@ -19,10 +19,10 @@ use crate::memory::Shared;
 
 /// Interval of compactions, and so the minimum time for which a revision is kept (kube-apiserver's
 /// `--etcd-compaction-interval`).
-const COMPACT_EVERY: Duration = Duration::from_secs(5 * 60);
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How long a record outlives its server, in seconds. Pods are routed to a failed server for that long, so it equals a node's Lease.
 const PRESENCE_TTL_SECS: i64 = 6;
-const PRESENCE_EVERY: Duration = Duration::from_secs(2);
+const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to register at another member before the record expires.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PRESENCE_RETRY: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ impl Compactor {
 
     pub(crate) async fn run(mut self) {
         loop {
-            sleep(COMPACT_EVERY).await;
+            sleep(COMPACTION_INTERVAL).await;
             // etcd is down, which is logged elsewhere.
             if let Err(error) = self.compact().await {
                 tracing::debug!(reason = %error, "cannot compact etcd");
@@ -66,13 +66,13 @@ impl Compactor {
         if now == self.idle_at {
             return Ok(());
         }
-        let answer = values::look(&self.channel, &self.codec, "compact").await?;
+        let answer = values::read_op(&self.channel, &self.codec, "compact").await?;
         let there = answer.kvs.into_iter().next();
         let text = |kv: &wire::KeyValue| std::str::from_utf8(&kv.value).ok()?.parse::<i64>().ok();
         let done = there.as_ref().and_then(text).unwrap_or_default();
         let at = there.map_or(0, |kv| kv.mod_revision);
         // etcd's own revisions, which clients never see.
-        let until = self.codec.revisions.etcds(until);
+        let until = self.codec.revisions.to_etcd(until);
         // Another server has already compacted.
         if done >= until {
             return Ok(());
@@ -101,7 +101,7 @@ pub(crate) struct ServerRecord {
 impl ServerRecord {
     pub(crate) async fn run(self) {
         loop {
-            // Ends when the store is closed, which deletes the object.
+            // The task stops when the store is closed, which deletes the object.
             if let Err(error) = self.hold().await {
                 tracing::debug!(reason = %error, "cannot register this server in etcd");
             }
@@ -153,7 +153,7 @@ impl ServerRecord {
                 }
             }
             tokio::select! {
-                () = sleep(PRESENCE_EVERY) => {}
+                () = sleep(PRESENCE_INTERVAL) => {}
                 () = self.stop.cancelled() => {
                     let request = LeaseRevokeRequest { id: lease.id };
                     let _: LeaseRevokeResponse = self.channel.call("/etcdserverpb.Lease/LeaseRevoke", &request).await?;

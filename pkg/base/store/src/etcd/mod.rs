@@ -63,11 +63,11 @@ use crate::value::Change;
 use crate::write::{Committed, Write};
 
 /// How long a reader waits for memory to reach etcd's revision.
-pub(crate) const REACH_MAX: Duration = Duration::from_secs(8);
-/// How long a writer waits until memory has its write, which is done in any case.
-const SEE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a writer waits for its write to appear in memory. The write is committed either way.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long closing waits for cleanup. Leases expire by themselves later.
-const CLOSE_MAX: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// If memory does not reach a revision within this time, another user of the etcd may have written it, and the store writes
 /// a value to pass it.
 const PROGRESS_AFTER: Duration = Duration::from_millis(100);
@@ -100,14 +100,14 @@ impl Etcd {
     ) -> Result<Self, OpenError> {
         let channel = Arc::new(Channel::new(config)?);
         let codec = Codec::new(&config.prefix, specs, keyring);
-        let restoring = restore::is_under_way(&channel, &codec).await;
+        let restoring = restore::is_in_progress(&channel, &codec).await;
         if restoring.map_err(|e| OpenError::Etcd(e.to_string()))? {
             let why = "a snapshot restore is running or was interrupted: wait for `svcnet store restore`, or \
                 run it again";
             return Err(OpenError::Etcd(why.to_string()));
         }
         let revisions = Revisions::of(&channel, &codec).await;
-        let codec = Arc::new(codec.counting(revisions.map_err(|e| OpenError::Etcd(e.to_string()))?));
+        let codec = Arc::new(codec.with_revisions(revisions.map_err(|e| OpenError::Etcd(e.to_string()))?));
         let listed = watcher::list(&channel, &codec).await?;
         let shared = shared(listed);
         let stop = CancellationToken::new();
@@ -173,8 +173,8 @@ impl Etcd {
         }
 
         let revision = self.codec.revisions.of_header(answer?.header);
-        // So that the next reader sees it. If the watch is down, the write is done anyway.
-        _ = timeout(SEE_MAX, self.shared.reached(revision)).await;
+        // Wait, so that the next reader sees the write. If the watch is down, the write is committed anyway.
+        _ = timeout(VISIBILITY_TIMEOUT, self.shared.reached(revision)).await;
         let committed = writes.into_iter().map(|write| Committed {
             revision,
             value: match write.change {
@@ -195,12 +195,12 @@ impl Etcd {
                 .extend(guards.map(|(key, revision)| self.compare(key, Some(*revision))));
             request.success.push(self.operation(write)?);
         }
-        let looks = request.compare.iter().map(|c| look(c.key.clone()));
+        let looks = request.compare.iter().map(|c| read_op(c.key.clone()));
         request.failure = looks.collect();
         let answered: Result<TxnResponse, _> = self.channel.call("/etcdserverpb.KV/Txn", &request).await;
         let answer = answered.map_err(refused)?;
         if !answer.succeeded {
-            return Err(self.lost(&request, &answer, first));
+            return Err(self.conflict(&request, &answer, first));
         }
         Ok(answer)
     }
@@ -209,7 +209,7 @@ impl Etcd {
         Compare {
             target: values::TARGET_MOD,
             key: self.codec.key(key),
-            mod_revision: Some(expect.map_or(0, |revision| self.codec.revisions.etcds(revision))),
+            mod_revision: Some(expect.map_or(0, |revision| self.codec.revisions.to_etcd(revision))),
             ..Compare::default()
         }
     }
@@ -238,8 +238,8 @@ impl Etcd {
         })
     }
 
-    /// The failed check: of the object itself, or of one that the write relies on.
-    fn lost(&self, request: &TxnRequest, answer: &TxnResponse, first: &Key) -> CommitError {
+    /// Determines which check failed: that of the object itself, or of one that the write relies on.
+    fn conflict(&self, request: &TxnRequest, answer: &TxnResponse, first: &Key) -> CommitError {
         let mut first_is = None;
         for (compare, found) in request.compare.iter().zip(&answer.responses) {
             let found = found.range.as_ref().and_then(|r| r.kvs.first());
@@ -280,12 +280,12 @@ impl Etcd {
     pub(crate) async fn close(&self) {
         self.stop.cancel();
         self.tasks.close();
-        _ = timeout(CLOSE_MAX, self.tasks.wait()).await;
+        _ = timeout(CLOSE_TIMEOUT, self.tasks.wait()).await;
     }
 }
 
-/// Reads a key in a failed transaction.
-fn look(key: Bytes) -> RequestOp {
+/// Builds the operation that reads a key if the transaction fails.
+fn read_op(key: Bytes) -> RequestOp {
     RequestOp {
         range: Some(RangeRequest {
             key,
@@ -354,7 +354,8 @@ impl Reader {
             };
             let ask = || self.channel.call("/etcdserverpb.KV/Range", &request);
             let mut answer: Result<RangeResponse, _> = ask().await;
-            // A member that has just lost its quorum does not answer, but the next one does. The request may be repeated.
+            // A member that has just lost its quorum does not respond, but the next one does. The request is
+            // safe to retry.
             if matches!(answer, Err(CallError::Broken(_))) && self.channel.has_others() {
                 answer = ask().await;
             }
@@ -366,7 +367,7 @@ impl Reader {
                         tell(waiting, &Ok(revision));
                         continue;
                     }
-                    // The next request does not wait for this answer.
+                    // The next request does not wait for this response.
                     let (shared, progress) = (self.shared.clone(), self.progress.clone());
                     tokio::spawn(async move { tell(waiting, &reach(&shared, &progress, revision).await) });
                 }
@@ -387,7 +388,7 @@ async fn reach(shared: &Shared, progress: &watch::Sender<u64>, revision: u64) ->
             tokio::time::sleep(PROGRESS_AFTER).await;
         }
     };
-    timeout(REACH_MAX, reached)
+    timeout(SYNC_TIMEOUT, reached)
         .await
         .map_err(|_| SyncError("the etcd watch lags behind".into()))?;
     Ok(revision)

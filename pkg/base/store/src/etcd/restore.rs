@@ -36,8 +36,8 @@ const BYTES_MAX: usize = 1 << 20;
 const PAGE: i64 = 1000;
 
 /// Whether a restore is running or was interrupted.
-pub(super) async fn is_under_way(channel: &Channel, codec: &Codec) -> Result<bool, CallError> {
-    Ok(!values::look(channel, codec, MARK).await?.kvs.is_empty())
+pub(super) async fn is_in_progress(channel: &Channel, codec: &Codec) -> Result<bool, CallError> {
+    Ok(!values::read_op(channel, codec, MARK).await?.kvs.is_empty())
 }
 
 /// Writes the objects of a snapshot to an etcd. `template` removes the revision from the bytes of an object. Existing
@@ -77,7 +77,7 @@ pub async fn restore_etcd(
         ExistingData::Objects | ExistingData::Nothing => {}
     }
     let before = Revisions::of(&channel, &codec).await.map_err(failed)?;
-    let codec = codec.counting(before.reach(last + snapshot::JUMP, now));
+    let codec = codec.with_revisions(before.reach(last + snapshot::RESTORE_REVISION_GAP, now));
     contents.revision = fill(&channel, &codec, puts).await.map_err(failed)?;
     Ok(Restored {
         revision: contents.revision,
@@ -135,7 +135,7 @@ enum ExistingData {
     Servers,
 }
 
-/// With etcd's own revision.
+/// Returns the current content and etcd's revision, without the offset.
 async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData, u64), CallError> {
     let (mut key, range_end) = codec.objects();
     let mut found = ExistingData::Nothing;
@@ -173,7 +173,7 @@ async fn fill(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result
         lease: 0,
     };
     let counted = PutRequest {
-        key: codec.value_key(revisions::AHEAD),
+        key: codec.value_key(revisions::OFFSET_KEY),
         value: codec.revisions.stored().into(),
         lease: 0,
     };

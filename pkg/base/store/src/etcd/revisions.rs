@@ -7,7 +7,7 @@ use super::values;
 use super::wire::ResponseHeader;
 
 /// The name of the offset in etcd, a decimal number. Without it, the offset is 0.
-pub(super) const AHEAD: &str = "revisions-ahead";
+pub(super) const OFFSET_KEY: &str = "revisions-ahead";
 
 /// The offset of the store's revisions to those of its etcd. It does not change while servers run on it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Revisions {
 
     /// Reads the offset of an etcd.
     pub(super) async fn of(channel: &Channel, codec: &Codec) -> Result<Self, CallError> {
-        let answer = values::look(channel, codec, AHEAD).await?;
+        let answer = values::read_op(channel, codec, OFFSET_KEY).await?;
         let Some(kv) = answer.kvs.first() else {
             return Ok(Self::default());
         };
@@ -43,7 +43,7 @@ impl Revisions {
         self.ahead.to_string()
     }
 
-    /// Converts etcd's revision to that for clients.
+    /// Converts an etcd revision to the revision that clients see.
     pub(crate) fn seen(self, revision: i64) -> u64 {
         u64::try_from(revision).unwrap_or_default() + self.ahead
     }
@@ -53,8 +53,8 @@ impl Revisions {
         header.map_or(0, |h| self.seen(h.revision))
     }
 
-    /// Converts a revision of a client to etcd's.
-    pub(crate) fn etcds(self, seen: u64) -> i64 {
+    /// Converts a client's revision to an etcd revision.
+    pub(crate) fn to_etcd(self, seen: u64) -> i64 {
         i64::try_from(seen.saturating_sub(self.ahead)).unwrap_or(i64::MAX)
     }
 }
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn revisions_never_decrease_after_a_restore() {
         let none = Revisions::default();
-        assert_eq!((none.seen(7), none.etcds(7)), (7, 7));
+        assert_eq!((none.seen(7), none.to_etcd(7)), (7, 7));
         let moved = none.reach(1000, 10);
-        assert_eq!((moved.seen(11), moved.etcds(1001)), (1001, 11));
+        assert_eq!((moved.seen(11), moved.to_etcd(1001)), (1001, 11));
         // A snapshot of this store is restored to a third one, and an older one to this, whose offset does not decrease.
         assert_eq!(moved.reach(500, 12), moved);
         assert_eq!(moved.reach(5000, 12).seen(13), 5001);

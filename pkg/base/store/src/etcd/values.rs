@@ -22,7 +22,7 @@ pub struct SharedValues {
 }
 
 impl SharedValues {
-    /// Sends no request yet.
+    /// Creates a client. It does not connect yet.
     pub fn new(config: &EtcdConfig) -> Result<Self, OpenError> {
         Ok(Self {
             channel: Channel::new(config)?,
@@ -32,13 +32,13 @@ impl SharedValues {
 
     /// The value of a name, if it exists.
     pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
-        let answer = look(&self.channel, &self.codec, name).await.map_err(failed)?;
+        let answer = read_op(&self.channel, &self.codec, name).await.map_err(failed)?;
         Ok(answer.kvs.into_iter().next().map(|kv| kv.value))
     }
 
     /// Why etcd cannot serve requests at present. `None` if it responds, even with a refusal.
     pub async fn unavailable(&self) -> Option<String> {
-        match look(&self.channel, &self.codec, "compact").await {
+        match read_op(&self.channel, &self.codec, "compact").await {
             Ok(_) | Err(CallError::Refused { .. }) => None,
             Err(error) => Some(error.to_string()),
         }
@@ -57,7 +57,7 @@ impl SharedValues {
 
     /// Sets a value if the current one is `before`. Returns whether it was.
     pub async fn put(&self, name: &str, value: Bytes, before: Option<&Bytes>) -> anyhow::Result<bool> {
-        let answer = look(&self.channel, &self.codec, name).await.map_err(failed)?;
+        let answer = read_op(&self.channel, &self.codec, name).await.map_err(failed)?;
         let there = answer.kvs.into_iter().next();
         if there.as_ref().map(|kv| &kv.value) != before {
             return Ok(false);
@@ -73,7 +73,11 @@ fn failed(error: CallError) -> anyhow::Error {
     anyhow!("cannot use etcd (--datastore-endpoint): {error}")
 }
 
-pub(super) async fn look(channel: &Channel, codec: &Codec, name: &str) -> Result<RangeResponse, CallError> {
+pub(super) async fn read_op(
+    channel: &Channel,
+    codec: &Codec,
+    name: &str,
+) -> Result<RangeResponse, CallError> {
     let request = RangeRequest {
         key: codec.value_key(name),
         ..RangeRequest::default()

@@ -1,8 +1,9 @@
-//! Fills memory from etcd: with one list, then one watch over everything, which resumes where it broke off.
+//! Fills memory from etcd: with one list, then one watch of all keys, which resumes where it was interrupted.
 //!
-//! Only events tell how far memory is. If another user of the etcd has written its latest revision, the store writes a value
-//! of its own and waits for that. etcd could report the progress of a watch, but before 3.4.25 and 3.5.8 this answer may
-//! overtake events (etcd issue 15220): in one of 177 kill tests, a list missed an acknowledged deletion.
+//! Only events show which revision memory has reached. If another user of the etcd has written its latest
+//! revision, the store writes a value of its own and waits for that. etcd could report the progress of a
+//! watch, but before 3.4.25 and 3.5.8 this response may overtake events (etcd issue 15220): in one of 177
+//! kill tests, a list missed an acknowledged deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::REACH_MAX;
+use super::SYNC_TIMEOUT;
 use super::channel::{CallError, Channel, Stream};
 use super::codec::{Codec, DecodeError, Path};
 use super::wire::{
@@ -27,11 +28,11 @@ use crate::value::Entry;
 
 const PAGE: i64 = 1000;
 const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_MOST: Duration = Duration::from_secs(2);
-/// How long a watch may be silent before it must answer a progress request, and how long that may take.
-const QUIET_MAX: Duration = Duration::from_secs(5);
-/// How long a watch may lag behind a write that another member has acknowledged. Readers wait for it ([`REACH_MAX`]).
-const BEHIND_MAX: Duration = Duration::from_secs(3);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// How long a watch may be idle before a progress request is sent, and the timeout of that request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a watch may lag behind a write that another member has acknowledged. Readers wait for it ([`SYNC_TIMEOUT`]).
+const LAG_MAX: Duration = Duration::from_secs(3);
 /// gRPC's `OUT_OF_RANGE`: etcd has compacted the requested revision.
 const OUT_OF_RANGE: u32 = 11;
 /// DELETE of `Event.EventType`.
@@ -41,7 +42,7 @@ const DELETED: i32 = 1;
 #[derive(Debug)]
 pub(crate) struct InitialList {
     pub(crate) revision: u64,
-    /// By collection, in the order of the specs.
+    /// The objects of each collection, in the order of the specs.
     pub(crate) entries: Vec<BTreeMap<Path, Entry>>,
 }
 
@@ -52,7 +53,7 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
         revision: 0,
         entries: (0..codec.collections()).map(|_| BTreeMap::new()).collect(),
     };
-    // The revision of the list, in etcd's own count; 0 before the first answer.
+    // etcd's revision of the list, without the offset; 0 before the first response.
     let mut at = 0;
     loop {
         let request = RangeRequest {
@@ -134,18 +135,18 @@ struct WatchDeadlines {
 impl WatchDeadlines {
     fn new() -> Self {
         Self {
-            quiet: Instant::now() + QUIET_MAX,
+            quiet: Instant::now() + IDLE_TIMEOUT,
             asked: false,
             behind: None,
         }
     }
 
-    /// After an answer. Memory is at `revision`, and should reach `wanted`.
+    /// Resets the deadlines after a response. Memory is at `revision`, and should reach `wanted`.
     fn renew(&mut self, revision: u64, wanted: u64) {
-        self.quiet = Instant::now() + QUIET_MAX;
+        self.quiet = Instant::now() + IDLE_TIMEOUT;
         self.asked = false;
         if self.behind.is_some_and(|(awaited, _)| awaited <= revision) {
-            self.behind = (wanted > revision).then(|| (wanted, Instant::now() + BEHIND_MAX));
+            self.behind = (wanted > revision).then(|| (wanted, Instant::now() + LAG_MAX));
         }
     }
 
@@ -194,18 +195,18 @@ impl EtcdWatcher {
                 told = true;
             }
             sleep(wait).await;
-            wait = (wait * 2).min(RETRY_MOST);
+            wait = (wait * 2).min(RETRY_MAX);
         }
     }
 
     async fn follow(&mut self, told: &mut bool) -> WatchEnd {
         let position = self.shared.read().revision;
-        let (key, range_end) = self.codec.everything();
+        let (key, range_end) = self.codec.all_keys();
         let create = WatchRequest {
             create: Some(WatchCreateRequest {
                 key,
                 range_end,
-                start_revision: self.codec.revisions.etcds(position + 1),
+                start_revision: self.codec.revisions.to_etcd(position + 1),
                 prev_kv: true,
             }),
             ..WatchRequest::default()
@@ -241,7 +242,7 @@ impl EtcdWatcher {
                         return WatchEnd::Broken("the store is closed".to_string());
                     }
                     let wanted = *self.progress.borrow_and_update();
-                    deadlines.behind.get_or_insert((wanted, Instant::now() + BEHIND_MAX));
+                    deadlines.behind.get_or_insert((wanted, Instant::now() + LAG_MAX));
                     self.tick();
                     continue;
                 }
@@ -252,7 +253,7 @@ impl EtcdWatcher {
                     if std::mem::replace(&mut deadlines.asked, true) {
                         return WatchEnd::Broken("the watch timed out".to_string());
                     }
-                    deadlines.quiet = Instant::now() + QUIET_MAX;
+                    deadlines.quiet = Instant::now() + IDLE_TIMEOUT;
                     let progress = WatchRequest {
                         progress: Some(WatchProgressRequest {}),
                         ..WatchRequest::default()
@@ -311,7 +312,7 @@ impl EtcdWatcher {
             }],
             ..TxnRequest::default()
         };
-        tokio::spawn(timeout(REACH_MAX, async move {
+        tokio::spawn(timeout(SYNC_TIMEOUT, async move {
             while channel
                 .call::<TxnResponse>("/etcdserverpb.KV/Txn", &request)
                 .await

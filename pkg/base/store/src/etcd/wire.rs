@@ -26,7 +26,7 @@ pub(crate) struct KeyValue {
     pub(crate) mod_revision: i64,
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) value: Bytes,
-    /// 0 if it does not expire.
+    /// The key's lease; 0 if the key does not expire.
     #[prost(int64, tag = "6")]
     pub(crate) lease: i64,
 }
@@ -98,7 +98,8 @@ pub(crate) struct Compare {
     pub(crate) target: i32,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) key: Bytes,
-    /// Of the union of targets. 0 must be sent, and stands for a missing key.
+    /// A member of the `target_union` oneof. 0 must be sent explicitly, and means that the key does not
+    /// exist.
     #[prost(int64, optional, tag = "6")]
     pub(crate) mod_revision: Option<i64>,
     /// The end of the compared range. If empty, only the key.
@@ -197,7 +198,7 @@ pub(crate) struct WatchResponse {
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct LeaseGrantRequest {
-    /// Seconds.
+    /// The time to live, in seconds.
     #[prost(int64, tag = "1")]
     pub(crate) ttl: i64,
 }
@@ -227,7 +228,7 @@ pub(crate) struct LeaseKeepAliveRequest {
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct LeaseKeepAliveResponse {
-    /// Seconds; 0 if the lease has expired.
+    /// The time to live, in seconds; 0 if the lease has expired.
     #[prost(int64, tag = "3")]
     pub(crate) ttl: i64,
 }

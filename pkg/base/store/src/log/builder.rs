@@ -28,7 +28,7 @@ pub(crate) struct Builder {
     /// The last segment, which is not in the file yet.
     segment: Vec<u8>,
     segment_lsn: Lsn,
-    /// By their low key. The first one has the empty key.
+    /// The leaves by their low key. The first one has the empty key.
     leaves: BTreeMap<Vec<u8>, Leaf>,
     page_count: PageId,
 }

@@ -43,7 +43,7 @@ enum BlobState {
     Damaged,
 }
 
-/// What an unreadable message means to a pass over the log.
+/// How a pass over the log handles an unreadable message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OnDamage {
     Stop,

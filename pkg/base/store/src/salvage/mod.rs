@@ -44,7 +44,7 @@ pub struct Finding {
     pub problem: Problem,
 }
 
-/// Paths are `NAMESPACE/NAME`.
+/// What may be wrong with an object or a range. Paths are `NAMESPACE/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {
     /// The object is not in the snapshot.
@@ -60,8 +60,8 @@ pub enum Problem {
     Corrected { path: String },
 }
 
-/// Reads what remains of the store in a directory. `look` returns what is wrong with an object, such as a name that differs
-/// from its path.
+/// Reads what remains of the store in a directory. `look` validates each object and returns its problem, such
+/// as a name that differs from its path.
 pub fn salvage(
     dir: &Path,
     specs: &[CollectionSpec],

@@ -149,7 +149,7 @@ impl Replay<'_> {
 
     fn node(&mut self, origin: Origin, node: Node, is_corrected: bool) {
         let records = match node.items {
-            // Its sibling takes over its range.
+            // The node's sibling takes over its range.
             _ if node.is_merging => return,
             Items::Index(children) => {
                 let highs = children.iter().skip(1).map(|(low, _)| low).chain([&node.high]);

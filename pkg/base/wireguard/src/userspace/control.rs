@@ -1,4 +1,5 @@
-//! How the agent controls a device in user space: one request and one response in JSON for each connection to a Unix socket.
+//! The agent's control protocol for userspace devices: one JSON request and response for each connection to a
+//! Unix socket.
 
 use std::io::{self, BufReader, ErrorKind, Write as _};
 use std::net::Shutdown;
@@ -19,7 +20,7 @@ pub(super) enum Request {
     Identity,
     Read,
     Change(Vec<Change>),
-    /// From the process that replaces this one.
+    /// Sent by the process that replaces this one.
     HandOver,
 }
 
@@ -57,7 +58,7 @@ pub fn read(socket: &Path) -> io::Result<Device> {
     ask(socket, &Request::Read)
 }
 
-/// No packet passes between two of the changes.
+/// Applies changes atomically: no packet is processed between two of them.
 pub fn change(socket: &Path, changes: &[Change]) -> io::Result<()> {
     let result: Result<(), String> = ask(socket, &Request::Change(changes.to_vec()))?;
     result.map_err(io::Error::other)

@@ -25,11 +25,11 @@ use super::socket::{Endpoint, Socket};
 use super::table::Table;
 use super::upgrade::{self, Predecessor, Successor};
 
-/// Holds the largest IP packet with any header.
+/// The buffer size, which holds the largest IP packet with any header.
 const PACKET_BYTES: usize = (1 << 16) + 256;
-/// The protocol's timers count seconds.
+/// The timer interval. The protocol's timers have a resolution of seconds.
 const TICK: Duration = Duration::from_millis(500);
-/// How long a port may stay taken by the process that this one replaces: attempts, and the pause between them.
+/// The number of bind attempts, and the delay between them, while the replaced process still holds the port.
 const BIND_ATTEMPTS: u32 = 50;
 const BIND_PAUSE: Duration = Duration::from_millis(10);
 
@@ -60,7 +60,8 @@ impl Server {
         let control = listen(control)?;
         let tun = tun::create(name).with_context(|| {
             format!(
-                "the kernel has no WireGuard (modprobe wireguard), and {} cannot create {name} instead (modprobe tun)",
+                "the kernel does not support WireGuard (modprobe wireguard), and {} cannot create {name} \
+                 instead (modprobe tun)",
                 tun::PATH
             )
         })?;
@@ -121,7 +122,7 @@ impl Server {
     /// Decrypts what peers still send in the sessions of this process.
     fn drain(&self, successor: &Successor) {
         let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
-        let mut joiner = Coalescer::default();
+        let mut coalescer = Coalescer::default();
         let write = |packet: &[u8]| _ = (&self.tun).write(packet);
         // Data needs no reply, and the kernel would refuse to send one to port 0.
         let from = Endpoint {
@@ -130,9 +131,9 @@ impl Server {
         };
         while let Some(datagram) = successor.receive(&mut buffer) {
             if let Some(packet) = self.open_datagram(&self.table(), (datagram, from), &mut opened) {
-                joiner.push(packet, write);
+                coalescer.push(packet, write);
             }
-            joiner.flush(write);
+            coalescer.flush(write);
         }
     }
 
@@ -191,22 +192,22 @@ impl Server {
 
     fn decrypt(&self) -> Option<Stop> {
         let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
-        let mut remarks = nix::cmsg_space!(libc::in6_pktinfo, libc::c_int);
-        let mut joiner = Coalescer::default();
+        let mut cmsg_buffer = nix::cmsg_space!(libc::in6_pktinfo, libc::c_int);
+        let mut coalescer = Coalescer::default();
         // Fails while the link is down.
         let write = |packet: &[u8]| _ = (&self.tun).write(packet);
         while !self.is_replaced() {
-            let Some(run) = self.socket.receive(&mut buffer, &mut remarks) else {
+            let Some(run) = self.socket.receive(&mut buffer, &mut cmsg_buffer) else {
                 continue;
             };
             let table = self.table();
             for datagram in buffer[..run.length].chunks(run.size) {
                 if let Some(packet) = self.open_datagram(&table, (datagram, run.from), &mut opened) {
-                    joiner.push(packet, write);
+                    coalescer.push(packet, write);
                 }
             }
             drop(table);
-            joiner.flush(write);
+            coalescer.flush(write);
         }
         None
     }

@@ -1,5 +1,5 @@
-//! The work of a network card: checksums, and splitting and joining of TCP segments. Packets of the tun device begin with a
-//! `struct virtio_net_hdr` (`include/uapi/linux/virtio_net.h`).
+//! Offloads that a network card would perform: checksums, and TCP segmentation and coalescing. Packets of the
+//! tun device begin with a `struct virtio_net_hdr` (`include/uapi/linux/virtio_net.h`).
 
 use svcnet_netlink::ip_protocol::TCP;
 
@@ -18,7 +18,8 @@ const FIN: u8 = 1;
 const PSH: u8 = 8;
 const ACK: u8 = 16;
 
-/// Calls `each` for the complete IP packets that one read of the tun device stands for. `None` if that is malformed.
+/// Splits one read from the tun device into complete IP packets, and calls `each` for them. Returns `None` if
+/// it is malformed.
 pub(super) fn split(read: &mut [u8], scratch: &mut Vec<u8>, mut each: impl FnMut(&[u8])) -> Option<()> {
     let (header, packet) = read.split_first_chunk_mut::<HEADER>()?;
     let field = |at: usize| usize::from(u16::from_ne_bytes([header[at], header[at + 1]]));
@@ -59,8 +60,8 @@ pub(super) fn split(read: &mut [u8], scratch: &mut Vec<u8>, mut each: impl FnMut
     Some(())
 }
 
-/// Joins consecutive segments of a TCP connection, so that the kernel handles them as one packet. Like the kernel's WireGuard, it
-/// relies on the authentication of the packets instead of their checksums.
+/// Coalesces consecutive segments of a TCP connection, so that the kernel handles them as one packet. Like
+/// the kernel's WireGuard, it relies on the authentication of the packets instead of their checksums.
 #[derive(Default)]
 pub(super) struct Coalescer {
     /// A header for the tun device, and a packet.
@@ -78,7 +79,7 @@ struct Segment {
 }
 
 impl Coalescer {
-    /// Adds an IP packet. Calls `write` with what it cannot be joined to.
+    /// Adds an IP packet. Calls `write` with the pending packet if the two cannot be coalesced.
     pub(super) fn push(&mut self, packet: &[u8], write: impl FnOnce(&[u8])) {
         let segment = Segment::of(packet);
         if let Some(segment) = segment.filter(|segment| self.is_continued_by(packet, *segment)) {
@@ -140,7 +141,7 @@ impl Coalescer {
 }
 
 impl Segment {
-    /// Only plain data, without IP options, extension headers or fragments.
+    /// Parses a plain data segment. Returns `None` for IP options, extension headers or fragments.
     fn of(packet: &[u8]) -> Option<Self> {
         let start = match *packet {
             [0x45, _, _, _, _, _, 0x40, 0, _, TCP, ..] => 20,

@@ -23,7 +23,7 @@ const HELD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// boringtun's state for one pair of keys.
 pub(super) struct Tunnel {
-    /// The upper 24 bits of the numbers of its sessions.
+    /// The upper 24 bits of its session indices.
     pub(super) index: u32,
     pub(super) protocol: Tunn,
 }
@@ -32,13 +32,13 @@ pub(super) struct Peer {
     pub(super) key: Key,
     /// `None` while the device has no key.
     pub(super) tunnel: Option<Tunnel>,
-    /// That of the device's former key. The peer sends through it until it knows the new one.
+    /// The tunnel of the device's previous key. The peer uses it until it learns the new key.
     pub(super) retired: Option<Tunnel>,
     pub(super) endpoint: Option<Endpoint>,
     pub(super) keepalive_seconds: u16,
     pub(super) received_bytes: u64,
     pub(super) last_handshake: Option<SystemTime>,
-    /// The number of the session in the last response or packet.
+    /// The session index in the last response or packet.
     last_session: Option<[u8; 4]>,
     last_sent: Instant,
     held: VecDeque<(Instant, Vec<u8>)>,
@@ -50,7 +50,7 @@ pub(super) struct Peer {
 pub(super) struct EncryptedBatch {
     buffer: Vec<u8>,
     length: usize,
-    /// The size of the first.
+    /// The size of the first packet.
     size: usize,
 }
 
@@ -186,7 +186,7 @@ impl Peer {
         }
     }
 
-    /// Runs the protocol's timers. Returns the index of a tunnel that has ended.
+    /// Runs the protocol's timers. Returns the index of a tunnel that has expired.
     pub(super) fn tick(&mut self, socket: &Socket) -> Option<u32> {
         let mut buffer = [0; INITIATION];
         if let Some(tunnel) = &mut self.tunnel
@@ -195,7 +195,7 @@ impl Peer {
         {
             socket.send(message, endpoint);
         }
-        // boringtun's own interval cannot be changed without ending the sessions.
+        // boringtun's own keepalive interval cannot be changed without dropping the sessions.
         if self.keepalive_seconds > 0 && self.last_sent.elapsed().as_secs() >= self.keepalive_seconds.into() {
             self.keep_alive(socket);
         }
@@ -208,7 +208,7 @@ impl Peer {
             self.held.pop_front();
         }
         let ended = self.retired.take_if(|retired| {
-            // Only lets its sessions expire: the former key sends nothing.
+            // Only expire its sessions: nothing is sent with the previous key.
             retired.protocol.update_timers(&mut buffer);
             retired.protocol.time_since_last_handshake().is_none()
         });

@@ -14,7 +14,7 @@ use super::Server;
 
 /// The first argument of the process.
 pub const COMMAND: &str = "wireguard-device";
-/// After the other arguments: the device exists, and its process is replaced.
+/// The optional last argument: the device exists, and its process is to be replaced.
 const TAKE_OVER: &str = "take-over";
 /// The process prints one line: this one, or an error.
 const READY: &str = "ready";
@@ -27,7 +27,8 @@ pub fn main(args: &[OsString]) -> ExitCode {
         .map_or_else(|error| format!("{error:#}"), |_| READY.to_string());
     // Fails if the agent has stopped meanwhile. The next one finds the device.
     _ = writeln!(std::io::stdout(), "{line}");
-    // Without one of its threads the device would drop packets unnoticed. If it ends, the agent creates it again.
+    // Without one of its threads, the device would silently drop packets. If the process exits, the agent
+    // recreates the device.
     std::panic::set_hook(Box::new(|_| std::process::abort()));
     match opened.map(Server::run) {
         Ok(Ok(())) => ExitCode::SUCCESS,
@@ -79,7 +80,7 @@ fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<
     match line.transpose()?.as_deref() {
         Some(READY) => Ok(()),
         Some(error) => bail!("{error}"),
-        None => bail!("the process of {name} ended at once"),
+        None => bail!("the process of {name} exited immediately"),
     }
 }
 

@@ -1,4 +1,5 @@
-//! The UDP socket of a device. It sends and receives runs of datagrams of equal size in one system call (`UDP_SEGMENT`, `UDP_GRO`).
+//! The UDP socket of a device. It sends and receives batches (runs) of equally sized datagrams in one system
+//! call (`UDP_SEGMENT`, `UDP_GRO`).
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,24 +11,25 @@ use nix::sys::socket::{
 };
 use socket2::{Domain, Type};
 
-/// Holds 20 ms at 1.6 Gbit/s.
+/// The socket buffer size, which holds 20 ms at 1.6 Gbit/s.
 pub(super) const BUFFER_BYTES: usize = 4 << 20;
 /// The limits of one run: `UDP_MAX_SEGMENTS`, and the size of an IP packet less its headers.
 const SEGMENTS_MAX: usize = 64;
 const RUN_BYTES_MAX: usize = 65_000;
 
-/// Both ends of the way to a peer.
+/// The local and remote address of the path to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub(super) remote: SocketAddr,
-    /// The address to which the peer has sent. Its router drops replies from any other address of this host.
+    /// The local address to which the peer has sent. Its NAT drops replies from any other address of this
+    /// host.
     pub(super) local: Option<Ipv6Addr>,
 }
 
 /// Datagrams of one sender, back to back.
 pub(super) struct Run {
     pub(super) length: usize,
-    /// The size of each but the last.
+    /// The size of each datagram except the last.
     pub(super) size: usize,
     pub(super) from: Endpoint,
 }
@@ -82,7 +84,7 @@ impl Socket {
         self.socket.as_fd()
     }
 
-    /// Waits for datagrams. `control` is space for the kernel's remarks on them.
+    /// Waits for datagrams. `control` is the buffer for control messages (cmsg).
     pub(super) fn receive(&self, buffer: &mut [u8], control: &mut [u8]) -> Option<Run> {
         let mut parts = [IoSliceMut::new(buffer)];
         let descriptor = self.socket.as_raw_fd();
@@ -111,7 +113,8 @@ impl Socket {
         })
     }
 
-    /// Sends datagrams that lie back to back, all but the last of `size` bytes. Drops those that the kernel refuses, as a router would.
+    /// Sends contiguous datagrams, all but the last of `size` bytes. Drops any that the kernel rejects, as a
+    /// router would.
     pub(super) fn send_run(&self, datagrams: &[u8], size: usize, to: Endpoint) {
         let count = (RUN_BYTES_MAX / size).clamp(1, SEGMENTS_MAX);
         for run in datagrams.chunks(size * count) {
@@ -143,7 +146,7 @@ impl Socket {
             ipi6_ifindex: 0,
         });
         let segment = segment.iter().map(ControlMessage::UdpGsoSegments);
-        let remarks: Vec<_> = segment
+        let control_messages: Vec<_> = segment
             .chain(source.iter().map(ControlMessage::Ipv6PacketInfo))
             .collect();
         // One slow peer must not delay the others.
@@ -152,7 +155,7 @@ impl Socket {
         sendmsg(
             self.socket.as_raw_fd(),
             &[IoSlice::new(bytes)],
-            &remarks,
+            &control_messages,
             flags,
             Some(&address),
         )

@@ -15,7 +15,8 @@ use super::peer::{Peer, Tunnel};
 use super::socket::{Endpoint, Socket};
 use super::upgrade::{PeerState, State};
 
-/// Handshake messages in a second above which senders must prove their address with a cookie. An initiation counts twice.
+/// The rate of handshake messages per second above which senders must prove their address with a cookie. An
+/// initiation counts twice.
 const HANDSHAKES_MAX: u64 = 1000;
 
 struct Identity {
@@ -39,7 +40,7 @@ fn lock(peer: &Mutex<Peer>) -> MutexGuard<'_, Peer> {
 }
 
 impl Table {
-    /// The peer with the most specific network of an address.
+    /// Returns the peer with the longest prefix that contains an address.
     pub(super) fn owner(&self, address: IpAddr) -> Option<&Key> {
         let mut lengths = self.lengths.iter().rev();
         lengths.find_map(|length| self.allowed.get(&IpNet::new(address, *length).ok()?.trunc()))
@@ -49,7 +50,8 @@ impl Table {
         self.peers.get(key).map(lock)
     }
 
-    /// Handles a datagram, and returns the packet in it. Senders who do not know the public key get no answer.
+    /// Handles a datagram, and returns the packet in it. Senders that do not know the public key get no
+    /// response.
     pub(super) fn open<'a>(
         &self,
         (datagram, from): (&[u8], Endpoint),
@@ -167,7 +169,7 @@ impl Table {
     pub(super) fn change(&mut self, change: &Change, socket: &Socket) -> Result<(), String> {
         match change {
             Change::PrivateKey(secret) => self.set_key(StaticSecret::from(*secret), socket),
-            Change::Port(_) => return Err("the port of a device in user space is fixed".to_string()),
+            Change::Port(_) => return Err("the port of a userspace device cannot be changed".to_string()),
             Change::Peer(change) => self.set_peer(change, socket),
             Change::RemovePeer(key) => {
                 self.peers.remove(key);
@@ -204,7 +206,7 @@ impl Table {
 
     fn new_tunnel(&mut self, key: Key) -> Option<Tunnel> {
         let Identity { secret, limiter, .. } = self.identity.as_ref()?;
-        // Random, so that the numbers of sessions reveal nothing about other peers.
+        // Random, so that session indices reveal nothing about other peers.
         let mut indices = std::iter::repeat_with(|| rand::random::<u32>() >> 8);
         let index = indices.find(|index| !self.tunnels.contains_key(index))?;
         self.tunnels.insert(index, key);

@@ -45,7 +45,7 @@ pub(super) struct PeerState {
     pub(super) received_bytes: u64,
 }
 
-/// What the new process receives.
+/// The state and descriptors that the new process receives.
 pub(super) struct Inherited {
     pub(super) tun: File,
     pub(super) socket: Socket,
@@ -80,14 +80,14 @@ pub(super) fn take_over(control: &Path) -> io::Result<Inherited> {
     })
 }
 
-/// Answers [`take_over`]. This process must have stopped reading from `tun` and `socket`.
+/// Responds to [`take_over`]. This process must have stopped reading from `tun` and `socket`.
 pub(super) fn hand_over(
     stream: &UnixStream,
     [tun, socket]: [BorrowedFd<'_>; 2],
     state: &State,
 ) -> io::Result<Successor> {
     let (here, there) = socket2::Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
-    // Not permitted in a user namespace, where the default has to do.
+    // Not permitted in a user namespace, where the default size remains.
     _ = setsockopt(&there, sockopt::SndBufForce, &BUFFER_BYTES);
     descriptors::send(stream, &[tun, socket, there.as_fd()])?;
     control::send(stream, state)?;

@@ -26,8 +26,8 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_PROBES: u32 = 3;
 /// TCP_USER_TIMEOUT (RFC 5482)
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(8);
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(8);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The kernel of a hung server still accepts connections. client-go's `TLSHandshakeTimeout` is the same.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -52,11 +52,11 @@ impl Connector {
         let mut tcp = HttpConnector::new_with_resolver(Resolver);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_MAX));
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.set_keepalive(Some(KEEPALIVE_IDLE));
         tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
         tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
-        tcp.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
+        tcp.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT));
 
         Self {
             https: HttpsConnector::new(TcpConnector { tcp, abort }, tls, false, name),

@@ -29,7 +29,7 @@ use crate::client::servers::{self, SERVER_NAME};
 
 /// How long the current server may take to answer its check before the others are checked too.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Longer than a server takes to report a hung datastore.
+/// The timeout of a check. It is longer than a server takes to report a hung datastore.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Minimum pause between two rounds of checks.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);

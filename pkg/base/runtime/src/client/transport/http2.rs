@@ -20,13 +20,16 @@ use tower::{BoxError, ServiceExt as _};
 
 use super::connector::{Connector, HANDSHAKE_TIMEOUT, Stream};
 
-/// How long a connection takes new watches. A later one gets a new connection, which presents the current client certificate.
+/// How long a connection accepts new watches. A later watch opens a new connection, which presents the
+/// current client certificate.
 const SHARED_FOR: Duration = Duration::from_secs(60);
-/// Bytes that the server may send ahead on one watch.
+/// The flow-control window of one watch, in bytes.
 pub(super) const STREAM_WINDOW: u32 = 1 << 20;
-/// More than all streams use together: a watch that nobody reads must not block the others.
+/// The flow-control window of a connection. It exceeds the sum of all stream windows, so that an unread watch
+/// cannot block the others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
-/// Silence before a ping, which detects a hung server. svcnet's servers send bookmarks more often, so they get no pings.
+/// The idle time before a ping, which detects a hung server. svcnet's servers send bookmarks more often, so
+/// they get no pings.
 const PING_INTERVAL: Duration = Duration::from_secs(12);
 const PING_TIMEOUT: Duration = Duration::from_secs(8);
 /// hyper does not signal the arrival of the server's settings, so a new connection polls for them.
@@ -51,7 +54,7 @@ struct State {
 
 struct Connection {
     sender: SendRequest<Body>,
-    /// Owned by the task that polls it.
+    /// The connection's driver, which is owned by the task that polls it.
     driver: Weak<Driver>,
     streams: StreamPermit,
     since: Instant,

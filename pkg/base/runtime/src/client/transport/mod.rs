@@ -41,15 +41,15 @@ use crate::client::nesting::NestingLimit;
 const SLOW_REQUEST: Duration = Duration::from_millis(500);
 /// A heartbeat without a response after this time endangers the node's Lease.
 const SLOW_HEARTBEAT: Duration = Duration::from_millis(1500);
-/// The number of servers to which one request is sent at most.
+/// The maximum number of servers to which one request is sent.
 const ATTEMPTS_MAX: usize = 3;
 
 /// The servers of a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ServerList {
-    /// Empty if the kubeconfig names only one.
+    /// The servers in the kubeconfig. Empty if it has only one.
     pub(crate) configured: Vec<Uri>,
-    /// The file with further ones, which need not exist.
+    /// The file with discovered servers, which need not exist.
     pub(crate) discovered: Option<PathBuf>,
 }
 
@@ -119,7 +119,7 @@ impl Transport {
                 }
                 return result;
             }
-            if attempts == ATTEMPTS_MAX || !may_repeat(request, &result) {
+            if attempts == ATTEMPTS_MAX || !is_retryable(request, &result) {
                 self.failover.suspect(&session, suspicion);
                 return result;
             }
@@ -168,7 +168,7 @@ fn is_server_failure(status: StatusCode) -> bool {
 }
 
 /// Whether a failed request can be sent again without taking effect twice.
-fn may_repeat(request: &Request<Bytes>, result: &Result<Reply, BoxError>) -> bool {
+fn is_retryable(request: &Request<Bytes>, result: &Result<Reply, BoxError>) -> bool {
     // An upgrade may run a command in a container.
     let is_read = request.method() == Method::GET && !request.headers().contains_key(header::UPGRADE);
     let is_unprocessed = match result {

@@ -80,7 +80,8 @@ impl Session {
         {
             return Ok((response, Some(permit)));
         }
-        // Also after an error: HTTP/2 loses its cause, such as why the server refused the client's certificate.
+        // Fall back to HTTP/1.1 after an error too: HTTP/2 loses the cause, such as why the server refused
+        // the client's certificate.
         self.send_http1(request).await
     }
 

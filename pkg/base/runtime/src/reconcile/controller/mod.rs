@@ -27,9 +27,9 @@ use crate::reconcile::events::Recorder;
 use crate::watch::informer::Watched;
 use crate::{Change, Informers, Scope, reason};
 
-/// Keys whose plans are applied at the same time.
+/// The maximum number of keys whose plans are applied concurrently.
 const PARALLEL: usize = 16;
-/// Changes observed, or keys planned, before the loop turns to its other work.
+/// The maximum number of changes observed, or keys planned, before the loop yields to its other work.
 const BURST: usize = 256;
 /// Consecutive failures of a key before a warning. The first ones are usually conflicts with other writers.
 const FAILURES_BEFORE_WARNING: u32 = 4;
@@ -60,9 +60,9 @@ pub trait Controller: Send + 'static {
     ) -> impl Future<Output = Result<(), kube::Error>> + Send;
     /// Marks the keys whose plans depend on the controller's state that the last plan changed.
     fn mark_dependents(&mut self, _mark: Mark<'_, Self::Key>) {}
-    /// Keys that the periodic call marks keep their back-off if they are failing.
+    /// Called periodically. Keys that it marks keep their back-off if they are failing.
     fn tick(&mut self, _now: Instant, _mark: Mark<'_, Self::Key>) {}
-    /// When [`tick`](Self::tick) is due before its interval ends.
+    /// Returns the deadline of the next [`tick`](Self::tick), if that is needed before the regular interval.
     fn next_tick(&self) -> Option<Instant> {
         None
     }
@@ -184,7 +184,7 @@ fn observe_result<C: Controller>(
     finish::<C>(key, &result, queue, warned);
 }
 
-/// Schedules the retry of a failed key. Logs a lasting failure once, and its end.
+/// Schedules the retry of a failed key. Logs a persistent failure once, and the recovery.
 fn finish<C: Controller>(
     key: C::Key,
     result: &Result<(), kube::Error>,
@@ -193,7 +193,7 @@ fn finish<C: Controller>(
 ) {
     let Err(error) = result else {
         if warned.remove(&key) {
-            tracing::info!(controller = C::NAME, object = %key, "the object no longer fails to reconcile");
+            tracing::info!(controller = C::NAME, object = %key, "the object reconciles successfully again");
         }
         queue.done(key, Attempt::Succeeded);
         return;

@@ -15,12 +15,13 @@ use super::retries::{Retries, RetryId};
 
 /// Delay after the first failure. It doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
-/// Short, so that work resumes soon after an outage.
+/// The maximum retry delay. It is short, so that work resumes soon after an outage.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Controllers do not watch quotas or roles, so this is also how long the end of a refusal may go unnoticed.
+/// The maximum retry delay after a refusal. Controllers do not watch quotas or roles, so a lifted restriction
+/// may go unnoticed for this long.
 const RETRY_REFUSED_MAX: Duration = Duration::from_secs(60);
 
-/// How an attempt ended.
+/// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Attempt {
     Succeeded,

@@ -18,14 +18,14 @@ use tower::BoxError;
 use crate::Context;
 use crate::reconcile::events::{Recorder, reference};
 
-/// The defaults are those of kube-controller-manager (`--leader-elect-…`).
+/// The timing of an election. The defaults are those of kube-controller-manager (`--leader-elect-…`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Duration of the Lease without a renewal, in whole seconds.
     pub lease: Duration,
     /// How long a holder keeps trying to renew before it stops. Shorter than `lease`.
     pub renew: Duration,
-    /// Pause between attempts.
+    /// The interval between attempts.
     pub retry: Duration,
 }
 
@@ -40,7 +40,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// For work that one node does for all, and that can wait for a minute: all nodes ask for the Lease.
+    /// The timing for work that one node does for all, and that can wait for a minute. Every node competes
+    /// for the Lease.
     const RELAXED: Self = Self {
         lease: Duration::from_secs(60),
         renew: Duration::from_secs(40),
@@ -301,7 +302,7 @@ impl Candidate {
         }
     }
 
-    /// Waits until the server answers whether this process may write the Lease.
+    /// Queries whether this process is forbidden to write the Lease. Waits until the server responds.
     async fn is_forbidden(&mut self) -> bool {
         loop {
             match self.try_to_hold().await {
@@ -345,8 +346,8 @@ impl Candidate {
     }
 }
 
-/// Takes part in the election for work that one node does for all, and returns whether this process should do it. An agent without the
-/// right to write the Lease always should.
+/// Joins the election for work that one node does for all, and returns whether this process should do it. An
+/// agent without permission to write the Lease always should.
 pub fn elect(
     context: &Context,
     key: ObjectKey,

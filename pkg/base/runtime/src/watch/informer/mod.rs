@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::settling::LeaseRenewals;
 use self::settling::Settling;
 use crate::watch::encoded::{self, Encoded};
-use crate::watch::failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_back};
+use crate::watch::failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_recovered};
 use crate::watch::journal::Journal;
 use crate::watch::refusals::ForbiddenWatches;
 use crate::watch::undecodable::{self, Skipped};
@@ -54,7 +54,7 @@ pub struct Scope {
     pub resource: Option<ResourceName>,
 }
 
-/// Names a kind that has no type of its own.
+/// Identifies a kind that has no Rust type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ResourceName {
     pub group: &'static str,
@@ -186,7 +186,7 @@ impl Informers {
         self.follow(ApiResource::erase::<K>(&()), &journal, senders, scope);
     }
 
-    /// For kinds without a type, which the scope names.
+    /// Starts the watch of a kind without a Rust type, which the scope identifies.
     pub(crate) fn watch_dynamic<K: Watched>(&self, senders: Vec<mpsc::Sender<Change<K>>>, scope: &Scope) {
         if let Some(name) = scope.resource {
             let journal = format!("{}.{}.journal", name.plural, name.group);
@@ -331,7 +331,7 @@ impl<K: Watched> Task<K> {
                     }
                 }
             }
-            for report in self.watching.worked() {
+            for report in self.watching.succeeded() {
                 self.report(&report);
             }
         }
@@ -417,10 +417,10 @@ impl<K: Watched> Task<K> {
             failure
         });
         next.reports.iter().for_each(|report| self.report(report));
-        if self.failures.must_follow() {
+        if self.failures.should_poll_recovery() {
             let (api, one, failures) = (self.api.clone(), self.one.clone(), self.failures.clone());
             tokio::spawn(async move {
-                if let Some(report) = until_back(api, &one, &failures).await {
+                if let Some(report) = until_recovered(api, &one, &failures).await {
                     log(&report);
                 }
             });
@@ -464,7 +464,7 @@ impl<K: Watched> Task<K> {
         }
     }
 
-    // Roles come before the journal, which is only needed while the server is down.
+    // Notify the roles before writing the journal, which is only needed while the server is down.
     async fn reset(&mut self, objects: Vec<Arc<K>>) {
         self.known = Delivered::Objects;
         self.send(Change::Reset(objects.clone())).await;

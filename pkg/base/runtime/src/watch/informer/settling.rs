@@ -1,8 +1,10 @@
-//! Delays bad news about nodes and their endpoints after this node was cut off from the API.
+//! Delays changes that mark nodes and their endpoints as unhealthy, after this node was partitioned from the
+//! API.
 //!
-//! While a node or a site is cut off, the controllers mark its Nodes as unknown and its endpoints as not ready. Its agents receive
-//! those changes when the link returns, seconds before their renewed Leases undo them. Acting on them would interrupt Services that
-//! worked throughout the outage. So such a change is held back until a later one supersedes it, or for [`HOLD_MAX`].
+//! While a node or a site is partitioned, the controllers mark its Nodes as unknown and its endpoints as not
+//! ready. Its agents receive those changes when connectivity returns, seconds before their renewed Leases
+//! undo them. Acting on them would interrupt Services that worked throughout the outage. So such a change is
+//! held back until a later one supersedes it, or for [`HOLD_MAX`].
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashSet};
@@ -22,10 +24,12 @@ use crate::watch::journal::Journal;
 const LEASE_OVERDUE: Duration = Duration::from_secs(5);
 /// Watches resume within this time after the Lease is renewed again.
 const RESUME_MAX: Duration = Duration::from_secs(15);
-/// Enough for all nodes of a site to renew their Leases, and for the controllers to restore their endpoints.
+/// How long a change is held back: enough for all nodes of a site to renew their Leases, and for the
+/// controllers to restore their endpoints.
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
-/// Receives the renewals of this node's Lease, from which the watches infer that the node was cut off. Cheap to clone.
+/// Receives the renewals of this node's Lease, from which the watches infer that the node was partitioned.
+/// Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct LeaseRenewals(Arc<Mutex<Renewals>>);
 
@@ -50,7 +54,7 @@ impl LeaseRenewals {
         *self.lock() = Renewals::default();
     }
 
-    fn was_cut_off(&self) -> bool {
+    fn was_partitioned(&self) -> bool {
         let renewals = self.lock();
         renewals.is_overdue() || renewals.resumed.is_some_and(|at| at.elapsed() < RESUME_MAX)
     }
@@ -96,7 +100,7 @@ impl<K: Watched> Settling<K> {
     /// Holds an object back if necessary, and then returns the version that the subscribers keep. Watches without a journal hold
     /// nothing back: controllers need the present state.
     pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&mut Journal>) -> Option<Arc<K>> {
-        if self.period.is_none() && is_degraded(&**object) && self.renewals.was_cut_off() {
+        if self.period.is_none() && is_degraded(&**object) && self.renewals.was_partitioned() {
             let known = journal?.replay::<K>().ok().flatten().into_iter().flatten();
             self.period = Some(Period {
                 deadline: Instant::now() + HOLD_MAX,
