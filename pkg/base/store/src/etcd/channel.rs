@@ -1,5 +1,5 @@
-//! gRPC to one of several endpoints, over one HTTP/2 connection. When it breaks, the next endpoint is used. A message is
-//! five bytes (a compression flag and the length) and protocol buffers. Trailers have the status.
+//! gRPC calls to one of several etcd endpoints, over one HTTP/2 connection. When the connection fails, the
+//! next endpoint is used.
 
 use std::fmt;
 use std::io;
@@ -9,14 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes, BytesMut};
-use http::{HeaderMap, Request};
-use http_body_util::BodyExt as _;
-use hyper::body::{Body, Frame, Incoming};
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
 use rustls_pki_types::ServerName;
+use svcnet_grpc::{self as grpc, code};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -25,23 +24,25 @@ use tokio_rustls::TlsConnector;
 use super::config::{Endpoint, EtcdConfig, Resolve};
 use crate::error::EtcdTlsError;
 
-const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// Timeout of a call. etcd itself gives up on a proposal after seven seconds by default.
-const CALL_MAX: Duration = Duration::from_secs(8);
-/// Pause before asking another member for a leader.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a call. etcd itself times out a proposal after seven seconds by default.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// The delay before retrying with another member while there is no leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(50);
 /// etcd closes connections with more than one ping in five seconds (`--grpc-keepalive-min-time`).
-const PING_EVERY: Duration = Duration::from_secs(6);
-const PING_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Large, as lists are large and read as they arrive.
+const PING_INTERVAL: Duration = Duration::from_secs(6);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The flow-control window. It is large, because lists are large and are read as they arrive.
 const WINDOW: u32 = 4 << 20;
+/// The limit of etcd's own client. A list response can contain a whole collection.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Why a call has failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("no etcd endpoint is reachable ({0})")]
     Unreachable(String),
-    /// The call was sent but not answered, so its result is unknown.
+    /// The call was sent but got no response, so its outcome is unknown.
     #[error("etcd did not respond ({0})")]
     Broken(String),
     /// The member is disconnected from its cluster, and has done nothing.
@@ -62,7 +63,7 @@ struct Connection {
     number: usize,
 }
 
-/// A client of an etcd.
+/// An etcd client.
 pub(crate) struct Channel {
     endpoints: Vec<Endpoint>,
     tls: Option<TlsConnector>,
@@ -99,8 +100,7 @@ impl Body for Messages {
 }
 
 pub(crate) struct Stream {
-    body: Incoming,
-    buffer: BytesMut,
+    reader: grpc::Reader,
     method: &'static str,
     number: usize,
 }
@@ -127,30 +127,30 @@ impl Channel {
     pub(crate) async fn call<A: Message + Default>(
         &self,
         method: &'static str,
-        question: &impl Message,
+        request: &impl Message,
     ) -> Result<A, CallError> {
         let begun = Instant::now();
         loop {
             let connection = self.connection().await?;
             let number = connection.number;
             let exchange = async {
-                let (questions, mut answers) = self.open(connection, method, question).await?;
-                drop(questions);
-                answers.next().await
+                let (requests, mut responses) = self.open(connection, method, request).await?;
+                drop(requests);
+                responses.next().await
             };
-            let answered = match timeout(CALL_MAX, exchange).await {
-                Ok(Ok(Some(answer))) => return Ok(answer),
+            let failed = match timeout(CALL_TIMEOUT, exchange).await {
+                Ok(Ok(Some(response))) => return Ok(response),
                 Ok(Ok(None)) => CallError::Broken(format!("{method}: empty response")),
                 Ok(Err(error)) => error,
-                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_MAX:?}")),
+                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
-            if !self.moves_on(&answered, number, begun).await {
-                return Err(answered);
+            if !self.fail_over(&failed, number, begun).await {
+                return Err(failed);
             }
         }
     }
 
-    /// Starts a streaming call. Further requests are made with [`framed`].
+    /// Starts a streaming call. Further requests are made with [`grpc::frame`].
     pub(crate) async fn stream(
         &self,
         method: &'static str,
@@ -160,26 +160,26 @@ impl Channel {
         loop {
             let connection = self.connection().await?;
             let number = connection.number;
-            let opened = timeout(CALL_MAX, self.open(connection, method, first)).await;
+            let opened = timeout(CALL_TIMEOUT, self.open(connection, method, first)).await;
             let failed = match opened {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(error)) => error,
-                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_MAX:?}")),
+                Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
-            if !self.moves_on(&failed, number, begun).await {
+            if !self.fail_over(&failed, number, begun).await {
                 return Err(failed);
             }
         }
     }
 
-    /// Whether to repeat a failed call with the next member: if this one has done nothing because it has no leader. During
-    /// an election no member has one.
-    async fn moves_on(&self, failed: &CallError, number: usize, begun: Instant) -> bool {
+    /// Moves on to the next member if this one has failed, and returns whether to retry. A retry is safe only
+    /// if the member has no leader, because it then did nothing. During an election no member has one.
+    async fn fail_over(&self, failed: &CallError, number: usize, begun: Instant) -> bool {
         match failed {
             CallError::Leaderless(_) => {
                 self.leave(number).await;
                 sleep(ELECTION_PAUSE).await;
-                begun.elapsed() < CALL_MAX
+                begun.elapsed() < CALL_TIMEOUT
             }
             CallError::Broken(_) => {
                 self.leave(number).await;
@@ -195,39 +195,37 @@ impl Channel {
         method: &'static str,
         first: &impl Message,
     ) -> Result<(mpsc::Sender<Bytes>, Stream), CallError> {
-        let (questions, body) = mpsc::channel(4);
-        // Before any answer, as etcd sends its headers with the first message.
-        _ = questions.try_send(framed(first));
+        let (requests, body) = mpsc::channel(4);
+        // Queue the request before awaiting the response, because etcd sends its headers with the first
+        // message.
+        _ = requests.try_send(grpc::frame(first));
         let authority = &self.endpoints[connection.endpoint];
-        let request = Request::post(format!("{authority}{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            // Makes a disconnected member refuse calls and end watches, instead of staying silent.
+        let request = grpc::request(format!("{authority}{method}"))
+            // Makes a disconnected member refuse calls and close watches, instead of hanging.
             .header("hasleader", "true")
             .body(Messages(body))
             .map_err(|e| CallError::Unreachable(e.to_string()))?;
-        let (head, body) = connection
+        let response = connection
             .sender
             .send_request(request)
             .await
-            .map_err(|e| CallError::Broken(format!("{method}: {}", chain(&e))))?
-            .into_parts();
-        if let Some(refused) = refused(&head.headers) {
-            return Err(refused);
-        }
+            .map_err(|e| CallError::Broken(format!("{method}: {}", chain(&e))))?;
+
+        let reader = grpc::Reader::new(response, RESPONSE_BYTES_MAX);
         let stream = Stream {
-            body,
-            buffer: BytesMut::new(),
+            reader: reader.map_err(|error| call_error(method, error))?,
             method,
             number: connection.number,
         };
-        Ok((questions, stream))
+        Ok((requests, stream))
     }
 
-    /// The current connection, or a new one to the next endpoint that answers.
+    /// Returns the current connection, or a new one to the next reachable endpoint.
     async fn connection(&self) -> Result<Connection, CallError> {
-        let late = || CallError::Unreachable(format!("no connection within {CALL_MAX:?}"));
-        timeout(CALL_MAX, self.connected()).await.map_err(|_| late())?
+        let late = || CallError::Unreachable(format!("no connection within {CALL_TIMEOUT:?}"));
+        timeout(CALL_TIMEOUT, self.connected())
+            .await
+            .map_err(|_| late())?
     }
 
     async fn connected(&self) -> Result<Connection, CallError> {
@@ -239,7 +237,7 @@ impl Channel {
         let mut why = Vec::new();
         for _ in 0..self.endpoints.len() {
             let index = self.next.load(Ordering::Relaxed) % self.endpoints.len();
-            match timeout(CONNECT_MAX, self.connect(index)).await {
+            match timeout(CONNECT_TIMEOUT, self.connect(index)).await {
                 Ok(Ok(sender)) => {
                     let connection = Connection {
                         sender,
@@ -251,7 +249,7 @@ impl Channel {
                 }
                 Ok(Err(error)) => why.push(format!("{}: {}", self.endpoints[index], chain(&error))),
                 Err(_) => why.push(format!(
-                    "{}: no response within {CONNECT_MAX:?}",
+                    "{}: no response within {CONNECT_TIMEOUT:?}",
                     self.endpoints[index]
                 )),
             }
@@ -302,8 +300,8 @@ where
         .timer(TokioTimer::new())
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_WAIT_MAX)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .handshake(io)
         .await
         .map_err(io::Error::other)?;
@@ -321,58 +319,22 @@ impl Stream {
         self.number
     }
 
-    /// The next message; `None` if the server has ended the call without an error.
+    /// Returns the next message; `None` if the server has completed the call without an error.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, CallError> {
-        let broken = |why: String| CallError::Broken(format!("{}: {why}", self.method));
-        loop {
-            if let Some((head, rest)) = self.buffer.split_at_checked(5) {
-                let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-                if head[0] != 0 {
-                    return Err(broken("unsupported compression in the response".to_string()));
-                }
-                if rest.len() >= len {
-                    self.buffer.advance(5);
-                    let message = self.buffer.split_to(len).freeze();
-                    return A::decode(message).map(Some).map_err(|e| broken(e.to_string()));
-                }
-            }
-            match self.body.frame().await {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.buffer.extend_from_slice(&data),
-                    Err(frame) => {
-                        let trailers = frame.into_trailers().unwrap_or_default();
-                        return refused(&trailers).map_or(Ok(None), Err);
-                    }
-                },
-                Some(Err(error)) => return Err(broken(chain(&error))),
-                None => return Err(broken("the response was truncated".to_string())),
-            }
-        }
+        let message = self.reader.message().await;
+        message.map_err(|error| call_error(self.method, error))
     }
 }
 
-/// Adds the five bytes before a message.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
-    let len = message.encoded_len();
-    let mut frame = Vec::with_capacity(5 + len);
-    frame.push(0);
-    frame.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
-    // Encoding into a Vec cannot fail.
-    _ = message.encode(&mut frame);
-    frame.into()
-}
-
-/// The error in the headers or trailers of a refused call.
-fn refused(headers: &HeaderMap) -> Option<CallError> {
-    let text = |name| headers.get(name).and_then(|v| v.to_str().ok());
-    let code: u32 = text("grpc-status")?.parse().ok()?;
-    let message = text("grpc-message").unwrap_or_default().to_string();
-    // UNAVAILABLE and DEADLINE_EXCEEDED: the result of the call is unknown.
+fn call_error(method: &str, error: grpc::Error) -> CallError {
+    let grpc::Error::Status { code, message } = error else {
+        return CallError::Broken(format!("{method}: {}", chain(&error)));
+    };
     match code {
-        0 => None,
-        14 if message == NO_LEADER => Some(CallError::Leaderless(message)),
-        4 | 14 => Some(CallError::Broken(message)),
-        _ => Some(CallError::Refused { code, message }),
+        code::UNAVAILABLE if message == NO_LEADER => CallError::Leaderless(message),
+        // The outcome of the call is unknown.
+        code::UNAVAILABLE | code::DEADLINE_EXCEEDED => CallError::Broken(message),
+        _ => CallError::Refused { code, message },
     }
 }
 

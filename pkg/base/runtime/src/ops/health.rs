@@ -1,0 +1,188 @@
+//! The readiness and status of the process's roles.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// The health of all components of a process. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Health {
+    components: Arc<Mutex<BTreeMap<&'static str, ComponentStatus>>>,
+    became_ready: Arc<watch::Sender<()>>,
+}
+
+/// The response of `/status`: components by name.
+pub type Status = BTreeMap<String, ComponentStatus>;
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ComponentStatus {
+    pub ready: bool,
+    /// Why it is not ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Details whose format the component's role defines.
+    #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
+    pub facts: serde_json::Value,
+}
+
+/// Returns the details that a component reports besides its readiness; `None` if it does not run.
+pub fn reported<T: DeserializeOwned>(status: &Status, component: &str) -> Option<T> {
+    serde_json::from_value(status.get(component)?.facts.clone()).ok()
+}
+
+/// Reports the health of one role.
+#[derive(Debug, Clone)]
+pub struct Component {
+    name: &'static str,
+    health: Health,
+}
+
+impl Health {
+    /// Adds a component that is not ready yet.
+    pub fn component(&self, name: &'static str) -> Component {
+        let component = Component {
+            name,
+            health: self.clone(),
+        };
+        component.not_ready("starting");
+        component
+    }
+
+    /// Whether all components are ready, and the text of `/readyz`: `[+]proxy ok`, `[-]dns failed: no address yet`.
+    pub fn report(&self) -> (bool, String) {
+        let components = self.lock();
+        let mut text = String::new();
+        for (name, part) in components.iter() {
+            match &part.reason {
+                None => _ = writeln!(text, "[+]{name} ok"),
+                Some(reason) => _ = writeln!(text, "[-]{name} failed: {reason}"),
+            }
+        }
+        let ready = components.values().all(|part| part.ready);
+        _ = writeln!(text, "readyz check {}", if ready { "passed" } else { "failed" });
+        (ready, text)
+    }
+
+    /// Why a component is not ready.
+    pub fn reason(&self, component: &str) -> Option<String> {
+        self.lock().get(component)?.reason.clone()
+    }
+
+    pub async fn until_ready(&self, components: &[&str]) {
+        let mut became_ready = self.became_ready.subscribe();
+        let is_ready = |name: &&str| self.lock().get(*name).is_some_and(|part| part.ready);
+        while !components.iter().all(is_ready) {
+            // The sender lives as long as `self`.
+            _ = became_ready.changed().await;
+        }
+    }
+
+    /// What `/status` reports.
+    pub fn components(&self) -> Status {
+        let components = self.lock();
+        components
+            .iter()
+            .map(|(name, part)| (name.to_string(), part.clone()))
+            .collect()
+    }
+
+    /// The JSON of `/status`.
+    pub fn status(&self) -> String {
+        serde_json::to_string(&*self.lock()).unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, ComponentStatus>> {
+        self.components.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Component {
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn update(&self, update: impl FnOnce(&mut ComponentStatus)) {
+        update(self.health.lock().entry(self.name).or_default());
+    }
+
+    pub fn ready(&self) {
+        let mut previous = None;
+        self.update(|part| {
+            previous = part.reason.take();
+            part.ready = true;
+        });
+        if let Some(reason) = previous {
+            self.health.became_ready.send_replace(());
+            tracing::debug!(component = self.name, was = reason, "ready");
+        }
+    }
+
+    pub fn not_ready(&self, reason: impl Into<String>) {
+        self.update(|part| (part.ready, part.reason) = (false, Some(reason.into())));
+    }
+
+    /// Replaces the component's facts in `/status`.
+    pub fn tell(&self, facts: impl Serialize) {
+        match serde_json::to_value(facts) {
+            Ok(facts) => self.update(|part| part.facts = facts),
+            Err(error) => tracing::warn!(component = self.name, %error, "cannot serialize the status"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_is_ready_when_all_components_are() {
+        let health = Health::default();
+        let (dns, proxy) = (health.component("dns"), health.component("proxy"));
+        proxy.ready();
+        dns.not_ready("no address yet");
+        let (ready, text) = health.report();
+        assert!(!ready);
+        assert_eq!(
+            text,
+            "[-]dns failed: no address yet\n[+]proxy ok\nreadyz check failed\n"
+        );
+        dns.ready();
+        assert!(health.report().0);
+    }
+
+    #[tokio::test]
+    async fn until_ready_waits_for_all_components() {
+        let health = Health::default();
+        let (dns, proxy) = (health.component("dns"), health.component("proxy"));
+        let waiting = tokio::spawn({
+            let health = health.clone();
+            async move { health.until_ready(&["dns", "proxy"]).await }
+        });
+        dns.ready();
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        proxy.ready();
+        tokio::time::timeout(std::time::Duration::from_secs(30), waiting)
+            .await
+            .unwrap()
+            .unwrap();
+    }
+
+    #[test]
+    fn status_contains_the_facts_of_components() {
+        let health = Health::default();
+        let (dns, proxy) = (health.component("dns"), health.component("proxy"));
+        proxy.tell(serde_json::json!({"mode": "nftables"}));
+        proxy.ready();
+        dns.not_ready("no address yet");
+        let status: Status = serde_json::from_str(&health.status()).unwrap();
+        assert_eq!(status["proxy"].facts["mode"], "nftables");
+        assert!(status["proxy"].ready);
+        assert_eq!(status["dns"].reason.as_deref(), Some("no address yet"));
+    }
+}
