@@ -13,23 +13,23 @@ use crate::model::{Frontend, FrontendKey};
 use crate::scheduler::Scheduler;
 use crate::tuning::Tuning;
 
-/// The cost of a change.
+/// The cost of applying a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Report {
     /// Number of operations; zero if the kernel was already up to date.
     pub operations: usize,
     /// Bytes sent to the kernel.
     pub bytes: usize,
-    /// Time from the finished plan to the kernel's answer.
+    /// Time from the completed plan to the kernel's acknowledgement.
     pub commit: Duration,
     /// Stale connections and affinities that were cleared afterwards.
     pub cleared: usize,
 }
 
-/// Settings of the host, besides frontends.
+/// Host settings that are independent of frontends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostSettings {
-    /// Networks of the addresses that node ports answer on; all addresses if unset.
+    /// CIDRs of the addresses that serve node ports; all addresses if unset.
     pub node_ports: Option<Vec<IpNet>>,
     /// The addresses of the Node object (`InternalIP`).
     pub addresses: Box<[IpAddr]>,
@@ -39,7 +39,7 @@ pub struct HostSettings {
 }
 
 pub trait Backend: Send {
-    /// Its name, as in `--proxy-mode`.
+    /// The backend's name, as in `--proxy-mode`.
     fn name(&self) -> &'static str;
 
     /// Replaces all frontends in the kernel with these, after reading its state. `from_scratch` replaces everything
@@ -52,7 +52,8 @@ pub trait Backend: Send {
         from_scratch: bool,
     ) -> Result<Report, Error>;
 
-    /// Changes some frontends, at a cost in proportion to their number; `None` deletes one. Only after [`Self::converge`].
+    /// Changes some frontends, at a cost proportional to their number; `None` deletes one. Requires a prior
+    /// [`Self::converge`].
     fn change(&mut self, changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, Error>;
 
     /// Applies settings, and returns whether [`Self::converge`] is needed for them to take effect.
@@ -65,13 +66,13 @@ pub trait Backend: Send {
         false
     }
 
-    /// Deletes what earlier changes kept for packets in flight. Two calls must be at least a second apart, longer than
-    /// any packet takes.
+    /// Deletes objects that earlier changes kept for packets in flight. Calls must be at least a second
+    /// apart, which is longer than any packet stays in flight.
     fn tidy(&mut self) -> Result<Report, Error> {
         Ok(Report::default())
     }
 
-    /// Frontends that recently had more clients than session affinity can store. Only after
+    /// Frontends that recently had more clients than the session affinity map can store. Requires a prior
     /// [`Self::converge`].
     fn crowded(&mut self) -> Result<Vec<FrontendKey>, Error> {
         Ok(Vec::new())
@@ -85,7 +86,7 @@ pub trait Backend: Send {
         scheduler
     }
 
-    /// Descriptors, of which one is readable when [`Self::touched`] may find something.
+    /// File descriptors to poll: one becomes readable when [`Self::touched`] may report a change.
     fn wake(&self) -> Vec<BorrowedFd<'_>> {
         Vec::new()
     }
@@ -103,7 +104,7 @@ pub trait Difference: fmt::Display + Send {
     /// The operations for a frontend.
     fn of(&self, key: FrontendKey) -> Vec<String>;
 
-    /// Something that all frontends of a family need and that is missing.
+    /// A missing object that all frontends of a family need, if any.
     fn missing(&self, _family: Family) -> Option<String> {
         None
     }

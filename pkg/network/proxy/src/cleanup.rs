@@ -4,7 +4,8 @@ use crate::proxy_mode::Mode;
 use crate::sysctls::Sysctls;
 use crate::{mode, uplinks};
 
-/// Removes everything, and returns the modes that had left something. Not while a proxy runs.
+/// Removes all proxy state, and returns the modes that had left any. Must not be called while a proxy is
+/// running.
 pub fn cleanup(sysctls: &Sysctls) -> Result<Vec<Mode>, String> {
     let uplinks =
         uplinks::cleanup().and_then(|_| sysctls.path().parent().map_or(Ok(()), uplinks::restore_filtering));

@@ -14,11 +14,11 @@ use crate::scheduler::Scheduler;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Config {
-    /// Networks of pods (`--cluster-cidr`), whose source addresses are preserved.
+    /// Pod CIDRs (`--cluster-cidr`). Source addresses in them are preserved.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Networks of ClusterIPs (`--service-cluster-ip-range`).
+    /// Service CIDRs (`--service-cluster-ip-range`).
     pub service_cidrs: Vec<IpNet>,
-    /// Service addresses that this node answers itself, like those of the DNS role: the proxy ignores them.
+    /// Service addresses that this node serves itself, such as the DNS role's. The proxy ignores them.
     pub node_local: Vec<IpAddr>,
     /// `--proxy-mode`
     pub mode: Mode,
@@ -28,11 +28,11 @@ pub struct Config {
     pub ipvs_timeouts: Timeouts,
     /// Address of /healthz and /livez (`--healthz-bind-address`).
     pub healthz: Option<SocketAddr>,
-    /// Scheduler of Services that do not name one (`--scheduler`).
+    /// Scheduler for Services that do not specify one (`--scheduler`).
     pub scheduler: Scheduler,
     /// Networks that `externalIPs` are accepted from (`--external-ip-range`).
     pub external_ranges: Vec<IpNet>,
-    /// Addresses that node ports answer on (`--nodeport-addresses`).
+    /// Addresses that serve node ports (`--nodeport-addresses`).
     pub node_ports: NodePortAddresses,
 }
 

@@ -21,11 +21,11 @@ use crate::view::{NodeFacts, Service, ServicePort, View};
 /// Settings of the node that affect frontends.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// Networks of ClusterIPs. ClusterIPs outside them are masqueraded one by one.
+    /// Service CIDRs. ClusterIPs outside them are masqueraded individually.
     pub service_cidrs: Vec<IpNet>,
-    /// Service addresses that this node answers itself: they get no frontend.
+    /// Service addresses that this node serves itself. They get no frontend.
     pub node_local: Vec<IpAddr>,
-    /// For Services that do not select one.
+    /// Scheduler for Services that do not specify one.
     pub scheduler: Scheduler,
     /// Networks from which `externalIPs` are accepted (`--external-ip-range`). Otherwise, anyone who can write a Service
     /// could take over any address, in the cluster or outside (CVE-2020-8554).
@@ -203,7 +203,8 @@ impl PortOfFamily<'_> {
         self.balanced(key, local)
     }
 
-    /// For clients outside the cluster. Policy `Local` applies only to them; pods and this node use any endpoint.
+    /// Builds a frontend that clients outside the cluster can reach. Policy `Local` applies only to them;
+    /// pods and this node use any endpoint.
     fn outside(&self, key: FrontendKey) -> Frontend {
         self.balanced(key, self.is_external_local())
     }

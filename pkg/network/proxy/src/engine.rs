@@ -54,20 +54,20 @@ pub struct Engine {
     locals: LocalEndpoints,
     warnings: Warnings,
     node_ports: NodePortAddresses,
-    /// The networks of node ports that [`Self::take_checks`] last returned.
+    /// The node port CIDRs that [`Self::take_checks`] last returned.
     checked_at: Option<Vec<IpNet>>,
     tuning: Tuning,
     backend: Box<dyn Backend>,
-    trust: SyncState,
+    sync_state: SyncState,
 }
 
 /// How much of the kernel's state is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SyncState {
     Synced,
-    /// It must be read first.
+    /// The kernel's state must be read first.
     Unknown,
-    /// Reading and repairing it failed: everything must be replaced.
+    /// Reading and repairing the kernel's state failed, so everything must be replaced.
     Broken,
 }
 
@@ -86,7 +86,7 @@ impl Engine {
             checked_at: None,
             tuning: Tuning::default(),
             backend,
-            trust: SyncState::Unknown,
+            sync_state: SyncState::Unknown,
         }
     }
 
@@ -105,7 +105,7 @@ impl Engine {
                 let trigger = triggered_at(&change);
                 let mut dirty = BTreeSet::new();
                 self.view.change_slices(change, &mut dirty);
-                // Changes without effect here do not count.
+                // Ignore changes that have no effect on this node.
                 self.triggers.extend(trigger.filter(|_| !dirty.is_empty()));
                 self.dirty.append(&mut dirty);
             }
@@ -116,14 +116,14 @@ impl Engine {
         }
     }
 
-    /// Whether the first lists have arrived.
+    /// Whether the initial lists have been received.
     pub fn is_complete(&self) -> bool {
         self.view.is_complete()
     }
 
     /// Whether [`Self::sync`] has something to do.
     pub fn is_pending(&self) -> bool {
-        self.is_complete() && (self.trust != SyncState::Synced || !self.dirty.is_empty())
+        self.is_complete() && (self.sync_state != SyncState::Synced || !self.dirty.is_empty())
     }
 
     pub fn service_count(&self) -> usize {
@@ -150,10 +150,10 @@ impl Engine {
         }
         let first = self.owners.owners.is_empty();
         let changes = self.changes();
-        let result = match self.trust {
+        let result = match self.sync_state {
             SyncState::Synced if changes.is_empty() => return Ok(Report::default()),
             SyncState::Synced => self.backend.change(changes),
-            // The changes are all frontends.
+            // On the first sync, the changes contain every frontend.
             SyncState::Unknown if first => {
                 let mut desired = changes.into_iter().filter_map(|(_, frontend)| frontend);
                 self.backend.converge(&mut desired, false)
@@ -161,14 +161,14 @@ impl Engine {
             SyncState::Unknown | SyncState::Broken => {
                 let mut desired = desired(&self.view, &self.settings, &self.owners);
                 self.backend
-                    .converge(&mut desired, self.trust == SyncState::Broken)
+                    .converge(&mut desired, self.sync_state == SyncState::Broken)
             }
         };
-        if self.trust != SyncState::Synced {
-            // The initial lists were in memory several times.
+        if self.sync_state != SyncState::Synced {
+            // Processing the initial lists made several temporary copies of them.
             svcnet_netlink::memory::give_back();
         }
-        self.trust = match (&result, self.trust) {
+        self.sync_state = match (&result, self.sync_state) {
             (Ok(_), _) => SyncState::Synced,
             (Err(_), SyncState::Synced) => SyncState::Unknown,
             (Err(_), _) => SyncState::Broken,
@@ -176,28 +176,28 @@ impl Engine {
         result
     }
 
-    /// Replaces the backend once the new one has programmed everything, and returns the old one, which serves until then.
-    /// After an error, the old one stays.
+    /// Replaces the backend once the new one has programmed everything, and returns the old one, which serves
+    /// traffic until then. On error, the old backend stays active.
     pub fn switch(&mut self, mut backend: Box<dyn Backend>) -> Result<Box<dyn Backend>, Error> {
         backend.configure(&self.host());
         if self.is_complete() {
             let missed = !self.changes().is_empty();
             let mut desired = desired(&self.view, &self.settings, &self.owners);
             if let Err(error) = backend.converge(&mut desired, false) {
-                if missed && self.trust == SyncState::Synced {
-                    self.trust = SyncState::Unknown;
+                if missed && self.sync_state == SyncState::Synced {
+                    self.sync_state = SyncState::Unknown;
                 }
                 return Err(error);
             }
             drop(desired);
-            self.trust = SyncState::Synced;
+            self.sync_state = SyncState::Synced;
         } else {
-            self.trust = SyncState::Unknown;
+            self.sync_state = SyncState::Unknown;
         }
         Ok(std::mem::replace(&mut self.backend, backend))
     }
 
-    /// The scheduler of Services that do not select one; the next [`Self::sync`] applies it.
+    /// Sets the default scheduler; the next [`Self::sync`] applies it.
     pub fn set_scheduler(&mut self, scheduler: Scheduler) {
         if self.settings.scheduler != scheduler {
             self.settings.scheduler = scheduler;
@@ -205,13 +205,13 @@ impl Engine {
         }
     }
 
-    /// The addresses that node ports answer on; the next [`Self::sync`] applies them.
+    /// Sets the addresses that serve node ports; the next [`Self::sync`] applies them.
     pub fn set_node_ports(&mut self, addresses: NodePortAddresses) {
         self.node_ports = addresses;
         self.configure();
     }
 
-    /// Settings of ipvs mode; the next [`Self::sync`] applies them.
+    /// Sets the options of ipvs mode; the next [`Self::sync`] applies them.
     pub fn set_tuning(&mut self, tuning: Tuning) {
         self.tuning = tuning;
         self.configure();
@@ -229,30 +229,30 @@ impl Engine {
 
     fn configure(&mut self) {
         if self.backend.configure(&self.host()) {
-            self.trust = self.trust.max(SyncState::Unknown);
+            self.sync_state = self.sync_state.max(SyncState::Unknown);
         }
     }
 
     /// Whether [`Self::tidy`] has something to do, now or next time.
-    pub fn is_untidy(&self) -> bool {
-        self.trust == SyncState::Synced && self.backend.is_untidy()
+    pub fn needs_cleanup(&self) -> bool {
+        self.sync_state == SyncState::Synced && self.backend.is_untidy()
     }
 
     /// See [`Backend::tidy`]. After an error, the next [`Self::sync`] reads the kernel's state.
     pub fn tidy(&mut self) -> Result<Report, Error> {
-        if self.trust != SyncState::Synced {
+        if self.sync_state != SyncState::Synced {
             return Ok(Report::default());
         }
         let result = self.backend.tidy();
         if result.is_err() {
-            self.trust = SyncState::Unknown;
+            self.sync_state = SyncState::Unknown;
         }
         result
     }
 
-    /// The ports of Services with more clients than session affinity can store.
-    pub fn crowded(&mut self) -> Result<BTreeSet<String>, Error> {
-        if self.trust != SyncState::Synced {
+    /// The Service ports with more clients than the session affinity map can store.
+    pub fn full_affinity_sets(&mut self) -> Result<BTreeSet<String>, Error> {
+        if self.sync_state != SyncState::Synced {
             return Ok(BTreeSet::new());
         }
         let keys = self.backend.crowded()?;
@@ -263,7 +263,7 @@ impl Engine {
         Ok(frontends.map(|frontend| frontend.name.to_string()).collect())
     }
 
-    /// The times of the events that caused the changes since the last call, where their objects have one.
+    /// Takes the trigger times of the changes since the last call, for objects that carry one.
     pub fn take_triggers(&mut self) -> Vec<Timestamp> {
         std::mem::take(&mut self.triggers)
     }
@@ -280,15 +280,31 @@ impl Engine {
         Some(Checks::new(HealthChecks { by_port, node_ports }))
     }
 
+    /// The number of ports with policy `Local` whose endpoints are all on other nodes.
+    pub fn ports_without_local_endpoints(&self) -> PortsWithoutLocalEndpoints {
+        self.locals.ports_without_local_endpoints()
+    }
+
+    #[deprecated = "renamed to `ports_without_local_endpoints`"]
     pub fn lack(&self) -> PortsWithoutLocalEndpoints {
-        self.locals.lack()
+        self.ports_without_local_endpoints()
+    }
+
+    #[deprecated = "renamed to `needs_cleanup`"]
+    pub fn is_untidy(&self) -> bool {
+        self.needs_cleanup()
+    }
+
+    #[deprecated = "renamed to `full_affinity_sets`"]
+    pub fn crowded(&mut self) -> Result<BTreeSet<String>, Error> {
+        self.full_affinity_sets()
     }
 
     /// Checks whether another program has changed our objects in the kernel; if so, the next [`Self::sync`] repairs them.
     pub fn check(&mut self) -> Result<bool, Error> {
         let touched = self.backend.touched()?;
-        if touched && self.trust == SyncState::Synced {
-            self.trust = SyncState::Unknown;
+        if touched && self.sync_state == SyncState::Synced {
+            self.sync_state = SyncState::Unknown;
         }
         Ok(touched)
     }
@@ -297,12 +313,12 @@ impl Engine {
         self.backend.name()
     }
 
-    /// Descriptors of which one is readable when [`Self::check`] may find something.
+    /// File descriptors to poll: one becomes readable when [`Self::check`] may report a change.
     pub fn wake(&self) -> Vec<BorrowedFd<'_>> {
         self.backend.wake()
     }
 
-    /// The frontends of the Services that changed.
+    /// Computes the frontends of the Services that changed.
     fn changes(&mut self) -> Vec<(FrontendKey, Option<Frontend>)> {
         let mut changes: HashMap<FrontendKey, Option<Frontend>> = HashMap::new();
         let scheduler = self.settings.scheduler;
@@ -334,7 +350,7 @@ impl Engine {
         changes.into_iter().collect()
     }
 
-    /// The settings of a Service that are ignored or replaced.
+    /// Warnings about the settings of a Service that are ignored or replaced.
     fn warnings_about(&self, name: &Name) -> Vec<String> {
         let Some(service) = self.view.service(name) else {
             return Vec::new();

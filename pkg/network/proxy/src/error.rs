@@ -30,18 +30,18 @@ pub enum IpvsError {
     Parameter(#[from] sysctl::Error),
     #[error(transparent)]
     Sysctls(#[from] sysctls::Error),
-    #[error("read the connections of IPVS: {0}")]
+    #[error("read the IPVS connection table: {0}")]
     Connections(#[source] std::io::Error),
 }
 
 /// Why this host cannot use IPVS.
 #[derive(Debug, thiserror::Error)]
 pub enum Unavailable {
-    #[error("this kernel has no IPVS (load the module ip_vs; CONFIG_IP_VS)")]
+    #[error("this kernel does not support IPVS (load the module ip_vs; CONFIG_IP_VS)")]
     NoIpvs,
-    #[error("IPVS of this kernel lacks support for conntrack (CONFIG_IP_VS_NFCT)")]
+    #[error("this kernel's IPVS lacks conntrack support (CONFIG_IP_VS_NFCT)")]
     NoConntrack,
-    #[error("this kernel has no dummy links (load the module dummy; CONFIG_DUMMY)")]
+    #[error("this kernel does not support dummy links (load the module dummy; CONFIG_DUMMY)")]
     NoDummy,
     #[error("IPVS needs root (CAP_NET_ADMIN)")]
     NotPermitted,
@@ -55,7 +55,7 @@ pub enum UserspaceError {
     Start(#[source] std::io::Error),
     #[error(transparent)]
     Kernel(#[from] rt::Error),
-    #[error("read the kernel's lists of sockets: {0}")]
+    #[error("read the kernel's socket tables: {0}")]
     Sockets(#[source] std::io::Error),
     #[error(transparent)]
     Sysctls(#[from] sysctls::Error),

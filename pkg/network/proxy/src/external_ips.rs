@@ -15,14 +15,14 @@ use svcnet_runtime::events::{Recorder, reference};
 use crate::view;
 
 const REASON: &str = "ExternalIPNotAllowed";
-/// The number of addresses that an Event lists.
+/// Maximum number of addresses listed in an Event.
 const LISTED_MAX: usize = 8;
 
 pub(crate) struct RefusedExternalIps {
     allowed: Vec<IpNet>,
     node: String,
     recorder: Recorder,
-    /// By the Service's UID.
+    /// The addresses already reported, by Service UID.
     reported: HashMap<String, Vec<IpAddr>>,
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-/// What is unused, and whether it was already at the last [`GracePeriod::expire`].
+/// The unused keys, each with whether it was already unused at the last [`GracePeriod::expire`].
 #[derive(Debug)]
 pub(crate) struct GracePeriod<K>(BTreeMap<K, bool>);
 
@@ -18,7 +18,7 @@ impl<K: Ord> GracePeriod<K> {
         self.0.insert(key, false);
     }
 
-    /// Returns whether the key was unused, and so still exists.
+    /// Cancels the key's expiry. Returns whether it was pending, in which case the object still exists.
     pub(crate) fn cancel(&mut self, key: &K) -> bool {
         self.0.remove(key).is_some()
     }

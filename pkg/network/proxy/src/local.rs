@@ -1,4 +1,5 @@
-//! The endpoints of each Service on this node, for health checks and metrics. Updates cost in proportion to the change.
+//! The endpoints of each Service on this node, for health checks and metrics. The cost of an update is
+//! proportional to the change.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -21,9 +22,9 @@ pub(crate) struct LocalEndpoints {
 /// Number of ports with policy `Local` whose endpoints are all on other nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PortsWithoutLocalEndpoints {
-    /// By internalTrafficPolicy.
+    /// Ports with `internalTrafficPolicy: Local`.
     pub internal: usize,
-    /// By externalTrafficPolicy.
+    /// Ports with `externalTrafficPolicy: Local`.
     pub external: usize,
 }
 
@@ -39,17 +40,17 @@ impl LocalEndpoints {
             None => self.checks.remove(name),
         };
         self.changed |= before != check;
-        let lack = PortsWithoutLocalEndpoints::of(frontends, has_none_here(name, view));
-        let before = match lack {
+        let ports = PortsWithoutLocalEndpoints::of(frontends, lacks_local_endpoints(name, view));
+        let before = match ports {
             PortsWithoutLocalEndpoints {
                 internal: 0,
                 external: 0,
             } => self.lacking.remove(name),
-            lack => self.lacking.insert(name.clone(), lack),
+            ports => self.lacking.insert(name.clone(), ports),
         };
         let before = before.unwrap_or_default();
-        self.total.internal = self.total.internal + lack.internal - before.internal;
-        self.total.external = self.total.external + lack.external - before.external;
+        self.total.internal = self.total.internal + ports.internal - before.internal;
+        self.total.external = self.total.external + ports.external - before.external;
     }
 
     /// The results of health checks by port, if they have changed.
@@ -69,14 +70,14 @@ impl LocalEndpoints {
         by_port.collect()
     }
 
-    pub(crate) fn lack(&self) -> PortsWithoutLocalEndpoints {
+    pub(crate) fn ports_without_local_endpoints(&self) -> PortsWithoutLocalEndpoints {
         self.total
     }
 }
 
 impl PortsWithoutLocalEndpoints {
-    /// `none_here`: policy `Local` applies to external clients, and this node has no endpoint for them. An announced address then
-    /// uses those of other nodes.
+    /// Counts the affected ports. `none_here` means that policy `Local` applies to external clients and this
+    /// node has no endpoint for them. An announced address then uses endpoints on other nodes.
     fn of(frontends: &[Frontend], none_here: bool) -> Self {
         let ports = |lacks: &dyn Fn(&Frontend) -> bool| {
             let names: BTreeSet<&str> = frontends.iter().filter(|f| lacks(f)).map(|f| &*f.name).collect();
@@ -97,7 +98,7 @@ fn local<'a>(name: &str, view: &'a View) -> impl Iterator<Item = &'a SliceEndpoi
     endpoints.filter(|endpoint| endpoint.local)
 }
 
-fn has_none_here(name: &str, view: &View) -> bool {
+fn lacks_local_endpoints(name: &str, view: &View) -> bool {
     let is_local = view.service(name).is_some_and(|service| service.external_local);
     is_local && !local(name, view).any(|endpoint| endpoint.ready || endpoint.serving_terminating)
 }

@@ -19,7 +19,7 @@ pub enum FrontendKey {
         protocol: Protocol,
         port: u16,
     },
-    /// A port of each address of this node.
+    /// A port on every address of this node.
     NodePort {
         family: Family,
         protocol: Protocol,
@@ -85,9 +85,9 @@ impl fmt::Display for FrontendKey {
 pub struct Endpoint {
     /// Address and port of the pod.
     pub at: SocketAddr,
-    /// Whether it is on this node.
+    /// Whether the endpoint is on this node.
     pub local: bool,
-    /// Its share of new connections relative to the others; the default is 1.
+    /// The endpoint's share of new connections relative to the others; the default is 1.
     pub weight: u16,
 }
 
@@ -137,7 +137,7 @@ impl fmt::Display for Action {
 /// The clients whose source address is replaced by this node's, so that replies return through it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Masquerade {
-    /// All but pods, by a rule for the whole service network.
+    /// All clients except pods, by one rule for the whole Service CIDR.
     ByServiceNetwork,
     AllButPods,
     /// Only this node: policy `Local` preserves client addresses.
@@ -149,15 +149,15 @@ pub struct Frontend {
     pub key: FrontendKey,
     /// `namespace/service:port`
     pub name: Arc<str>,
-    /// For all clients, or only for pods and this node if `outside` is set.
+    /// The action for all clients, or only for pods and this node if `outside` is set.
     pub action: Action,
-    /// For clients outside the cluster, if different.
+    /// The action for clients outside the cluster, if different.
     pub outside: Option<Action>,
     pub scheduler: Scheduler,
     /// Timeout of session affinity.
     pub affinity_seconds: Option<u32>,
     pub masquerade: Masquerade,
-    /// Whether it is a ClusterIP, whose other ports are refused.
+    /// Whether the address is a ClusterIP, whose other ports are refused.
     pub inside: bool,
     /// The only networks from which clients may connect. They do not overlap.
     pub sources: Option<Box<[IpNet]>>,

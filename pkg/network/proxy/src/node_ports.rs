@@ -17,11 +17,12 @@ pub struct NodePortAddresses {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not all, primary, localhost or a network as in 192.168.0.0/16")]
+#[error("{0:?} is not all, primary, localhost or a CIDR such as 192.168.0.0/16")]
 pub struct BadNodePortAddresses(String);
 
 impl NodePortAddresses {
-    /// The networks of these addresses, or `None` for all addresses. `node` are the addresses of the Node object.
+    /// The CIDRs of these addresses, or `None` for all addresses. `node` holds the addresses of the Node
+    /// object.
     pub fn networks(&self, node: &[IpAddr]) -> Option<Vec<IpNet>> {
         if self.all {
             return None;
@@ -33,7 +34,7 @@ impl NodePortAddresses {
         Some(networks)
     }
 
-    /// Whether node ports answer on an address that is not the node's own.
+    /// Whether node ports are served on an address that is not the node's own.
     pub fn answers_on(&self, address: IpAddr) -> bool {
         self.all || self.networks.iter().any(|net| net.contains(&address))
     }
@@ -140,7 +141,7 @@ mod tests {
         let error = "eth0".parse::<NodePortAddresses>().unwrap_err();
         assert_eq!(
             error.to_string(),
-            "\"eth0\" is not all, primary, localhost or a network as in 192.168.0.0/16"
+            "\"eth0\" is not all, primary, localhost or a CIDR such as 192.168.0.0/16"
         );
     }
 }

@@ -10,13 +10,14 @@ use crate::view::{NodeFacts, NodeHint, ServicePort, Slice, SliceEndpoint};
 use crate::weights::Weights;
 
 pub(crate) struct Pools {
-    /// For policy `Cluster`.
+    /// The endpoints for policy `Cluster`.
     cluster: Vec<Endpoint>,
-    /// For policy `Local`.
+    /// The endpoints for policy `Local`.
     local: Vec<Endpoint>,
-    /// All that answer, including those that get no new connections.
+    /// All serving endpoints, including those that get no new connections.
     serving: Vec<Endpoint>,
-    /// Whether any endpoint is ready, and whether one of this node is. Otherwise terminating ones that still serve replace them.
+    /// Whether any endpoint is ready, and whether a local one is. If not, terminating endpoints that still
+    /// serve are used instead.
     is_ready: bool,
     is_ready_here: bool,
 }
@@ -143,7 +144,8 @@ fn candidates<'a>(
     all
 }
 
-/// The ready endpoints that are near, or if there are none, all terminating endpoints that still serve (KEP-1669).
+/// The ready endpoints that the topology allows or, if there are none, all terminating endpoints that still
+/// serve (KEP-1669).
 fn usable(
     all: &Candidates<'_>,
     of: impl Fn(&Candidate<'_>) -> bool,

@@ -12,7 +12,7 @@ pub enum Mode {
     Nftables,
     /// The kernel's load balancer.
     Ipvs,
-    /// Relays on sockets, for a host without the others.
+    /// Userspace relays, for hosts that support neither of the other modes.
     Userspace,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for Mode {
 #[error("{0:?} is not a proxy mode: use nftables, ipvs or userspace")]
 pub struct UnknownMode(String);
 
-/// kube-proxy's mode for which nftables mode is the successor.
+/// The kube-proxy mode that nftables mode replaces.
 pub const IPTABLES: &str = "iptables";
 
 impl FromStr for Mode {

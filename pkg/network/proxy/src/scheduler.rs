@@ -3,8 +3,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// How to choose an endpoint for a new connection. The names are those of IPVS (`ipvsadm -s`), plus `random`. A backend
-/// without a scheduler uses the closest one and logs that.
+/// How to choose an endpoint for a new connection. The names are those of IPVS (`ipvsadm -s`), plus `random`.
+/// A backend that lacks a scheduler uses the closest one and logs the substitution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheduler {
@@ -19,18 +19,18 @@ pub enum Scheduler {
     Lc,
     /// Weighted least connections.
     Wlc,
-    /// By a hash of the destination.
+    /// Destination hashing.
     Dh,
-    /// By a hash of the source: a client keeps its endpoint until the endpoints change.
+    /// Source hashing: a client keeps its endpoint until the endpoints change.
     Sh,
     Sed,
-    /// An idle endpoint, else the shortest expected delay.
+    /// Never queue: an idle endpoint, or else the shortest expected delay.
     Nq,
-    /// Least connections, by destination.
+    /// Locality-based least connections: least connections for each destination.
     Lblc,
-    /// The same with a set of endpoints for each destination.
+    /// Locality-based least connections with replication: a set of endpoints for each destination.
     Lblcr,
-    /// Maglev: by a hash of the source, equal on all nodes, and mostly stable when endpoints change.
+    /// Maglev hashing of the source: identical on all nodes, and mostly stable when endpoints change.
     Mh,
 }
 

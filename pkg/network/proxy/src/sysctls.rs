@@ -31,7 +31,7 @@ impl Sysctls {
         }
     }
 
-    /// The file of the record.
+    /// The path of the file that records the original values.
     pub fn path(&self) -> &Path {
         self.written.path()
     }
@@ -58,7 +58,7 @@ impl Sysctls {
     }
 
     /// The changed parameters that no mode needs any more.
-    pub(crate) fn needless(&self, names: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
+    pub(crate) fn unneeded(&self, names: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
         let previous = self.former();
         let needs = self.needs();
         names
@@ -79,7 +79,7 @@ impl Sysctls {
     }
 
     /// Deletes a record.
-    pub(crate) fn strike(&self, name: &str) -> Result<(), Error> {
+    pub(crate) fn delete_note(&self, name: &str) -> Result<(), Error> {
         self.written.strike(name)
     }
 
@@ -124,9 +124,9 @@ mod tests {
                 let relays = sysctls.clone();
                 assert!(!relays.restore(Mode::Userspace, &[ignore]).unwrap());
                 assert_eq!(sysctl::read(ignore).unwrap(), "1");
-                assert_eq!(sysctls.needless([ignore].into_iter()), [""; 0]);
+                assert_eq!(sysctls.unneeded([ignore].into_iter()), [""; 0]);
                 sysctls.need(Mode::Ipvs, [ignore], false);
-                assert_eq!(sysctls.needless([ignore].into_iter()), [ignore]);
+                assert_eq!(sysctls.unneeded([ignore].into_iter()), [ignore]);
                 assert!(sysctls.restore(Mode::Ipvs, &[ignore]).unwrap());
                 assert_eq!(sysctl::read(ignore).unwrap(), "0");
             })

@@ -1,4 +1,4 @@
-//! Limits of connection tracking: raised like in kube-proxy, never lowered.
+//! Conntrack limits, which are raised as in kube-proxy and never lowered.
 //!
 //! Only the host's network namespace can change the size of the table.
 
@@ -7,23 +7,24 @@ use svcnet_netlink::sysctl;
 use crate::proxy_mode::Mode;
 use crate::sysctls::Sysctls;
 
-/// For clients that have closed their side and still wait for data (kubernetes#32551). The kernel's default is 60 s.
+/// The timeout for clients that have closed their side and still wait for data (kubernetes#32551). The
+/// kernel's default is 60 s.
 const CLOSE_WAIT: &str = "net/netfilter/nf_conntrack_tcp_timeout_close_wait";
 /// Maximum number of connections. Beyond it, the kernel drops packets of new ones.
 const MAX: &str = "net/netfilter/nf_conntrack_max";
 const BUCKETS: &str = "net/netfilter/nf_conntrack_buckets";
-/// In the order in which they are set.
+/// The parameter names, in the order in which they are set.
 const NAMES: [&str; 3] = [CLOSE_WAIT, BUCKETS, MAX];
 
 const CLOSE_WAIT_SECONDS: u64 = 3600;
 const MAX_PER_CORE: u64 = 32_768;
-const MAX_LEAST: u64 = 131_072;
-/// Connections per bucket. More make lookups slow.
+const MAX_FLOOR: u64 = 131_072;
+/// Connections per hash bucket. A higher value slows down lookups.
 const PER_BUCKET: u64 = 4;
 
 /// The minimum of each parameter, in the order of [`NAMES`].
 fn desired(cores: u64) -> [u64; 3] {
-    let max = MAX_LEAST.max(MAX_PER_CORE * cores);
+    let max = MAX_FLOOR.max(MAX_PER_CORE * cores);
     [CLOSE_WAIT_SECONDS, max / PER_BUCKET, max]
 }
 
@@ -40,10 +41,10 @@ pub(crate) fn raise(sysctls: &Sysctls) {
                 name = name.replace('/', "."),
                 from = is,
                 to = least,
-                "raised a limit of connection tracking"
+                "raised a conntrack limit"
             ),
             Err(error) => {
-                tracing::warn!(%error, "cannot raise a limit of connection tracking; set it with sysctl -w")
+                tracing::warn!(%error, "cannot raise a conntrack limit; set it with sysctl -w")
             }
         }
     }

@@ -7,12 +7,12 @@ use svcnet_netlink::ipvs as kernel;
 /// The kernel's limit in seconds: it counts jiffies in an `i32`, up to 1000 per second.
 const SECONDS_MAX: u64 = (i32::MAX / 1000) as u64;
 
-/// Timeouts of idle connections in seconds; zero keeps the kernel's value.
+/// Idle connection timeouts in seconds; zero keeps the kernel's value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Timeouts {
     pub tcp: u32,
-    /// TCP after a FIN.
+    /// The TCP timeout after a FIN.
     pub tcp_fin: u32,
     pub udp: u32,
 }
@@ -52,7 +52,7 @@ impl Timeouts {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tuning {
-    /// Links answer ARP only for their own addresses.
+    /// Whether links answer ARP only for their own addresses.
     pub strict_arp: bool,
     pub timeouts: Timeouts,
 }

@@ -20,7 +20,8 @@ impl<K: Ord + Copy> UseCounts<K> {
         *self.0.entry(key).or_default() += 1;
     }
 
-    /// Replaces what one frontend uses. `was_used` gets, for each thing that changes, whether it was in use before.
+    /// Replaces the objects that one frontend uses. For each object that changes, `was_used` records whether
+    /// it was in use before.
     pub(crate) fn replace(
         &mut self,
         before: &BTreeSet<K>,

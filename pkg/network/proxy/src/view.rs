@@ -20,9 +20,9 @@ pub type Name = Arc<str>;
 #[derive(Debug, Default)]
 pub struct View {
     node_name: Box<str>,
-    /// Boxed, so that the table grows quickly: at 100,000 Services, a change would wait for it.
+    /// Boxed to keep rehashing fast: at 100,000 Services, it would delay a change.
     services: HashMap<Name, Box<Service>>,
-    /// By Service. Most have one or two.
+    /// The slices of each Service. Most have one or two.
     slices: HashMap<Name, Vec<NamedSlice>>,
     slice_owner: HashMap<Name, Name>,
     names: Names,
@@ -48,7 +48,8 @@ impl View {
         }
     }
 
-    /// Whether the first lists have arrived. Before that, missing objects may just be late.
+    /// Whether the initial lists have been received. Until then, a missing object may simply not have arrived
+    /// yet.
     pub fn is_complete(&self) -> bool {
         self.services_listed && self.slices_listed && !self.node_awaited
     }

@@ -27,7 +27,7 @@ impl Warnings {
         }
     }
 
-    /// For a Service that was deleted.
+    /// Forgets a deleted Service.
     pub(crate) fn forget(&mut self, name: &Name) {
         self.by_service.remove(name);
     }

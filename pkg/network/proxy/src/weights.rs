@@ -8,14 +8,14 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-/// The limit of IPVS.
+/// The maximum weight in IPVS.
 const SHARE_MAX: u16 = u16::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Weights {
     /// The first match in the order of [`WeightScope`] applies.
     shares: Box<[(WeightScope, u16)]>,
-    /// Replacements, by port name.
+    /// Overrides, by port name.
     ports: Vec<(Box<str>, Self)>,
 }
 
@@ -41,7 +41,8 @@ pub enum BadWeights {
 }
 
 impl Weights {
-    /// An annotation with any invalid part is invalid: applying only the rest could have unintended effects.
+    /// Parses the annotation. Any invalid part invalidates all of it, since applying only the rest could have
+    /// unintended effects.
     pub fn parse(text: &str) -> Result<Self, BadWeights> {
         let mut shares: Vec<(WeightScope, u16)> = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {

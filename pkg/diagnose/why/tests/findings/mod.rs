@@ -47,7 +47,7 @@ fn settings_without_effect_are_named() {
         sentences(&without_effect(&service))
     };
     let pool = json!({"metallb.io/address-pool": "a"});
-    let range = "default/web: source range \"10.0.0\" is not a network such as 192.0.2.0/24";
+    let range = "default/web: source range \"10.0.0\" is not a CIDR such as 192.0.2.0/24";
     assert_eq!(of("LoadBalancer", pool.clone()), [range]);
     assert_eq!(
         of("ClusterIP", pool),

@@ -69,7 +69,7 @@ fn answer(path: &str, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
         StatusCode::SERVICE_UNAVAILABLE
     };
     metrics::counter!(counter, "code" => status.as_str().to_string()).increment(1);
-    // If nothing is late, the last update is now, as in kube-proxy.
+    // While healthy, report the current time as the last update, as kube-proxy does.
     let updated = time(if healthy { Some(now) } else { state.updated });
     let now = time(Some(now));
     let eligible = match path {
@@ -77,12 +77,12 @@ fn answer(path: &str, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
         _ => String::new(),
     };
     let rest = format!("\"healthy\": {}{}", state.healthy, families(&state));
-    // Scripts may search the text for a field, so the spaces stay.
+    // Keep the spaces: scripts may grep the body for a field.
     let body = format!("{{\"lastUpdated\": \"{updated}\",\"currentTime\": \"{now}\",{eligible} {rest}}}");
     (status, JSON, body).into_response()
 }
 
-/// The state of each address family, once there was an update. One update programs both.
+/// Formats the state of each address family after the first update. One update programs both families.
 fn families(state: &HealthStatus) -> String {
     let Some(updated) = state.updated else {
         return String::new();
@@ -95,7 +95,7 @@ fn families(state: &HealthStatus) -> String {
     format!(", \"status\": {families}")
 }
 
-/// In Go's format for JSON; `None` is its zero time.
+/// Formats a time as Go's JSON encoder does; `None` is Go's zero time.
 fn time(at: Option<Timestamp>) -> String {
     at.map_or_else(|| "0001-01-01T00:00:00Z".to_string(), |at| at.to_string())
 }

@@ -1,4 +1,4 @@
-//! `healthCheckNodePort`: a listener for each such Service that tells whether this node has endpoints.
+//! `healthCheckNodePort`: a listener for each such Service that reports whether this node has endpoints.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,7 +36,7 @@ pub(crate) struct Check {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthChecks {
     pub(crate) by_port: BTreeMap<u16, Check>,
-    /// Networks of the node's addresses that node ports answer on; all addresses if unset.
+    /// CIDRs of the node addresses that serve node ports; all addresses if unset.
     pub(crate) node_ports: Option<Vec<IpNet>>,
 }
 

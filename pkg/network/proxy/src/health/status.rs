@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use svcnet_api::read::node;
 
-/// A change is late after this time: twice the sync period, as in kube-proxy.
-const LATE: SignedDuration = SignedDuration::from_secs(60);
-/// The cluster autoscaler sets it on nodes that it is about to delete.
+/// A pending change is overdue after this time: twice the sync period, as in kube-proxy.
+const SYNC_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// The taint that the cluster autoscaler sets on nodes that it is about to delete.
 const TAINT_TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
 #[derive(Debug, Clone, Default)]
@@ -23,7 +23,7 @@ struct State {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HealthStatus {
-    /// Whether no change is late.
+    /// Whether no pending change is overdue.
     pub(crate) healthy: bool,
     /// Whether the node is not being deleted.
     pub(crate) eligible: bool,
@@ -35,12 +35,12 @@ impl ProxyHealth {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A change was received.
+    /// Records that a change was received.
     pub(crate) fn queued(&self, now: Timestamp) {
         self.lock().waiting_since.get_or_insert(now);
     }
 
-    /// All changes received are programmed.
+    /// Records that all received changes are programmed.
     pub(crate) fn updated(&self, now: Timestamp) {
         let mut state = self.lock();
         state.waiting_since = None;
@@ -57,11 +57,11 @@ impl ProxyHealth {
 
     pub(crate) fn status(&self, now: Timestamp) -> HealthStatus {
         let state = self.lock();
-        // Nothing is late before the first update.
+        // No change is overdue before the first update.
         let late = state.updated.is_some()
             && state
                 .waiting_since
-                .is_some_and(|since| now.duration_since(since) >= LATE);
+                .is_some_and(|since| now.duration_since(since) >= SYNC_TIMEOUT);
         HealthStatus {
             healthy: !late,
             eligible: !state.being_deleted,

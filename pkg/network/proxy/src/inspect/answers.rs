@@ -1,4 +1,5 @@
-//! What an agent answers to `svcnet proxy services`, `diff` and `ruleset`, each with its path. All functions block.
+//! The agent's handlers for `svcnet proxy services`, `diff` and `ruleset`, each with its path. All functions
+//! block.
 
 use serde::{Deserialize, Serialize};
 use svcnet_api::read::endpoint_slice::Target;
@@ -14,7 +15,7 @@ pub const RULESET: &str = "/inspect/ruleset";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ServicesQuestion {
-    /// Only this `namespace/name`.
+    /// Restricts the result to this `namespace/name`.
     pub service: Option<String>,
 }
 
@@ -23,10 +24,10 @@ pub struct ServicesQuestion {
 pub struct Services {
     pub node: String,
     pub mode: Mode,
-    /// Of all Services.
+    /// Number of frontends across all Services.
     pub frontends: usize,
     pub services: Vec<ServiceShown>,
-    /// Operations by which the kernel differs, if it could be compared.
+    /// Number of operations needed to correct the kernel, if the comparison succeeded.
     pub missing_operations: Option<usize>,
     /// What could not be determined, and why.
     pub warnings: Vec<String>,
@@ -38,7 +39,7 @@ pub fn services(proxy: &Inspector, question: &ServicesQuestion) -> anyhow::Resul
         difference,
     } = proxy.compare()?;
     let frontends = snapshot.frontends.len();
-    // Without the counts or the comparison, the rest is still worth showing.
+    // The result is still useful without the counts or the comparison.
     let connections = count(&snapshot.frontends);
     let mut warnings = Vec::new();
     if let Err(error) = &connections {
@@ -73,7 +74,7 @@ pub fn services(proxy: &Inspector, question: &ServicesQuestion) -> anyhow::Resul
     })
 }
 
-/// Does not read the rules, so it is fit for polling.
+/// Counts connections without reading the rules, so it is cheap enough for polling.
 pub fn connections(proxy: &Inspector) -> anyhow::Result<Vec<EndpointConnections>> {
     let frontends = proxy.snapshot()?.frontends;
     Ok(count(&frontends)?.by_endpoint(&frontends))
@@ -108,7 +109,7 @@ pub struct RulesetQuestion {
     pub json: bool,
 }
 
-/// The kernel's rules as they are printed; `None` if it has none. It needs no running proxy.
+/// The kernel's rules as text; `None` if there are none. Does not need a running proxy.
 pub fn ruleset(question: RulesetQuestion) -> anyhow::Result<Option<String>> {
     let ruleset = Ruleset::read()?;
     Ok((!ruleset.is_empty()).then(|| match question.json {

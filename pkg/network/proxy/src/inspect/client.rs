@@ -13,8 +13,8 @@ use crate::model::Protocol;
 use crate::nftables;
 use crate::proxy_mode::Mode;
 
-/// The endpoint that session affinity keeps for the client's next connection. `None` if the proxy will choose one. In
-/// userspace mode always `None`, because only the proxy itself has this state.
+/// The endpoint that session affinity has pinned for the client's next connection, or `None` if the proxy
+/// will choose one. Always `None` in userspace mode, where only the proxy process has this state.
 pub fn affinity_of_client(
     mode: Mode,
     client: IpAddr,
@@ -43,8 +43,8 @@ pub fn affinity_of_client(
     }
 }
 
-/// The entries in the kernel's connection table for the client's connections to that address. The source of an entry's `reply`
-/// is the endpoint.
+/// The conntrack entries for the client's connections to that address. The source of an entry's `reply` is
+/// the endpoint.
 pub fn connections_of_client(
     client: IpAddr,
     to: SocketAddr,

@@ -12,14 +12,15 @@ use svcnet_netlink::nft::{Error, Family, Socket};
 use crate::model::{Frontend, FrontendKey, Protocol};
 use crate::nftables;
 
-/// The kernel has no counter for each Service. But it keeps connections for a while after their end, which gives a rate.
+/// The window for counting closed connections. The kernel has no per-Service counter, but it retains closed
+/// connections for a while, which yields a rate.
 pub const RECENT: Duration = Duration::from_secs(5);
 
 /// Number of live connections by frontend and endpoint, without those that both sides have closed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Connections {
     by_endpoint: HashMap<(FrontendKey, SocketAddr), usize>,
-    /// Those that have ended within [`RECENT`].
+    /// Connections that closed within [`RECENT`].
     recent: HashMap<(FrontendKey, SocketAddr), usize>,
 }
 
@@ -37,7 +38,7 @@ pub struct EndpointConnections {
     pub protocol: Protocol,
     pub endpoint: SocketAddr,
     pub live: usize,
-    /// TCP connections that have ended within [`RECENT`].
+    /// TCP connections that closed within [`RECENT`].
     pub recent: usize,
 }
 

@@ -1,6 +1,7 @@
-//! Asks the running proxy for its desired state, and compares that with the kernel.
+//! Queries the running proxy for its desired state, and compares that with the kernel.
 //!
-//! The proxy's thread only copies its state. The kernel is read on the caller's thread, so that changes do not wait for it.
+//! The proxy thread only copies its state. The kernel is read on the caller's thread, so that inspection does
+//! not delay changes.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -20,19 +21,19 @@ use crate::view::{Name, NodeFacts};
 /// The proxy may be applying a change: compare again before reporting a difference.
 const COMPARE_ATTEMPTS: usize = 3;
 const COMPARE_PAUSE: Duration = Duration::from_millis(300);
-/// Longer than the proxy's pause after the kernel has refused a change.
+/// Exceeds the proxy's backoff after the kernel rejects a change.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(15);
 const WAITING_MAX: usize = 16;
 
-/// Access to a running proxy. Its methods block. Cheap to clone.
+/// A handle to a running proxy. All methods block. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Inspector(mpsc::Sender<Reply>);
 
-/// Where the proxy sends a snapshot.
+/// The channel on which the proxy returns a snapshot.
 #[derive(Debug)]
 pub(crate) struct Reply {
     sender: SyncSender<Option<Snapshot>>,
-    /// Lives while the inspector waits.
+    /// Stays alive while the inspector is waiting.
     awaited: Weak<()>,
 }
 
@@ -80,7 +81,7 @@ impl Inspector {
         Ok(snapshot)
     }
 
-    /// Compares until `is_settled` accepts the result, a few times at most.
+    /// Repeats the comparison until `is_settled` accepts the result, up to a few attempts.
     pub fn compare_until(
         &self,
         is_settled: impl Fn(&Snapshot, &dyn Difference) -> bool,
@@ -116,7 +117,7 @@ impl Reply {
 }
 
 impl Snapshot {
-    /// `None` until the first lists have arrived.
+    /// Returns `None` until the initial lists have been received.
     pub(crate) fn of(engine: &Engine, facts: &Facts) -> Option<Self> {
         if !engine.is_complete() {
             return None;
@@ -126,7 +127,7 @@ impl Snapshot {
         let slices = view.service_names().flat_map(|name| view.slices(name));
         let mut targets: HashMap<IpAddr, EndpointNames> = HashMap::new();
         for endpoint in slices.flat_map(|slice| &slice.endpoints) {
-            // Slices written by hand may list the same address without its pod.
+            // Manually managed slices may list the same address without its pod.
             let known = targets.entry(endpoint.ip).or_default();
             known.pod = known.pod.take().or_else(|| endpoint.pod.clone());
             known.node = known.node.take().or_else(|| endpoint.node.clone());

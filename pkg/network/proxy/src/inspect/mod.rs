@@ -1,7 +1,7 @@
 //! Inspects a node's proxy: its desired state, the kernel's state, and the connected clients.
 //!
-//! The desired state is that of the running proxy, which an [`Inspector`] asks. Nothing here changes the kernel, except for
-//! [`Ipvs::diff`](crate::ipvs::Ipvs::diff).
+//! An [`Inspector`] queries the running proxy for the desired state. Nothing here changes the kernel, except
+//! for [`Ipvs::diff`](crate::ipvs::Ipvs::diff).
 
 pub mod answers;
 mod client;
@@ -36,7 +36,7 @@ use crate::error::Error;
 use crate::model::{Frontend, FrontendKey};
 use crate::proxy_mode::Mode;
 
-/// The settings that a running proxy publishes (the part `proxy` of `/status`).
+/// The settings that a running proxy publishes (the `proxy` section of `/status`).
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Facts {
@@ -44,7 +44,7 @@ pub struct Facts {
     /// The mode in use.
     pub mode: Mode,
     pub config: Config,
-    /// Where the agent keeps its state.
+    /// The agent's data directory.
     pub data_dir: PathBuf,
     pub services: usize,
     pub frontends: usize,
@@ -58,11 +58,11 @@ pub struct Facts {
 pub struct OnNode<'a> {
     pub name: &'a str,
     pub config: &'a Config,
-    /// If known: its zone affects endpoints, and its addresses node ports.
+    /// The Node, if known. The zone affects endpoint selection, and the addresses affect node ports.
     pub node: Option<&'a Node>,
 }
 
-/// The frontends that the API asks of that node, sorted by name and key.
+/// The desired frontends of that node according to the API, sorted by name and key.
 pub fn frontends(
     on: OnNode<'_>,
     services: Vec<Arc<Service>>,

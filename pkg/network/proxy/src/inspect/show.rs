@@ -37,17 +37,17 @@ pub struct ServiceShown {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FrontendShown {
-    /// Like `10.96.0.1:443/tcp`, or `*:30080/tcp` for a node port.
+    /// For example `10.96.0.1:443/tcp`, or `*:30080/tcp` for a node port.
     pub address: String,
     pub kind: Kind,
     pub traffic: Traffic,
-    /// For clients outside the cluster, if different.
+    /// The handling of clients outside the cluster, if different.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outside: Option<Traffic>,
     /// The only networks from which clients may connect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sources: Option<Vec<IpNet>>,
-    /// Whether it is up to date in the kernel, if that was checked.
+    /// Whether the frontend is up to date in the kernel, if that was checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_kernel: Option<bool>,
 }
@@ -78,9 +78,9 @@ impl fmt::Display for Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub enum Traffic {
-    /// To any endpoint.
+    /// Forwarded to any endpoint.
     Balanced,
-    /// Only to endpoints on this node.
+    /// Forwarded only to endpoints on this node.
     LocalOnly,
     /// No endpoint exists.
     Refused,
@@ -114,7 +114,7 @@ impl fmt::Display for Traffic {
 #[serde(rename_all = "camelCase")]
 pub struct EndpointShown {
     pub at: SocketAddr,
-    /// Whether it is on this node.
+    /// Whether the endpoint is on this node.
     pub local: bool,
     pub weight: u16,
     #[serde(skip_serializing_if = "Option::is_none")]

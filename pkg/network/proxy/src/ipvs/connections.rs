@@ -19,14 +19,14 @@ struct Connection<'a> {
 }
 
 impl Connection<'_> {
-    /// Its state is `NONE` or `ASSURED`.
+    /// Whether this is a template, which has the state `NONE` or `ASSURED`.
     fn is_template(&self) -> bool {
         self.client.port() == 0
     }
 }
 
-/// A line of `ip_vs_conn_seq_show`: protocol, client and port, service and port, destination and port, state, and more;
-/// addresses of IPv4 and ports are in hexadecimal digits.
+/// Parses a line of `ip_vs_conn_seq_show`: protocol, client and port, service and port, destination and port,
+/// state, and more. IPv4 addresses and ports are hexadecimal.
 fn parse(line: &str) -> Option<Connection<'_>> {
     let mut words = line.split_whitespace();
     let protocol = match words.next()? {
@@ -61,7 +61,7 @@ fn read() -> Result<String, Error> {
 }
 
 /// The services with TCP connections that at least one side has not closed.
-pub(super) fn unended() -> Result<Vec<Virtual>, Error> {
+pub(super) fn with_open_connections() -> Result<Vec<Virtual>, Error> {
     Ok(read()?.lines().filter_map(unended_in).collect())
 }
 

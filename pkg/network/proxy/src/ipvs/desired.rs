@@ -44,9 +44,9 @@ impl Key for Virtual {
 /// The host's state that the virtual services depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
-    /// Addresses of the node for node ports.
+    /// The node addresses that serve node ports.
     pub node_ports_on: BTreeSet<IpAddr>,
-    /// Addresses on links other than ours. They must not be on ours too.
+    /// Addresses on other links. They must not also be added to our link.
     pub addresses: BTreeSet<IpAddr>,
     /// The addresses of the Node object.
     pub node: BTreeSet<IpAddr>,
@@ -62,15 +62,15 @@ pub struct DesiredService {
     pub persistence: Option<Persistence>,
     /// Weight of each endpoint. With weight zero it keeps its connections and gets no new ones.
     pub destinations: BTreeMap<SocketAddr, u32>,
-    /// Whether a removed endpoint keeps its connections until they end. UDP has no connections, and an SCTP client would
-    /// reconnect to the removed endpoint ([`Protocol::outlives_endpoints`]).
+    /// Whether a removed endpoint keeps its connections until they close. UDP has no connections, and an SCTP
+    /// client would reconnect to the removed endpoint ([`Protocol::outlives_endpoints`]).
     pub drains: bool,
     /// Whether the address belongs on our link.
     pub bound: bool,
     pub element_keys: BTreeSet<ElementKey>,
 }
 
-/// The frontend of a virtual service. One at the address takes precedence over a node port.
+/// The frontend of a virtual service. A frontend at that address takes precedence over a node port.
 pub(crate) fn frontend_of(
     at: Virtual,
     host: &Host,
@@ -157,7 +157,7 @@ fn element_keys(
         }
         (Action::Balance(_), Some(Action::Balance(_)) | None) => {}
     }
-    // Connections of this node are always masqueraded: their source is the address of the service.
+    // Connections from this node are always masqueraded, because their source is the service address.
     if frontend.masquerade == Masquerade::AllButPods {
         element_keys.insert(ElementKey::Frontend(List::Masquerade, at));
     }

@@ -29,7 +29,7 @@ pub enum Drained {
     Nothing,
     /// Everything is deleted now.
     Done,
-    /// This many services still have connections.
+    /// The number of services that still have connections.
     Pending(usize),
 }
 
@@ -42,11 +42,11 @@ impl From<bool> for Drained {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DrainResult {
     pub drained: Drained,
-    /// Whether services of UDP or SCTP were deleted: the conntrack entries of their clients are stale.
+    /// Whether UDP or SCTP services were deleted, which makes the conntrack entries of their clients stale.
     pub lost_datagrams: bool,
 }
 
-/// Operations, in the order of the fields, and the services that stay.
+/// The operations, applied in field order, and the services to keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Plan {
     stay: BTreeSet<Virtual>,
@@ -55,14 +55,15 @@ struct Plan {
     ops: Vec<Operation>,
 }
 
-/// `listed` are the services in our tables, `open` those with open connections.
+/// Plans one step. `listed` are the services in our tables, and `open` are the services with open
+/// connections.
 fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual>) -> Plan {
     let is_ours = |at: &Virtual| balancer.bound.contains(&at.ip) || listed.contains(at);
     let mut plan = Plan::default();
     for (at, held) in balancer.services.iter().filter(|(at, _)| is_ours(at)) {
         let identity = Identity::Address(*at);
-        // Loopback connections would end anyway without our rules.
-        if is_of_datagrams(at) || at.ip.is_loopback() || !open.contains(at) {
+        // Loopback connections would break anyway without our rules.
+        if is_udp_or_sctp(at) || at.ip.is_loopback() || !open.contains(at) {
             plan.ops.push(Operation::DeleteService(identity));
             continue;
         }
@@ -82,7 +83,7 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
     plan
 }
 
-/// Deletes everything that no connection needs. Only for a mode that translates packets before IPVS sees
+/// Deletes everything that no connection needs. Valid only in a mode that translates packets before IPVS sees
 /// them.
 pub fn drain() -> Result<DrainResult, Error> {
     let (mut links, mut tables) = (Rtnl::open()?, Socket::open()?);
@@ -100,7 +101,7 @@ pub fn drain() -> Result<DrainResult, Error> {
     let plan = plan(&balancer, &listed, &open);
     tracing::debug!(stay = plan.stay.len(), operations = plan.ops.len(), "drain");
     let lost_datagrams = plan.ops.iter().any(|op| match op {
-        Operation::DeleteService(Identity::Address(at)) => is_of_datagrams(at),
+        Operation::DeleteService(Identity::Address(at)) => is_udp_or_sctp(at),
         _ => false,
     });
     if plan.stay.is_empty() {
@@ -122,7 +123,7 @@ pub fn drain() -> Result<DrainResult, Error> {
     })
 }
 
-fn is_of_datagrams(at: &Virtual) -> bool {
+fn is_udp_or_sctp(at: &Virtual) -> bool {
     Protocol::from_number(at.protocol).is_none_or(Protocol::outlives_endpoints)
 }
 
@@ -145,7 +146,7 @@ fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result
         match ruleset.holds(socket, |_| false) {
             Ok(true) if listed.eq(stay) => continue,
             Ok(_) => {}
-            // A kernel without the family.
+            // The kernel does not support this family.
             Err(error) if matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)) => continue,
             Err(error) => return Err(error.into()),
         }
@@ -187,9 +188,8 @@ fn open(services: &BTreeMap<Virtual, ObservedService>) -> Result<BTreeSet<Virtua
         }
     }
     if unclear {
-        // Inactive connections may have ended, or be half closed with data to come; check the list of
-        // connections.
-        open.extend(connections::unended()?);
+        // Inactive connections may be closed, or half-closed with data pending; check the connection table.
+        open.extend(connections::with_open_connections()?);
     }
     Ok(open)
 }

@@ -24,7 +24,7 @@ pub struct Differences {
 }
 
 impl Ipvs {
-    /// For inspection beside a running proxy: does not probe the kernel.
+    /// Opens IPVS for inspection alongside a running proxy, without probing the kernel.
     pub fn beside(config: &Config) -> Result<Self, Error> {
         let balancer = kernel::Socket::open()?.ok_or(Unavailable::NoIpvs)?;
         let mut ipvs = Self::over(config, balancer)?;
@@ -32,8 +32,8 @@ impl Ipvs {
         Ok(ipvs)
     }
 
-    /// The plan that would replace all frontends in the kernel with these. Probes for schedulers that no service uses,
-    /// with a temporary service for a mark that no packet has.
+    /// The plan that would replace all frontends in the kernel with these. Probes for schedulers that no
+    /// service uses, by creating a temporary service for an unused fwmark.
     pub fn diff(&mut self, frontends: impl IntoIterator<Item = Frontend>) -> Result<Differences, Error> {
         let families = &self.families;
         let frontends: Vec<Frontend> = frontends
@@ -56,7 +56,7 @@ impl Ipvs {
     }
 }
 
-/// Whether it deletes a drained destination, which the proxy does once a second anyway.
+/// Whether the operation deletes a drained destination, which the proxy does once a second anyway.
 fn is_tidying(op: &Operation, observed: &Balancer) -> bool {
     let Operation::DeleteDestination(Identity::Address(at), to) = op else {
         return false;
@@ -100,13 +100,18 @@ impl Difference for Differences {
             .into_iter()
             .find(|at| self.observed.services.contains_key(at))?;
         let held = self.observed.services.get(&at)?;
-        let mut text = format!("IPVS sends {at} by {} to ", held.service.scheduler);
+
         let destinations = held.destinations.iter();
         let all: Vec<String> = destinations
             .map(|(to, (destination, _))| format!("{to} (weight {})", destination.weight))
             .collect();
-        text += if all.is_empty() { "nobody" } else { "" };
-        text += &all.join(", ");
+        let scheduler = &held.service.scheduler;
+        let mut text = if all.is_empty() {
+            format!("IPVS service {at} ({scheduler}) has no destinations")
+        } else {
+            format!("IPVS service {at} ({scheduler}) forwards to {}", all.join(", "))
+        };
+
         if self.observed.bound.contains(&at.ip) {
             let _infallible = write!(text, "; {} is on {LINK}", at.ip);
         }
@@ -119,13 +124,13 @@ impl Difference for Differences {
 pub struct ServiceListing {
     pub info: Info,
     pub timeouts: kernel::Timeouts,
-    /// By address, with their destinations.
+    /// The services and their destinations, sorted by address.
     pub services: Vec<(Service, Vec<(Destination, Connections)>)>,
     /// The addresses on our link, if it exists.
     pub bound: Option<BTreeSet<std::net::IpAddr>>,
 }
 
-/// `None` if the kernel has no IPVS or no services.
+/// Lists the virtual services; `None` if the kernel has no IPVS or no services.
 pub fn listed() -> Result<Option<ServiceListing>, Error> {
     let addresses = observe::addresses(&mut Rtnl::open()?)?;
     let Some(mut socket) = kernel::Socket::open()? else {
@@ -151,7 +156,7 @@ pub fn listed() -> Result<Option<ServiceListing>, Error> {
     }))
 }
 
-/// The existing tables of ipvs mode in full.
+/// Full listings of the existing tables of ipvs mode.
 pub fn listings() -> Result<Vec<Listing>, svcnet_netlink::nft::Error> {
     nftables::listings_of(layout::table)
 }

@@ -17,12 +17,13 @@ use svcnet_netlink::nft::{
 use super::loopback;
 use crate::model::Protocol;
 use crate::nftables::elements::{FrontendKind, List, SetId};
-use crate::nftables::layout::{Networks, TURN_AWAY, of_family, turn_away};
+use crate::nftables::layout::{Networks, REJECT_CHAIN, of_family, reject_chain};
 
 pub(crate) const TABLE: &str = "svcnet-ipvs";
-/// IPVS handles packets of this host at -98 (`NF_IP_PRI_NAT_DST + 2`) and must not see rejected ones.
+/// IPVS handles locally generated packets at priority -98 (`NF_IP_PRI_NAT_DST + 2`) and must not see rejected
+/// ones.
 const BEFORE_IPVS: i32 = PRIORITY_DSTNAT - 10;
-/// After nftables mode has translated and refused.
+/// Runs after the DNAT and reject rules of nftables mode.
 const AFTER_NFTABLES: i32 = PRIORITY_DSTNAT + 20;
 
 pub(crate) const fn table(family: Family) -> Table {
@@ -47,8 +48,7 @@ fn filter_chains(ruleset: Ruleset, priority: i32) -> Ruleset {
 }
 
 pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
-    // Before the masquerading of other tables: the first chain that translates a connection is the last to see
-    // it.
+    // Run before other tables masquerade: once a chain translates a connection, later chains do not see it.
     let postrouting = Chain::base(
         "postrouting",
         ChainKind::Nat,
@@ -63,13 +63,13 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     .chain(Chain::regular("restrict"))
     .chain(Chain::regular("refuse"))
     .chain(Chain::regular("outside"))
-    .chain(Chain::regular(TURN_AWAY));
+    .chain(Chain::regular(REJECT_CHAIN));
     for (id, comment) in SETS {
         ruleset = ruleset.set(id.declare(family, comment));
     }
     let ruleset = loopback::guard(loopback::rules(ruleset, family), family);
     let ruleset = filter(ruleset, family, networks);
-    masquerade(turn_away(ruleset, family), family, networks)
+    masquerade(reject_chain(ruleset, family), family, networks)
 }
 
 pub(super) const SETS: [(SetId, &str); 9] = [
@@ -95,7 +95,7 @@ pub(super) const SETS: [(SetId, &str); 9] = [
 pub(crate) fn draining(family: Family) -> Ruleset {
     let ruleset = Ruleset::new(table(family), "svcnet proxy, draining IPVS connections");
     let mut ruleset = filter_chains(ruleset, AFTER_NFTABLES)
-        .chain(Chain::regular(TURN_AWAY))
+        .chain(Chain::regular(REJECT_CHAIN))
         .set(set(List::Frontends).declare(family, "virtual services that are draining"))
         .set(SetId::Bound.declare(family, "Service addresses, whose other ports are refused"));
     for chain in ["prerouting", "output"] {
@@ -103,11 +103,11 @@ pub(crate) fn draining(family: Family) -> Ruleset {
             .ct_new()
             .in_set(family, &[Field::Daddr], &SetId::Bound.name());
         ruleset = ruleset.rule(
-            rule.goto(TURN_AWAY)
+            rule.goto(REJECT_CHAIN)
                 .comment("not a Service port, even if the host listens on it"),
         );
     }
-    turn_away(ruleset, family)
+    reject_chain(ruleset, family)
 }
 
 /// Restricts and refuses new connections before IPVS sees them.
@@ -133,7 +133,7 @@ fn filter(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
     let bound = Rule::new("refuse").in_set(family, &[Field::Daddr], &SetId::Bound.name());
     let no_port = bound.not_in_set(family, FrontendKind::Address.key(), &set(List::Frontends).name());
     ruleset = ruleset
-        .rule(refuse(List::Refused).goto(TURN_AWAY).comment("no endpoints"))
+        .rule(refuse(List::Refused).goto(REJECT_CHAIN).comment("no endpoints"))
         .rule(refuse(List::Dropped).drop().comment("no local endpoints"))
         .rule(
             refuse(List::DroppedOutside)
@@ -142,7 +142,7 @@ fn filter(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
         )
         .rule(
             no_port
-                .goto(TURN_AWAY)
+                .goto(REJECT_CHAIN)
                 .comment("not a Service port, even if the host listens on it"),
         );
     let outside = || Rule::new("outside");
@@ -172,7 +172,7 @@ fn masquerade(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Rule
         networks.masquerade(family, rule.in_set(family, key, &set(list).name()))
     };
     for net in of_family(&networks.services, family) {
-        // The node's own DNS server answers on such an address.
+        // The node's own DNS server listens on such an address.
         ruleset = ruleset.rule(rule().daddr(net).accept().comment("answered by this node itself"));
     }
     let hairpin = rule().in_set(family, &[Field::Saddr, Field::Daddr], &SetId::Hairpins.name());

@@ -20,7 +20,7 @@ const STAND_IN: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// Replaces `::1`: a unique local address ("svcne" in its prefix).
 const STAND_IN6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 3);
 
-/// Whether node ports can answer on that address: only two of the loopback addresses can.
+/// Whether that address can serve node ports. Only two of the loopback addresses can.
 pub(super) fn can_answer(ip: IpAddr) -> bool {
     !ip.is_loopback() || ip == IpAddr::from(Ipv4Addr::LOCALHOST) || ip == IpAddr::from(Ipv6Addr::LOCALHOST)
 }
@@ -52,7 +52,8 @@ pub(super) fn rules(ruleset: Ruleset, family: Family) -> Ruleset {
     let own = || Rule::new(OUTPUT).saddr(local.into()).daddr(local.into());
     let mut ruleset = loopback::chains(ruleset, local, stand_in);
     for protocol in Protocol::ALL.into_iter().filter(|p| *p != Protocol::Tcp) {
-        // The ICMP error that refuses a datagram quotes its source, and no socket has the substitute address.
+        // The ICMP error for a rejected datagram quotes its source, and no socket is bound to the substitute
+        // address.
         let rule = listed(own().l4proto(protocol.number()), family, List::Refused);
         ruleset = ruleset.rule(rule.accept().comment("refused"));
     }

@@ -1,18 +1,20 @@
 //! The backend on IPVS, the kernel's load balancer: like kube-proxy's mode of that name, without `ipvsadm`.
 //!
-//! A dummy link (`kube-ipvs0`, down and without ARP, as in kube-proxy) has all service addresses, so that packets to them are
-//! for this host and pass IPVS. Each frontend is a virtual service whose destinations are reached by address translation; a node
-//! port is one for each address of the node. `layout.rs` declares the tables for what IPVS cannot do, `loopback.rs` makes node
-//! ports work on 127.0.0.1, `desired.rs` turns frontends into virtual services, `support.rs` probes the kernel, `plan.rs` decides,
-//! `observe.rs` and `apply.rs` talk to the kernel, and `stale.rs` clears conntrack entries after a change.
+//! A dummy link (`kube-ipvs0`, down and without ARP, as in kube-proxy) holds all service addresses, so that
+//! packets to them are delivered locally and pass through IPVS. Each frontend is a virtual service that
+//! forwards to its destinations by NAT; a node port is one virtual service per node address. `layout.rs`
+//! declares the tables for what IPVS cannot do, `loopback.rs` makes node ports work on 127.0.0.1,
+//! `desired.rs` turns frontends into virtual services, `support.rs` probes the kernel, `plan.rs` computes
+//! operations, `observe.rs` and `apply.rs` talk to the kernel, and `stale.rs` clears conntrack entries after
+//! a change.
 //!
-//! Differences to nftables mode:
+//! Differences from nftables mode:
 //! - with policy `Local`, pods and this node prefer local endpoints too;
-//! - deleting a Service cuts its connections. A switch to nftables mode does not (`drain.rs`). One to userspace mode does, since
-//!   IPVS takes packets before they reach a socket.
+//! - deleting a Service breaks its connections. A switch to nftables mode does not (`drain.rs`). A switch to
+//!   userspace mode does, since IPVS intercepts packets before they reach a socket.
 //!
-//! `net.ipv4.vs.conn_reuse_mode` keeps its value, as in kube-proxy since Linux 5.9: a client port that is reused soon gets a new
-//! endpoint.
+//! `net.ipv4.vs.conn_reuse_mode` keeps its value, as in kube-proxy since Linux 5.9: a quickly reused client
+//! port gets a new endpoint.
 
 mod apply;
 pub(crate) mod connections;
@@ -67,12 +69,11 @@ pub type Step = DrainResult;
 
 /// The link with the service addresses. Other programs know the name from kube-proxy and ignore the link.
 pub const LINK: &str = "kube-ipvs0";
-/// IPVS sends no notifications of changes, so it is read at this interval, but for at most a hundredth of the
-/// time.
-const VERIFY: Duration = Duration::from_secs(1);
+/// The polling interval, since IPVS sends no change notifications. Polling takes at most 1% of the time.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 const VERIFY_SHARE: u32 = 100;
-/// Conntrack is needed for masquerading. The others end connections and affinity to removed endpoints without waiting for their
-/// timeout.
+/// Conntrack is needed for masquerading. The other two expire connections and affinity to removed endpoints
+/// without waiting for their timeout.
 pub const SYSCTLS: [(&str, &str); 3] = [
     ("net/ipv4/vs/conntrack", "1"),
     ("net/ipv4/vs/expire_nodest_conn", "1"),
@@ -86,9 +87,9 @@ pub const STRICT_ARP: [(&str, &str); 2] = [
 
 #[derive(Debug, Clone, Default)]
 pub struct Config {
-    /// Networks of pods (`--cluster-cidr`): their addresses are kept on the way to services.
+    /// Pod CIDRs (`--cluster-cidr`). Source addresses in them are preserved.
     pub pod_networks: Vec<IpNet>,
-    /// Networks of ClusterIPs (`--service-cluster-ip-range`).
+    /// Service CIDRs (`--service-cluster-ip-range`).
     pub service_networks: Vec<IpNet>,
     /// Records the original values of kernel parameters.
     pub sysctls: Option<Sysctls>,
@@ -134,8 +135,7 @@ impl Ipvs {
         let families = families(&mut tables)?;
         if !families.contains(&Family::Ip6) {
             tracing::warn!(
-                "IPv6 is disabled in this kernel or for new links: Services have IPv4 frontends \
-                only"
+                "IPv6 is disabled in this kernel or for new links: Services have IPv4 frontends only"
             );
         }
         let watch = Watch::open()?;
@@ -215,7 +215,7 @@ impl Ipvs {
         let (plan, stale) = self
             .state
             .balance(&balancer, |at| balancer.bound.contains(&at.ip));
-        self.verify_at = Some(Instant::now() + VERIFY.max(begin.elapsed() * VERIFY_SHARE));
+        self.verify_at = Some(Instant::now() + VERIFY_INTERVAL.max(begin.elapsed() * VERIFY_SHARE));
         let drained = |op: &Operation| matches!(op, Operation::DeleteDestination(..));
         let only_drained = plan.ops.iter().all(drained) && plan.len() == plan.ops.len();
         if !only_drained {
@@ -228,7 +228,7 @@ impl Ipvs {
         self.apply(&plan, &stale)
     }
 
-    /// Deletes endpoints whose last connection has ended, and elements after their grace period.
+    /// Deletes endpoints whose last connection has closed, and elements whose grace period has expired.
     fn remove_drained(&mut self) -> Result<Report, Error> {
         let mut plan = self.state.tidy();
         for at in self.state.draining().collect::<Vec<_>>() {
@@ -304,13 +304,13 @@ impl Backend for Ipvs {
         let (mut plan, stale) = state.converge(&balancer, tables, &self.state);
         self.claim_sysctls();
         plan.sysctls = self.wrong_sysctls()?;
-        plan.restore = self.needless_sysctls();
+        plan.restore = self.unneeded_sysctls();
         plan.timeouts = self.wrong_timeouts()?;
         self.state = state;
         tracing::trace!(%plan, "converge");
         loopback::prepare(&mut self.kernel.links, &self.families);
         let report = self.apply(&plan, &stale)?;
-        self.verify_at = Some(Instant::now() + VERIFY);
+        self.verify_at = Some(Instant::now() + VERIFY_INTERVAL);
         Ok(report)
     }
 

@@ -121,7 +121,7 @@ pub(super) fn tables(
     Ok(tables)
 }
 
-/// The virtual services that a table lists; none if it does not exist.
+/// The virtual services that a table lists; empty if the table does not exist.
 pub(super) fn listed(socket: &mut Socket, family: Family) -> Result<BTreeSet<Virtual>, nft::Error> {
     let mut found = BTreeSet::new();
     let set = layout::set(List::Frontends);

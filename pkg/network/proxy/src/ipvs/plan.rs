@@ -27,7 +27,7 @@ use crate::model::{Frontend, FrontendKey};
 use crate::nftables::elements::List;
 use crate::use_counts::UseCounts;
 
-/// Operations, in the order of the fields.
+/// The operations, applied in field order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     pub sysctls: Vec<(&'static str, &'static str)>,
@@ -36,7 +36,7 @@ pub struct Plan {
     pub timeouts: Option<SetTimeouts>,
     /// Tables to recreate.
     pub rebuild: BTreeSet<Family>,
-    /// Restrictions, which must be in the tables before anything else changes.
+    /// Elements that restrict traffic. They must be added before anything else changes.
     pub before: Elements,
     pub add_link: bool,
     /// Addresses to remove from our link.
@@ -44,7 +44,7 @@ pub struct Plan {
     pub ops: Vec<Operation>,
     /// Addresses to add to our link, now that their services exist.
     pub bind: Vec<IpAddr>,
-    /// Permissions, which must not be in the tables before all that.
+    /// Elements that allow traffic. They must be added after all other operations.
     pub after: Elements,
 }
 
@@ -52,7 +52,7 @@ pub struct Plan {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Elements {
     pub deletes: Vec<ElementKey>,
-    /// With the name of the frontend.
+    /// Elements to add, each with the name of its frontend.
     pub adds: Vec<(ElementKey, Arc<str>)>,
 }
 
@@ -230,7 +230,7 @@ impl State {
         &self.host
     }
 
-    /// Records which of the schedulers needed so far the kernel lacks.
+    /// Records which of the required schedulers the kernel lacks.
     pub(crate) fn learn(&mut self, lacking: &Lacking) {
         self.host.lacking.clone_from(lacking);
     }
@@ -261,7 +261,7 @@ impl State {
         })
     }
 
-    /// Every virtual service once.
+    /// Iterates over every virtual service once.
     fn all(&self) -> impl Iterator<Item = (Virtual, DesiredService)> + '_ {
         self.frontends.values().flat_map(move |frontend| {
             let all = desired::virtuals(frontend.key, &self.host).into_iter();
@@ -410,15 +410,16 @@ impl State {
         (plan, stale)
     }
 
-    /// The plan that deletes hairpins after their grace period: IPVS may have sent a packet back to its pod that is not
-    /// masqueraded yet.
+    /// The plan that deletes hairpin elements after their grace period, which covers packets that IPVS has
+    /// sent back to their pod but that are not masqueraded yet.
     pub fn tidy(&mut self) -> Plan {
         let mut plan = Plan::default();
         plan.after.deletes = self.unused_hairpins.expire();
         plan
     }
 
-    /// Deletes the endpoints of a virtual service that have drained, by the connections that the kernel reports.
+    /// Deletes the drained endpoints of a virtual service, based on the connection counts that the kernel
+    /// reports.
     pub fn drained(&mut self, at: Virtual, observed: &[(Destination, Connections)]) -> Vec<Operation> {
         let Some(draining) = self.draining.get_mut(&at) else {
             return Vec::new();
@@ -443,7 +444,7 @@ impl State {
     }
 }
 
-/// The elements of a virtual service that it may share with others, or the rest.
+/// The keys of either the shared or the exclusive elements of a virtual service.
 fn element_keys(wanted: Option<&DesiredService>, shared: bool) -> BTreeSet<ElementKey> {
     let element_keys = wanted.into_iter().flat_map(|wanted| &wanted.element_keys);
     element_keys
@@ -465,7 +466,7 @@ fn service(at: Virtual, wanted: &DesiredService) -> Service {
     }
 }
 
-/// A virtual service in the kernel after a plan was applied.
+/// The state of a virtual service in the kernel after a plan is applied.
 fn held(at: Virtual, wanted: &DesiredService, draining: &BTreeSet<SocketAddr>) -> ObservedService {
     let weights = wanted.destinations.iter().map(|(at, weight)| (*at, *weight));
     let weights = weights.chain(draining.iter().map(|at| (*at, 0)));
@@ -513,7 +514,7 @@ fn compare(
             continue;
         }
         let takes_new = destination.weight != 0;
-        // Counters lag behind, so they only apply if no new connections were sent there.
+        // The counters lag, so trust them only if the endpoint received no new connections.
         let is_idle = !takes_new && connections.as_ref().is_some_and(is_idle);
         if !wanted.drains || is_idle {
             ops.push(Operation::DeleteDestination(identity, *endpoint));
@@ -531,7 +532,7 @@ fn compare(
     draining
 }
 
-/// Adds the changes between the own elements of two states of a virtual service.
+/// Adds the changes to the exclusive elements between two states of a virtual service.
 fn compare_slots(
     before: Option<&DesiredService>,
     after: Option<&DesiredService>,

@@ -10,7 +10,8 @@ use crate::scheduler::Scheduler;
 /// Names of schedulers that the kernel lacks.
 pub(crate) type Lacking = BTreeSet<&'static str>;
 
-/// The scheduler itself if the kernel has it, else round-robin, weighted if weights differ. IPVS has no `random`.
+/// The requested scheduler if the kernel has it, otherwise round-robin, weighted if weights differ. IPVS has
+/// no `random`.
 pub(crate) fn nearest<'a>(
     wanted: Scheduler,
     endpoints: impl IntoIterator<Item = &'a Endpoint>,
@@ -29,8 +30,8 @@ pub(crate) fn nearest<'a>(
     }
 }
 
-/// Makes schedulers that hash the source skip draining endpoints. Otherwise, new clients assigned to them would
-/// get no answer.
+/// Flags that make source-hashing schedulers skip draining endpoints. Otherwise, new clients hashed to them
+/// would get no response.
 pub(crate) fn flags(name: &str) -> Flags {
     if name == Scheduler::Sh.name() || name == Scheduler::Mh.name() {
         Flags::SCHED_1
@@ -39,8 +40,8 @@ pub(crate) fn flags(name: &str) -> Flags {
     }
 }
 
-/// Whether endpoints can drain. `dh` would still send new connections to an endpoint of weight zero, where they are dropped, and
-/// has no flag against that.
+/// Whether endpoints can drain. `dh` would still send new connections to an endpoint of weight zero, where
+/// they are dropped, and has no flag to prevent that.
 pub(crate) fn can_drain(name: &str) -> bool {
     name != Scheduler::Dh.name()
 }

@@ -1,5 +1,6 @@
-//! Clears conntrack entries of UDP and SCTP that lead to the wrong endpoint ([`Protocol::outlives_endpoints`]). Runs after a change,
-//! and only if that can have left some: the cost grows with the number of connections.
+//! Clears UDP and SCTP conntrack entries that point to the wrong endpoint ([`Protocol::outlives_endpoints`]).
+//! Runs only after a change that can leave such entries, because the cost grows with the number of
+//! connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,9 +19,9 @@ pub struct StaleConnections(BTreeMap<Virtual, StaleEndpoints>);
 /// Which connections of a virtual service are stale.
 #[derive(Debug, PartialEq, Eq)]
 enum StaleEndpoints {
-    /// All except those to these endpoints.
+    /// Connections to any endpoint except these.
     NotTo(BTreeSet<SocketAddr>),
-    /// Those to these endpoints.
+    /// Connections to these endpoints.
     To(BTreeSet<SocketAddr>),
 }
 

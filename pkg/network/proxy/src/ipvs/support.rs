@@ -8,11 +8,12 @@ use svcnet_netlink::sysctl;
 
 use super::{Error, LINK, SYSCTLS, Unavailable, layout, loopback, observe};
 
-/// A temporary link that shows whether the kernel has dummy links.
+/// A temporary link that probes for dummy link support.
 const PROBE_LINK: &str = "svcnet-dummy";
-/// Mark of a temporary service that shows whether the kernel has a scheduler.
+/// The fwmark of a temporary service that probes for a scheduler.
 pub(super) const PROBE_MARK: u32 = 0x7376_6e70;
-/// The same for other processes, such as `svcnet why`, so that they do not delete that of the proxy.
+/// The probe fwmark for other processes, such as `svcnet why`, so that they do not delete the proxy's probe
+/// service.
 pub(super) const PROBE_MARK_BESIDE: u32 = PROBE_MARK + 1;
 
 /// Whether this host can use IPVS. Creates a temporary link.
@@ -81,9 +82,9 @@ pub fn cleanup() -> Result<bool, Error> {
     Ok(any)
 }
 
-/// The families that links and tables can have.
+/// The address families that links and tables support.
 pub(super) fn families(socket: &mut Socket) -> Result<Vec<Family>, nft::Error> {
-    // New links inherit this, and then accept no IPv6 address.
+    // New links inherit this setting, and then reject IPv6 addresses.
     let disabled = sysctl::read("net/ipv6/conf/default/disable_ipv6").is_ok_and(|value| value != "0");
     let mut batch = Batch::new();
     batch.remove_table(&Table::new(Family::Ip6, PROBE_LINK));
@@ -97,7 +98,7 @@ pub(super) fn families(socket: &mut Socket) -> Result<Vec<Family>, nft::Error> {
     Ok(vec![Family::Ip])
 }
 
-/// Tests a scheduler with a service for a mark that no packet has.
+/// Probes for a scheduler by creating a service for an unused fwmark.
 pub(super) fn has_scheduler(
     socket: &mut kernel::Socket,
     name: &'static str,

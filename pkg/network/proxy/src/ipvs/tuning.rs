@@ -19,7 +19,7 @@ pub const NOTE: &str = "ipvs/timeouts";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SetTimeouts {
     pub to: kernel::Timeouts,
-    /// The values to restore later; `None` if this restores them.
+    /// The values to restore later; `None` if this operation restores them.
     pub previous: Option<kernel::Timeouts>,
 }
 
@@ -31,7 +31,8 @@ impl fmt::Display for SetTimeouts {
 }
 
 impl SetTimeouts {
-    /// `noted` are the recorded original values. `None` if nothing needs to change.
+    /// Plans the timeouts, given the recorded original values in `noted`. Returns `None` if nothing needs to
+    /// change.
     fn plan(wanted: Timeouts, is: kernel::Timeouts, noted: Option<kernel::Timeouts>) -> Option<Self> {
         let before = noted.unwrap_or(is);
         let to = wanted.or(before);
@@ -46,7 +47,7 @@ impl SetTimeouts {
         }
         socket.set_timeouts(self.to)?;
         if let (Some(sysctls), None) = (sysctls, self.previous) {
-            sysctls.strike(NOTE)?;
+            sysctls.delete_note(NOTE)?;
         }
         Ok(())
     }
@@ -108,10 +109,10 @@ impl Ipvs {
     }
 
     /// The kernel parameters to restore.
-    pub(super) fn needless_sysctls(&self) -> Vec<&'static str> {
+    pub(super) fn unneeded_sysctls(&self) -> Vec<&'static str> {
         match &self.sysctls {
             Some(sysctls) if !self.tuning.strict_arp => {
-                sysctls.needless(STRICT_ARP.iter().map(|(name, _)| *name))
+                sysctls.unneeded(STRICT_ARP.iter().map(|(name, _)| *name))
             }
             _ => Vec::new(),
         }

@@ -1,4 +1,4 @@
-//! Watches the ConfigMap, or reads it periodically if watching is forbidden.
+//! Watches the ConfigMap, or polls it if watching is forbidden.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -17,10 +17,10 @@ use tokio::sync::watch;
 
 use super::kube_proxy_config::{CONFIG_MAP, KubeProxyConfig};
 
-/// The interval of reads if watching is forbidden, as by kubeadm's role.
-const READ_EVERY: Duration = Duration::from_secs(10);
-/// The interval of attempts if reading is forbidden.
-const TRY_EVERY: Duration = Duration::from_secs(60);
+/// The polling interval if watching is forbidden, as it is by kubeadm's role.
+const READ_INTERVAL: Duration = Duration::from_secs(10);
+/// The retry interval if reading is forbidden.
+const FORBIDDEN_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct ConfigMapWatch {
     client: kube::Client,
@@ -67,7 +67,7 @@ impl ConfigMapWatch {
             let pause = match api.get_opt(CONFIG_MAP).await {
                 Ok(found) => {
                     self.receive(found);
-                    READ_EVERY
+                    READ_INTERVAL
                 }
                 Err(error) => {
                     self.stop_waiting();
@@ -77,7 +77,7 @@ impl ConfigMapWatch {
                             "cannot read the ConfigMap {NAMESPACE_SYSTEM}/{CONFIG_MAP}: only flags apply"
                         );
                     }
-                    TRY_EVERY
+                    FORBIDDEN_RETRY_INTERVAL
                 }
             };
             tokio::time::sleep(pause).await;
@@ -96,7 +96,7 @@ impl ConfigMapWatch {
             match event {
                 Ok(found) => {
                     if backoff.reset() {
-                        tracing::info!(object.name = CONFIG_MAP, "watch works again");
+                        tracing::info!(object.name = CONFIG_MAP, "watch recovered");
                     }
                     self.receive(found);
                 }
@@ -112,7 +112,7 @@ impl ConfigMapWatch {
         }
     }
 
-    /// Ends the wait for the first configuration.
+    /// Unblocks callers that wait for the first configuration.
     fn stop_waiting(&self) {
         self.configs.send_if_modified(|config| {
             let first = config.is_none();
@@ -140,7 +140,8 @@ impl ConfigMapWatch {
                 });
                 if changed && iptables {
                     tracing::info!(
-                        "the ConfigMap {NAMESPACE_SYSTEM}/{CONFIG_MAP} asks for iptables: using nftables mode, which replaces it"
+                        "the ConfigMap {NAMESPACE_SYSTEM}/{CONFIG_MAP} requests iptables mode: using \
+                         nftables mode, which replaces it"
                     );
                 }
             }

@@ -22,7 +22,7 @@ pub(crate) struct KubeProxyConfig {
     pub(crate) node_ports: Option<NodePortAddresses>,
     pub(crate) strict_arp: Option<bool>,
     pub(crate) timeouts: Option<Timeouts>,
-    /// The mode is iptables, which nftables mode replaces.
+    /// Whether the configured mode is iptables, which nftables mode replaces.
     pub(crate) iptables: bool,
 }
 
@@ -63,7 +63,7 @@ struct Ipvs {
 }
 
 impl Ipvs {
-    /// `None` if all of them keep the kernel's values.
+    /// The configured timeouts; `None` if all of them keep the kernel's values.
     fn timeouts(&self) -> Result<Option<Timeouts>, Error> {
         let seconds = |field, text: &Option<String>| {
             let text = text.as_deref().map(str::trim).filter(|text| !text.is_empty());

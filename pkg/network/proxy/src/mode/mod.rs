@@ -1,21 +1,24 @@
 //! Selects the backend, and switches to another.
 //!
-//! The mode is set by `--proxy-mode`, and while the proxy runs by the ConfigMap `kube-proxy` in `kube-system`
-//! (`kube_proxy_config.rs` parses it, `config_map.rs` watches it). If the kernel does not support a mode, the proxy falls back from
-//! ipvs to nftables and from nftables to userspace; `report.rs` reports the mode in use, and the reason.
+//! The mode is set by `--proxy-mode`, and at run time by the ConfigMap `kube-proxy` in `kube-system`
+//! (`kube_proxy_config.rs` parses it, `config_map.rs` watches it). If the kernel does not support a mode, the
+//! proxy falls back from ipvs to nftables and from nftables to userspace; `report.rs` reports the mode in
+//! use, and the reason.
 //!
 //! A switch does not interrupt services (`switch.rs`):
 //! 1. the new backend is opened and programs everything while the old one serves;
-//! 2. everything of the old one is removed. While both exist, the one that sees a connection first handles it: rules of nf_tables
-//!    translate a packet before it could reach a socket;
+//! 2. the old backend's objects are removed. While both exist, the one that sees a connection first handles
+//!    it: nf_tables rules translate a packet before it can reach a socket;
 //! 3. sockets accept connections in flight for another second.
 //!
-//! Open connections continue. Those that the kernel translates are in conntrack, not in our tables. They only need a rule of any
-//! table that still translates something (the overlay has one): the kernel stops connection tracking with the last of these.
-//! Relayed connections stay in this process, and their addresses stay local until they end. The conntrack entries of datagrams are
-//! deleted, so that the next datagram goes through the new mode.
+//! Established connections survive. The state of translated connections is in conntrack, not in our tables.
+//! They only need some NAT rule in any table (the overlay has one), because the kernel stops connection
+//! tracking when the last such rule is removed. Relayed connections stay in this process, and their addresses
+//! stay local until they close. Conntrack entries for datagrams are deleted, so that the next datagram goes
+//! through the new mode.
 //!
-//! On start, the proxy removes what another mode has left once the current one has programmed everything.
+//! At startup, the proxy removes the leftovers of other modes once the current mode has programmed
+//! everything.
 
 mod config_map;
 mod kube_proxy_config;
@@ -37,7 +40,7 @@ pub(crate) use switch::Modes;
 pub(crate) use switch::cleanup;
 
 /// The modes to try, in order.
-pub(crate) const fn in_turn(asked: Mode) -> &'static [Mode] {
+pub(crate) const fn fallback_order(asked: Mode) -> &'static [Mode] {
     match asked {
         Mode::Ipvs => &[Mode::Ipvs, Mode::Nftables, Mode::Userspace],
         Mode::Nftables => &[Mode::Nftables, Mode::Userspace],
@@ -52,7 +55,8 @@ pub(crate) struct Choice {
     pub(crate) used: Mode,
     /// Modes that were tried before, and why they are not supported.
     pub(crate) refused: Vec<(Mode, String)>,
-    /// Connections of an earlier userspace mode are still open: other nodes must accept them.
+    /// Whether connections from an earlier userspace mode are still open. Other nodes must keep accepting
+    /// them.
     pub(crate) relaying: bool,
 }
 
@@ -104,9 +108,9 @@ mod tests {
             "asked for ipvs, using userspace: no ipvs: not here; no nftables: nor this"
         );
         for mode in Mode::ALL {
-            assert_eq!(in_turn(mode).first(), Some(&mode));
+            assert_eq!(fallback_order(mode).first(), Some(&mode));
             assert_eq!(
-                in_turn(mode).last(),
+                fallback_order(mode).last(),
                 Some(&Mode::Userspace),
                 "which is always possible"
             );

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_runtime::backoff::Backoff;
 
-use super::{Choice, in_turn};
+use super::{Choice, fallback_order};
 use crate::backend::Backend;
 use crate::config::Config;
 use crate::engine::Engine;
@@ -18,8 +18,8 @@ use crate::sysctls::Sysctls;
 use crate::tracking;
 use crate::userspace::{self, Relays, Restart, Userspace};
 
-/// Node ports answer on 127.0.0.1 only if the kernel routes loopback addresses. One of our rules prevents access from other
-/// hosts.
+/// Node ports work on 127.0.0.1 only if the kernel routes loopback addresses. One of our rules prevents
+/// access from other hosts.
 pub(crate) const ROUTE_LOCALNET: &str = "net/ipv4/conf/all/route_localnet";
 
 /// The current mode, and everything needed to open the others.
@@ -27,7 +27,7 @@ pub(crate) struct Modes {
     config: Config,
     sysctls: Sysctls,
     policy: Option<Arc<dyn ConnectionPolicy>>,
-    /// Relay threads, created for the first userspace mode: its connections outlive the mode.
+    /// Relay threads, created when userspace mode is first used. Relayed connections outlive the mode.
     relays: Option<Arc<Relays>>,
     restart: Restart,
     choice: Choice,
@@ -61,7 +61,7 @@ impl Modes {
             leftovers: Vec::new(),
             draining: None,
         };
-        for mode in in_turn(asked) {
+        for mode in fallback_order(asked) {
             match modes.open(*mode) {
                 Ok(backend) => {
                     modes.choice.used = *mode;
@@ -85,7 +85,8 @@ impl Modes {
         self.try_open(mode).map_err(|error| match mode {
             Mode::Nftables => {
                 format!(
-                    "{error}; it needs root and a kernel with nf_tables (CONFIG_NF_TABLES, CONFIG_NFT_NAT)"
+                    "{error}; this mode requires root and a kernel with nf_tables (CONFIG_NF_TABLES, \
+                     CONFIG_NFT_NAT)"
                 )
             }
             Mode::Ipvs | Mode::Userspace => error.to_string(),
@@ -131,7 +132,7 @@ impl Modes {
             self.sysctls.restore(Mode::Nftables, &[ROUTE_LOCALNET]).map(drop)
         };
         if let Err(error) = result {
-            tracing::warn!(%error, "node ports may not answer on 127.0.0.1 as configured");
+            tracing::warn!(%error, "node ports may not be reachable on 127.0.0.1 as configured");
         }
     }
 
@@ -159,7 +160,7 @@ impl Modes {
         }
         let previous = self.choice.used;
         let mut refused = Vec::new();
-        for mode in in_turn(asked) {
+        for mode in fallback_order(asked) {
             if *mode != previous {
                 let started = self
                     .open(*mode)
@@ -201,7 +202,7 @@ impl Modes {
         self.choice.relaying = in_use && self.choice.used != Mode::Userspace;
     }
 
-    /// Removes the objects of other modes from the kernel. Only after the current mode has programmed
+    /// Removes the objects of other modes from the kernel. Call only after the current mode has programmed
     /// everything.
     pub(crate) fn clear(&mut self, engine: &Engine) {
         if self.leftovers.contains(&Mode::Userspace) {
@@ -257,7 +258,7 @@ impl Modes {
     }
 
     /// Whether [`Self::tidy`] must be called: connections of a previous mode are still open.
-    pub(crate) fn is_untidy(&self) -> bool {
+    pub(crate) fn needs_cleanup(&self) -> bool {
         self.draining.is_some() || self.choice.relaying
     }
 
@@ -273,7 +274,7 @@ impl Modes {
         match self.remove(mode, engine) {
             Ok(Drained::Pending(_)) => {
                 if backoff.reset() {
-                    tracing::info!(%mode, "draining connections works again");
+                    tracing::info!(%mode, "resumed draining connections");
                 }
                 self.draining = Some(backoff);
             }
@@ -294,7 +295,7 @@ impl Modes {
 fn remove(mode: Mode, sysctls: &Sysctls) -> Result<bool, Error> {
     Ok(match mode {
         Mode::Nftables => {
-            // Before the rule that protects loopback from neighbours is deleted.
+            // Restore this before deleting the rule that protects loopback from neighbouring hosts.
             let restored = sysctls.restore(Mode::Nftables, &[ROUTE_LOCALNET])?;
             nftables::cleanup()? || restored
         }

@@ -39,12 +39,12 @@ const AFFINITY_MAP: &str = "affinity";
 /// Limit of clients with session affinity. Further clients get no affinity. An element takes about 130 bytes of kernel
 /// memory.
 const AFFINITY_CLIENTS_MAX: u32 = 1_048_576;
-/// Frontends with clients beyond that limit.
-pub(crate) const CROWDED: &str = "affinity-full";
-const CROWDED_MAX: u32 = 1024;
-/// How long they are listed after the last such client.
-const CROWDED_MS: u64 = 600_000;
-/// Seeds of the two hashes that identify a client and frontend of IPv6.
+/// The set of frontends with clients beyond that limit.
+pub(crate) const AFFINITY_FULL_SET: &str = "affinity-full";
+const AFFINITY_FULL_MAX: u32 = 1024;
+/// How long a frontend stays in that set after the last such client.
+const AFFINITY_FULL_TIMEOUT_MS: u64 = 600_000;
+/// Seeds of the two hashes that identify an IPv6 client and frontend.
 const SEEDS: [u32; 2] = [1, 2];
 /// Set in every id, to distinguish it from the index of an endpoint.
 const ENDPOINT_ID: u32 = 1 << 27;
@@ -69,7 +69,7 @@ pub(super) fn ids(endpoints: impl Iterator<Item = SocketAddr>) -> BTreeMap<Socke
 
 fn id(at: SocketAddr, salt: u64) -> u32 {
     let hash = choice::hash(at.ip(), at.port(), salt) % u64::from(ENDPOINT_ID);
-    // Without the bit that the codes of all chains with affinity have: `sticky` may look up a code as if it
+    // Clear the bit that is set in the codes of all affinity chains: `sticky` may look up a code as if it
     // were an id.
     ENDPOINT_ID | u32::try_from(hash).unwrap_or_default() & !AFFINITY
 }
@@ -86,7 +86,7 @@ fn client(family: Family) -> &'static [Field] {
     }
 }
 
-/// The same as the key of an element.
+/// Encodes the client and frontend fields as an element key.
 fn client_key(from: IpAddr, to: SocketAddr, protocol: Protocol) -> Concat {
     let fields = Concat::new().ip(from).ip(to.ip());
     let fields = fields.proto(protocol.number()).port(to.port());
@@ -139,10 +139,9 @@ pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
             .type_of(&HASHES, &[TypeOf::Priority])
             .comment("hashes of client and frontend : id of its endpoint"),
     };
-    let crowded = Set::of(CROWDED, types!(family, [ADDRESS, Proto, Port]));
+    let full = Set::of(AFFINITY_FULL_SET, types!(family, [ADDRESS, Proto, Port]));
     ruleset = ruleset.set(affinity.dynamic(AFFINITY_CLIENTS_MAX)).set(
-        crowded
-            .dynamic(CROWDED_MAX)
+        full.dynamic(AFFINITY_FULL_MAX)
             .comment("frontends with clients beyond the size of that map"),
     );
     for kind in FrontendKind::ALL {
@@ -168,7 +167,7 @@ pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
     ruleset
 }
 
-/// Replaces the index or id of an endpoint by its id. Ends the rule if there is no such endpoint.
+/// Replaces the index or id of an endpoint with its id. The rule stops matching if there is no such endpoint.
 fn to_id(rule: Rule, kind: FrontendKind, family: Family, pool: Pool) -> Rule {
     let key = [kind.key(), &[Field::Priority]].concat();
     rule.priority_from_map(family, &key, &SetId::Ids(kind, pool).name())
@@ -209,7 +208,7 @@ impl AffinityTimeout {
         Self { seconds, chain }
     }
 
-    /// The seconds in the name of a chain or of an address set.
+    /// Parses the timeout in seconds from the name of a chain or address set.
     pub(super) fn seconds_of(name: &str) -> Option<u32> {
         name.strip_prefix("affinity-")?.parse().ok()
     }
@@ -218,7 +217,7 @@ impl AffinityTimeout {
         FrontendKind::ALL.map(|kind| SetId::List(List::Affinity(self.seconds), kind))
     }
 
-    /// The rules of its chain, which record the endpoint of a client.
+    /// The rules of this timeout's chain, which record the endpoint of a client.
     pub(super) fn rules(&self, family: Family) -> [Rule; 2] {
         let timeout_ms = u64::from(self.seconds) * 1000;
         let rule = || Rule::new(self.chain.clone());
@@ -232,8 +231,13 @@ impl AffinityTimeout {
                     &[Field::Priority],
                 )
                 .verdict(Verdict::Return),
-            // If the map is full, that rule ends before its verdict.
-            rule().update_set(family, CROWDED, FrontendKind::Address.key(), CROWDED_MS),
+            // If the map is full, the previous rule stops before its verdict.
+            rule().update_set(
+                family,
+                AFFINITY_FULL_SET,
+                FrontendKind::Address.key(),
+                AFFINITY_FULL_TIMEOUT_MS,
+            ),
         ]
     }
 
@@ -268,7 +272,7 @@ pub struct KnownClient {
     pub(super) family: Family,
     /// The client and the frontend.
     key: Box<[u8]>,
-    /// The id of its endpoint, as the kernel holds it.
+    /// The id of the client's endpoint, in the kernel's representation.
     id: [u8; 4],
     expires_ms: u64,
 }
@@ -285,7 +289,7 @@ impl KnownClient {
 
 /// The clients in a table that is about to be recreated; none if there is no such map.
 pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownClient>, Error> {
-    // If reading starts over, repeated elements overwrite themselves.
+    // If the dump restarts, duplicate elements overwrite the earlier ones.
     let mut clients: HashMap<Box<[u8]>, ([u8; 4], u64)> = HashMap::new();
     let read = socket.elements(
         &table(family),

@@ -51,7 +51,7 @@ pub(crate) fn batches(plan: &Plan, networks: &Networks) -> impl Iterator<Item = 
         .filter(|batch| !batch.is_empty())
 }
 
-/// The batch of objects that must exist before the change. No packet is in flight through a new table.
+/// The batch of objects that must exist before the change. A new table has no packets in flight.
 fn ahead<'a>(family: Family, plan: &Plan, before: &'a mut Batch, change: &'a mut Batch) -> &'a mut Batch {
     if plan.rebuild.contains(&family) {
         change

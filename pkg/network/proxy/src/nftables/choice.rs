@@ -1,8 +1,9 @@
-//! Schedulers as nf_tables can implement them.
+//! The schedulers that nf_tables can implement.
 //!
-//! A rule chooses an index, and the map `endpoints` holds an endpoint for each. So a scheduler consists of a method to choose
-//! the index ([`Choice`], a part of the chain's code) and of the endpoint at each index ([`table`]): every endpoint at one
-//! index, or at as many as its weight, or in the order of Maglev's table.
+//! A rule chooses an index, and the map `endpoints` holds an endpoint for each index. A scheduler therefore
+//! consists of a method to choose the index ([`Choice`], a part of the chain's code) and an assignment of
+//! endpoints to indexes ([`table`]): one index per endpoint, as many as its weight, or the order of Maglev's
+//! table.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +15,7 @@ use super::shared_chain::ENDPOINTS_MAX;
 use crate::model::{Endpoint, FrontendKey};
 use crate::scheduler::Scheduler;
 
-/// Number of indexes of a frontend with weights, unless it has more endpoints.
+/// Maximum number of indexes for a weighted frontend, unless it has more endpoints than that.
 const SLOTS_MAX: u32 = 1024;
 /// Frontends with the same chain share a rule and its round-robin counter. So they are distributed over this many lanes; two
 /// in the same lane still share a counter.
@@ -26,7 +27,7 @@ pub enum Choice {
     Random,
     /// Round-robin.
     Turn {
-        /// Which counter, below [`LANES`].
+        /// The counter's number, below [`LANES`].
         lane: u8,
     },
     /// By a hash of the source address.
@@ -99,7 +100,8 @@ pub(crate) fn hash(ip: IpAddr, port: u16, salt: u64) -> u64 {
     hash ^ (hash >> 31)
 }
 
-/// Whether each endpoint has one index. It then keeps its index, and a change moves few elements.
+/// Whether each endpoint has exactly one index. Endpoints then keep their indexes, and a change moves few
+/// elements.
 pub(crate) fn is_plain(scheduler: Scheduler, endpoints: &[Endpoint]) -> bool {
     match nearest(scheduler) {
         Scheduler::Mh => false,
@@ -166,7 +168,8 @@ fn gcd(a: u32, b: u32) -> u32 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// As many turns for each endpoint as its share, spread evenly: the nth of m is in the middle of the nth of m parts.
+/// Gives each endpoint as many slots as its share, spread evenly: slot n of m is in the middle of the nth of
+/// m parts.
 fn turns(shares: &[u32]) -> Vec<usize> {
     let of = |(index, share): (usize, &u32)| {
         let share = u64::from(*share);

@@ -1,5 +1,5 @@
-//! Elements of the sets and maps in the tables of both kernel modes. `nftables` mode keys them by frontends, `ipvs` mode by
-//! virtual services.
+//! Elements of the sets and maps in the tables of both kernel modes. `nftables` mode keys them by frontend,
+//! `ipvs` mode by virtual service.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -35,7 +35,7 @@ macro_rules! types {
 }
 pub(crate) use types;
 
-/// The name of a set or chain of frontends at addresses, with a prefix for that of node ports.
+/// The name of a set or chain for address frontends, with a prefix for the node port variant.
 macro_rules! name_at {
     ($kind:expr, $name:literal) => {
         match $kind {
@@ -64,7 +64,7 @@ impl FrontendKind {
         }
     }
 
-    /// The same for a translated connection, as its sender addressed it.
+    /// The key fields of a translated connection, taken from its original destination.
     pub(crate) fn original_key(self) -> &'static [Field] {
         match self {
             Self::Address => &[Field::OriginalDaddr, Field::L4Proto, Field::OriginalDport],
@@ -73,7 +73,7 @@ impl FrontendKind {
     }
 }
 
-/// What an element of a set belongs to.
+/// The owner of a set element.
 pub trait Key: Copy + Ord + Hash + fmt::Display {
     fn family(self) -> Family;
     fn kind(self) -> FrontendKind;
@@ -128,17 +128,17 @@ pub enum List {
     External,
     /// All virtual services of svcnet (IPVS mode).
     Frontends,
-    /// Without endpoints.
+    /// Frontends without endpoints.
     Refused,
-    /// With endpoints only on other nodes, and policy `Local` for all clients (IPVS mode).
+    /// Frontends with endpoints only on other nodes, and policy `Local` for all clients (IPVS mode).
     Dropped,
-    /// The same for clients outside the cluster (IPVS mode).
+    /// Like [`Self::Dropped`], but only for clients outside the cluster (IPVS mode).
     DroppedOutside,
     /// The source address is replaced unless it is a pod's.
     Masquerade,
     /// The source address is replaced only if it is this node's.
     MasqueradeOwn,
-    /// Session affinity of so many seconds.
+    /// Frontends with session affinity, with the timeout in seconds.
     Affinity(u32),
     /// Only clients from some networks are allowed.
     Restricted,
@@ -226,7 +226,7 @@ impl SetId {
         table: &Table,
         mut each: impl FnMut(ElementKey<K>, Value, Option<&str>),
     ) -> Result<(), Error> {
-        // If a dump starts over, repeated elements overwrite themselves.
+        // If the dump restarts, duplicate elements overwrite the earlier ones.
         socket.elements(
             table,
             &self.name(),
@@ -284,7 +284,7 @@ impl SetId {
     }
 }
 
-/// An address with a port, as maps hold endpoints.
+/// Decodes an address and port, as maps store endpoints.
 pub(crate) fn read_address(bytes: &[u8], family: Family) -> Option<SocketAddr> {
     let mut fields = Fields(bytes);
     Some(SocketAddr::new(fields.ip(family == Family::Ip6)?, fields.port()?))
@@ -317,7 +317,7 @@ impl<K: Key> ElementKey<K> {
         }
     }
 
-    /// The frontend that the element is for; those of addresses are shared.
+    /// The frontend that owns the element; `None` for address elements, which are shared.
     pub(crate) fn frontend(self) -> Option<K> {
         match self {
             Self::Frontend(_, key) | Self::Endpoint(key, _) | Self::Id(key, ..) | Self::Source(key, _) => {
@@ -394,7 +394,7 @@ pub enum Value {
     Member,
     Chain(SharedChain),
     Endpoint(SocketAddr),
-    /// Of an endpoint.
+    /// The id of an endpoint.
     Id(u32),
 }
 

@@ -37,24 +37,24 @@ pub(crate) const TABLE: &str = "svcnet";
 /// The chain for connections that matched no frontend.
 const REFUSE: &str = "refuse";
 /// The chain that rejects connections, depending on the protocol.
-pub(crate) const TURN_AWAY: &str = "turn-away";
-/// The chain that gives a connection an address of this node.
+pub(crate) const REJECT_CHAIN: &str = "turn-away";
+/// The chain that rewrites a connection's source to an address of this node.
 const SOURCE_NAT: &str = "source-nat";
 
 /// Networks that the tables of both kernel modes depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Networks {
-    /// Networks of pods, whose source addresses are preserved.
+    /// Pod CIDRs. Source addresses in them are preserved.
     pub(crate) pods: Vec<IpNet>,
     pub(crate) services: Vec<IpNet>,
-    /// Networks of the node's addresses that node ports answer on; all addresses if unset.
+    /// CIDRs of the node addresses that serve node ports; all addresses if unset.
     pub(crate) node_ports: Option<Vec<IpNet>>,
     /// This node's pod CIDRs. The links of the overlay have the first address of each.
     pub(crate) own_pods: Vec<IpNet>,
 }
 
 impl Networks {
-    /// Takes the networks of the host, and returns whether they have changed.
+    /// Updates the networks from the host settings, and returns whether they changed.
     pub(crate) fn configure(&mut self, host: &HostSettings) -> bool {
         let changed = self.node_ports != host.node_ports || self.own_pods != host.pod_cidrs;
         self.node_ports.clone_from(&host.node_ports);
@@ -62,7 +62,7 @@ impl Networks {
         changed
     }
 
-    /// Whether node ports answer on `::1`.
+    /// Whether node ports are served on `::1`.
     pub(crate) fn answers_on_loopback6(&self) -> bool {
         let loopback = IpAddr::from(Ipv6Addr::LOCALHOST);
         let nets = self.node_ports.as_ref();
@@ -80,7 +80,7 @@ impl Networks {
         }
     }
 
-    /// Ends a rule with masquerading.
+    /// Appends masquerading to a rule.
     pub(crate) fn masquerade(&self, family: Family, rule: Rule) -> Rule {
         match of_family(&self.own_pods, family).next() {
             Some(_) => rule.goto(SOURCE_NAT),
@@ -88,8 +88,9 @@ impl Networks {
         }
     }
 
-    /// Adds the chain for [`Self::masquerade`]. The kernel ends a masqueraded connection when its route moves to another link, as it
-    /// does between VXLAN and WireGuard. With `snat` to the same address it keeps the connection.
+    /// Adds the chain for [`Self::masquerade`]. The kernel drops a masqueraded connection when its route
+    /// moves to another link, as it does between VXLAN and WireGuard. With `snat` to the same address, the
+    /// connection survives.
     pub(crate) fn source_nat(&self, family: Family, mut ruleset: Ruleset) -> Ruleset {
         let Some(pods) = of_family(&self.own_pods, family).next() else {
             return ruleset;
@@ -133,7 +134,7 @@ pub(crate) const fn table(family: Family) -> Table {
 const BASE_CHAINS: [(&str, ChainKind, Hook, i32); 6] = [
     ("prerouting", ChainKind::Nat, Hook::Prerouting, PRIORITY_DSTNAT),
     ("output", ChainKind::Nat, Hook::Output, PRIORITY_DSTNAT),
-    // Before other tables' masquerading: the first that translates a connection is the last to see it.
+    // Run before other tables masquerade: once a chain translates a connection, later chains do not see it.
     (
         "postrouting",
         ChainKind::Nat,
@@ -155,8 +156,9 @@ const BASE_CHAINS: [(&str, ChainKind, Hook, i32); 6] = [
     ),
 ];
 
-/// Whether a rule may be added only after those that translate. The rules of a transaction take effect at once, but a packet
-/// in flight may have passed the translating chains while they were empty, and must not be refused for that.
+/// Whether a rule must be added after the DNAT rules. The rules of a transaction take effect atomically, but
+/// a packet in flight may have passed the DNAT chains while they were empty, and must not be rejected for
+/// that reason.
 pub(crate) fn is_refusal(rule: &Rule) -> bool {
     rule.leads_to(REFUSE)
 }
@@ -166,7 +168,7 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     for (name, kind, hook, priority) in BASE_CHAINS {
         ruleset = ruleset.chain(Chain::base(name, kind, hook, priority));
     }
-    for chain in [TURN_AWAY, REFUSE, "services", "node-ports"] {
+    for chain in [REJECT_CHAIN, REFUSE, "services", "node-ports"] {
         ruleset = ruleset.chain(Chain::regular(chain));
     }
     for kind in FrontendKind::ALL {
@@ -192,8 +194,8 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     }
 }
 
-/// Before translation, which hides the original destination. In the translating chains, because only the first packet of a
-/// connection passes them.
+/// Adds the source restrictions. They run before DNAT, which hides the original destination, and in the NAT
+/// chains, which only the first packet of a connection traverses.
 fn restrict(mut ruleset: Ruleset, family: Family) -> Ruleset {
     let key = FrontendKind::Address.key();
     let with_source = SetId::source_key();
@@ -298,13 +300,12 @@ fn refuse(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
             .daddr(loopback)
             .in_link_not("lo")
             .drop();
-        // Node ports answer on 127.0.0.1 because of route_localnet, which must not expose loopback to other
-        // hosts.
+        // Node ports on 127.0.0.1 need route_localnet, which must not expose loopback to other hosts.
         ruleset = ruleset.rule(rule.comment("no access to loopback from other hosts"));
     }
-    // Packets of this node to itself were checked in `output` and do not pass `prerouting` as new. But the ICMP error or reset
-    // that refuses a connection does pass: it belongs to that untranslated connection and goes to its source, which is the
-    // refused address itself if this node has it.
+    // Packets from this node to itself were checked in `output` and do not traverse `prerouting` as new. But
+    // the ICMP error or reset that rejects a connection does: it belongs to that untranslated connection and
+    // is sent to its source, which is the rejected address itself if this node has it.
     for chain in ["refuse-prerouting", "refuse-output"] {
         let rule = Rule::new(chain).ct_new().jump(REFUSE);
         ruleset = ruleset
@@ -316,30 +317,30 @@ fn refuse(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
     ruleset = ruleset
         .rule(
             refused(FrontendKind::Address)
-                .goto(TURN_AWAY)
+                .goto(REJECT_CHAIN)
                 .comment("no endpoints"),
         )
         .rule(
             refuse()
                 .in_set(family, &[Field::Daddr], &SetId::ClusterIps.name())
-                .goto(TURN_AWAY)
+                .goto(REJECT_CHAIN)
                 .comment("not a Service port"),
         );
     for rule in networks.to_node_ports(family, &refused(FrontendKind::NodePort)) {
-        ruleset = ruleset.rule(rule.goto(TURN_AWAY).comment("no endpoints"));
+        ruleset = ruleset.rule(rule.goto(REJECT_CHAIN).comment("no endpoints"));
     }
     for net in of_family(&networks.services, family) {
-        // Except for addresses that this node answers itself.
+        // Exempt addresses that this node serves itself.
         let rule = refuse().daddr(net).not_to_this_host().drop();
         ruleset = ruleset.rule(rule.comment("unassigned Service address"));
     }
-    turn_away(ruleset, family)
+    reject_chain(ruleset, family)
 }
 
 /// Rejects connections, depending on the protocol.
-pub(crate) fn turn_away(mut ruleset: Ruleset, family: Family) -> Ruleset {
+pub(crate) fn reject_chain(mut ruleset: Ruleset, family: Family) -> Ruleset {
     for protocol in Protocol::ALL {
-        let rule = Rule::new(TURN_AWAY).l4proto(protocol.number());
+        let rule = Rule::new(REJECT_CHAIN).l4proto(protocol.number());
         let rule = match protocol {
             Protocol::Tcp => rule.reject_tcp(),
             Protocol::Udp | Protocol::Sctp => rule.reject(family),

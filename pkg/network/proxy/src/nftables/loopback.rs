@@ -24,11 +24,11 @@ pub(crate) const STAND_IN: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd73, 0x7663, 0x6
 pub(crate) fn prepare(links: &mut Rtnl, purpose: LocalFor, stand_in: IpAddr) {
     if let Err(error) = links.add_local_address(purpose, stand_in, None) {
         // A host without IPv6 on loopback has no ::1 either.
-        tracing::debug!(%error, "node ports will not answer on loopback");
+        tracing::debug!(%error, "node ports will not be reachable on loopback");
     }
 }
 
-/// Reports deleted routes, because another program may delete those of substitute addresses.
+/// Watches for deleted routes, because another program may delete the routes of substitute addresses.
 pub(crate) struct RouteWatch(ChangeListener);
 
 impl RouteWatch {

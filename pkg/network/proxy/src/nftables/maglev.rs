@@ -1,8 +1,8 @@
-//! Maglev's lookup table (Eisenbud et al., NSDI 2016, section 3.4): equal on all nodes with the same endpoints, even, and mostly
-//! unchanged when an endpoint is added or removed.
+//! Maglev's lookup table (Eisenbud et al., NSDI 2016, section 3.4): identical on all nodes with the same
+//! endpoints, evenly distributed, and mostly unchanged when an endpoint is added or removed.
 //!
-//! Every slot is an element of a kernel map (about 200 bytes), so the length depends on the number of endpoints. When the length
-//! changes, most clients move.
+//! Every slot is an element of a kernel map (about 200 bytes), so the length depends on the number of
+//! endpoints. When the length changes, most clients move.
 
 use std::net::SocketAddr;
 
@@ -11,13 +11,13 @@ use super::choice::hash;
 /// Possible lengths: primes, so that every stride reaches every slot. The last is the largest prime below `ENDPOINTS_MAX`.
 const LENGTHS: [usize; 4] = [1021, 4093, 16381, 32749];
 /// Minimum average number of slots for an endpoint, except at the last length.
-const PLACES_MIN: usize = 64;
+const SLOTS_PER_ENDPOINT_MIN: usize = 64;
 
 pub(crate) fn table_len(shares: &[u32]) -> usize {
     // Uneven weights need several slots for each share.
     let total: usize = shares.iter().map(|share| *share as usize).sum();
     let even = shares.windows(2).all(|pair| pair[0] == pair[1]);
-    let wanted = (shares.len() * PLACES_MIN).max(if even { 0 } else { total * 8 });
+    let wanted = (shares.len() * SLOTS_PER_ENDPOINT_MIN).max(if even { 0 } else { total * 8 });
     let longest = LENGTHS[LENGTHS.len() - 1];
     LENGTHS
         .into_iter()

@@ -44,8 +44,8 @@ use crate::scheduler::Scheduler;
 use layout::Networks;
 use stale::StaleConnections;
 
-/// Above this number of operations, the watch for changes by other programs is paused: the kernel would send a notification
-/// for each element. (It does so as long as any process on the host listens, in any namespace.)
+/// Above this number of operations, the watch for external changes is paused, because the kernel would send a
+/// notification for each element. (It does so as long as any process on the host listens, in any namespace.)
 const BULK: usize = 256;
 
 /// The tables `ip svcnet` and `ip6 svcnet` of the network namespace that it was opened in.
@@ -59,11 +59,11 @@ pub struct Nftables {
     routes: loopback::RouteWatch,
     networks: Networks,
     state: State,
-    /// TCP connections to check at the [`Backend::tidy`] after the next: an endpoint that gets no new connections may
-    /// still answer for a second.
-    later: StaleConnections,
-    /// Those to check at the next one.
-    ripe: StaleConnections,
+    /// TCP connections to check two [`Backend::tidy`] calls from now: an endpoint that gets no new
+    /// connections may still respond for a second.
+    stale_pending: StaleConnections,
+    /// TCP connections to check at the next call.
+    stale_due: StaleConnections,
     /// Whether another program changed something while the watch was paused.
     missed_change: bool,
 }
@@ -76,14 +76,12 @@ impl Nftables {
         if is_supported(&mut socket, Family::Ip6)? {
             families.push(Family::Ip6);
         } else {
-            tracing::warn!("this kernel has no nf_tables for IPv6: Services have IPv4 frontends only");
+            tracing::warn!("this kernel lacks nf_tables support for IPv6: Services have IPv4 frontends only");
         }
         let mut sticky = families.clone();
         sticky.retain(|family| affinity::is_supported(&mut socket, *family));
         if sticky != families {
-            tracing::warn!(
-                "this kernel has no jhash (CONFIG_NFT_HASH): session affinity works for IPv4 only"
-            );
+            tracing::warn!("this kernel lacks jhash (CONFIG_NFT_HASH): session affinity works for IPv4 only");
         }
         Ok(Self {
             sticky,
@@ -98,8 +96,8 @@ impl Nftables {
                 ..Networks::default()
             },
             state: State::default(),
-            later: StaleConnections::default(),
-            ripe: StaleConnections::default(),
+            stale_pending: StaleConnections::default(),
+            stale_due: StaleConnections::default(),
             missed_change: false,
         })
     }
@@ -122,7 +120,7 @@ impl Nftables {
 
     /// Commits while the watch is paused. The generation shows whether other programs changed anything in the
     /// meantime.
-    fn commit_unheard(&mut self, batch: Batch) -> Result<(), Error> {
+    fn commit_unwatched(&mut self, batch: Batch) -> Result<(), Error> {
         self.watch.pause()?;
         let before = self.socket.generation();
         let result = self.socket.commit(batch);
@@ -146,7 +144,7 @@ impl Nftables {
             for batch in apply::batches(plan, &self.networks) {
                 report.bytes += batch.len();
                 if plan.len() > BULK {
-                    self.commit_unheard(batch)?;
+                    self.commit_unwatched(batch)?;
                 } else {
                     self.socket.commit(batch)?;
                 }
@@ -209,7 +207,7 @@ impl Backend for Nftables {
         for (key, after) in &changes {
             stale.add(*key, self.state.frontend(key), after.as_ref());
         }
-        self.later.merge(stale.take_tcp());
+        self.stale_pending.merge(stale.take_tcp());
         let plan = plan::change(&mut self.state, changes);
         tracing::trace!(%plan, "change");
         Ok(self.apply(&plan, &stale)?)
@@ -224,12 +222,12 @@ impl Backend for Nftables {
     }
 
     fn is_untidy(&self) -> bool {
-        self.state.is_untidy() || !self.later.is_empty() || !self.ripe.is_empty()
+        self.state.needs_cleanup() || !self.stale_pending.is_empty() || !self.stale_due.is_empty()
     }
 
     fn tidy(&mut self) -> Result<Report, BackendError> {
         let plan = plan::tidy(&mut self.state);
-        let stale = std::mem::replace(&mut self.ripe, std::mem::take(&mut self.later));
+        let stale = std::mem::replace(&mut self.stale_due, std::mem::take(&mut self.stale_pending));
         Ok(self.apply(&plan, &stale)?)
     }
 
@@ -246,7 +244,7 @@ impl Backend for Nftables {
             let table = layout::table(family);
             self.socket.elements(
                 &table,
-                affinity::CROWDED,
+                affinity::AFFINITY_FULL_SET,
                 || {},
                 |element| found.extend(read(element.key)),
             )?;
@@ -271,7 +269,7 @@ impl Backend for Nftables {
     }
 }
 
-/// The frontend as this kernel can serve it.
+/// Reduces the frontend to the features that this kernel supports.
 fn supported(mut frontend: Frontend, families: &[Family], sticky: &[Family]) -> Option<Frontend> {
     let family = frontend.key.family();
     if !sticky.contains(&family) {
@@ -280,7 +278,7 @@ fn supported(mut frontend: Frontend, families: &[Family], sticky: &[Family]) -> 
     families.contains(&family).then_some(frontend)
 }
 
-/// Whether the kernel has tables of that family.
+/// Whether the kernel supports tables of that family.
 fn is_supported(socket: &mut Socket, family: Family) -> Result<bool, Error> {
     let mut batch = Batch::new();
     batch.remove_table(&Table::new(family, "svcnet-probe"));
@@ -291,23 +289,23 @@ fn is_supported(socket: &mut Socket, family: Family) -> Result<bool, Error> {
     }
 }
 
-/// Deletes the conntrack entries of datagrams to these frontends, which no backend maintains any more.
+/// Deletes the datagram conntrack entries for these frontends, which no backend maintains any more.
 pub fn forget(frontends: impl Iterator<Item = FrontendKey>) -> Result<usize, Error> {
     let mut links = Rtnl::open().map_err(|error| Error::Open(error.source))?;
     stale::forget(&frontends.collect(), &mut Socket::open()?, &mut links)
 }
 
-/// The existing tables of nftables mode in full.
+/// Full listings of the existing tables of nftables mode.
 pub fn listings() -> Result<Vec<Listing>, Error> {
     listings_of(layout::table)
 }
 
-/// The same for the tables of another backend.
+/// Like [`listings`], for the tables of any backend.
 pub(crate) fn listings_of(table: impl Fn(Family) -> Table) -> Result<Vec<Listing>, Error> {
     let mut socket = Socket::open()?;
     let mut listings = Vec::new();
     for family in [Family::Ip, Family::Ip6] {
-        // A kernel without IPv6 has no tables of it.
+        // A kernel without IPv6 has no IPv6 tables.
         match socket.listing(&table(family)) {
             Ok(listing) => listings.extend(listing),
             Err(error) if matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)) => {}

@@ -10,14 +10,14 @@ use super::layout::{self, Networks};
 use super::plan::{Observed, SharedChainAt};
 use super::shared_chain::{Pool, SharedChain};
 
-/// The number of attempts to read if another program keeps changing the tables. If it never stops, the result is
-/// inconsistent.
+/// Maximum number of read attempts while another program keeps changing the tables. After that, the result
+/// may be inconsistent.
 const ATTEMPTS_MAX: usize = 10;
 
-/// A consistent state of the tables.
+/// Reads a consistent snapshot of the tables.
 ///
-/// Reading takes many requests, each answered with the latest state. So the generation of the ruleset must be the same before
-/// and after them.
+/// Reading takes many requests, and each returns the latest state. The ruleset generation must therefore be
+/// the same before and after them.
 pub(crate) fn observe_at_once(
     socket: &mut Socket,
     families: &[Family],
@@ -35,9 +35,9 @@ pub(crate) fn observe_at_once(
     observe(socket, families, networks)
 }
 
-/// The tables. One that differs from its declaration counts as missing, and is recreated.
+/// Reads the tables. A table that differs from its declaration counts as missing, and is recreated.
 ///
-/// Without the check of [`observe_at_once`]: the proxy is notified of changes by other programs, and reads
+/// Skips the check of [`observe_at_once`]: the proxy is notified of changes by other programs, and reads
 /// again.
 pub(crate) fn observe(
     socket: &mut Socket,
@@ -54,7 +54,7 @@ pub(crate) fn observe(
 }
 
 impl Observed {
-    /// The table counts as missing, except for the clients with session affinity.
+    /// Marks the table as missing, but preserves its session affinity entries.
     pub(crate) fn recreate(&mut self, socket: &mut Socket, family: Family) -> Result<(), Error> {
         self.rebuild.insert(family);
         self.clients.extend(affinity::clients(socket, family)?);

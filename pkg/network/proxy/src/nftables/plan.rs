@@ -27,7 +27,7 @@ use crate::use_counts::UseCounts;
 /// A shared chain in the tables of a family.
 pub type SharedChainAt = (Family, FrontendKind, SharedChain);
 
-/// Operations, in the order of the fields, all in one transaction.
+/// The operations, applied in field order in one transaction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Tables to recreate.
@@ -48,7 +48,7 @@ pub struct Plan {
 pub struct AffinityTimeouts {
     pub old: BTreeSet<u32>,
     pub new: BTreeSet<u32>,
-    /// All that are in use afterwards.
+    /// All timeouts in use after the change.
     pub all: BTreeSet<u32>,
 }
 
@@ -75,7 +75,7 @@ impl Plan {
             + self.old_chains.len()
     }
 
-    /// Fewer messages are needed when the elements of a set follow each other.
+    /// Groups the elements by set, which needs fewer netlink messages.
     fn sort(&mut self) {
         self.deletes
             .sort_by_key(|element_key| (element_key.family(), element_key.set()));
@@ -177,7 +177,7 @@ pub struct Observed {
 
 #[derive(Debug, Default)]
 pub struct State {
-    /// Boxed, so that the table grows quickly: at 100,000 frontends, a change would wait for it.
+    /// Boxed to keep rehashing fast: at 100,000 frontends, it would delay a change.
     held: HashMap<FrontendKey, Box<Frontend>>,
     uses: UseCounts<Shared>,
     unused: GracePeriod<Shared>,
@@ -200,7 +200,7 @@ impl State {
     }
 
     /// Whether [`tidy`] has something to delete, now or next time.
-    pub(crate) fn is_untidy(&self) -> bool {
+    pub(crate) fn needs_cleanup(&self) -> bool {
         !self.unused.is_empty()
     }
 }
@@ -284,7 +284,7 @@ pub(crate) fn converge(
         rebuild: std::mem::take(&mut observed.rebuild),
         ..Plan::default()
     };
-    let before = endpoints_that_leave_traces(&observed);
+    let before = endpoints_with_lasting_conntrack(&observed);
     for frontend in frontends {
         let key = frontend.key;
         let frontend = arrange(frontend, |pool, index| {
@@ -357,8 +357,8 @@ pub(crate) fn tidy(state: &mut State) -> Plan {
     plan
 }
 
-/// Endpoints whose connections outlive them. Listing all others would waste memory.
-fn endpoints_that_leave_traces(observed: &Observed) -> HashMap<ElementKey, SocketAddr> {
+/// Endpoints whose conntrack entries outlive them. Listing all others would waste memory.
+fn endpoints_with_lasting_conntrack(observed: &Observed) -> HashMap<ElementKey, SocketAddr> {
     let endpoints =
         observed
             .elements
@@ -422,7 +422,7 @@ fn compare(held: Option<&Frontend>, wanted: Option<&Frontend>, plan: &mut Plan) 
     plan.deletes.extend(before.into_keys());
 }
 
-/// The elements of a frontend, without those that it may share with others.
+/// The elements of a frontend, excluding shared ones.
 fn elements(frontend: &Frontend) -> Vec<(ElementKey, Value)> {
     let key = frontend.key;
     let mut elements = Vec::with_capacity(frontend.action.endpoints().len() + 2);
@@ -485,7 +485,7 @@ fn elements(frontend: &Frontend) -> Vec<(ElementKey, Value)> {
     elements
 }
 
-/// The chain for all clients, or for those in the cluster; and the chain for those outside.
+/// The chain for all clients (or for in-cluster clients), and the chain for external clients.
 fn chain_pair(frontend: &Frontend) -> [Option<SharedChain>; 2] {
     let spread = |action: &Action, affinity| Spread {
         count: u16::try_from(choice::table_len(frontend.scheduler, action.endpoints())).unwrap_or(u16::MAX),
@@ -537,7 +537,8 @@ fn endpoint_at(frontend: &Frontend, pool: u32, index: u32) -> Option<SocketAddr>
     action?.endpoints().get(index as usize).map(|e| e.at)
 }
 
-/// Gives each endpoint the index that it has in the kernel, if that is still valid. Tables have an order of their own.
+/// Gives each endpoint the index that it has in the kernel, if that is still valid. Scheduler tables define
+/// their own order.
 fn arrange(mut frontend: Frontend, holds: impl Fn(u32, u32) -> Option<SocketAddr>) -> Frontend {
     let scheduler = frontend.scheduler;
     let arrange = |endpoints: &mut Vec<Endpoint>, pool: u32| {

@@ -289,7 +289,8 @@ impl Model {
         }
     }
 
-    /// The same state, ignoring the order of endpoints within a frontend and entries that await deletion.
+    /// Compares two states, ignoring the order of endpoints within a frontend and entries that await
+    /// deletion.
     fn without_order(
         &self,
         state: &State,
@@ -330,7 +331,7 @@ fn from_scratch(frontends: &BTreeMap<u8, Choices>) -> (Model, State) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Incremental changes lead to the same state as a plan from scratch, and the model agrees with the
+    /// Incremental changes produce the same state as a plan from scratch, and the model agrees with the
     /// kernel.
     #[test]
     fn changes_match_a_fresh_start(
@@ -353,7 +354,7 @@ proptest! {
             for _ in 0..quiet_seconds {
                 model.carry_out(&tidy(&mut state));
             }
-            prop_assert!(quiet_seconds < 2 || !state.is_untidy());
+            prop_assert!(quiet_seconds < 2 || !state.needs_cleanup());
             let (scratch, from_nothing) = from_scratch(&frontends);
             prop_assert_eq!(model.without_order(&state), scratch.without_order(&from_nothing));
             let all = frontends.iter().map(|(number, choices)| frontend(key(*number), choices));

@@ -17,7 +17,7 @@ use svcnet_netlink::nft::{Family, Field, Rule, Verdict};
 use super::choice::{Choice, LANES};
 use super::elements::{FrontendKind, List, SetId, name_at};
 
-/// In front of every code, to tell it from a priority that another program has set.
+/// The prefix of every code, which distinguishes it from a priority that another program has set.
 const MAGIC: u32 = 0x5000_0000;
 const MAGIC_MASK: u32 = 0xf000_0000;
 const COUNT_MASK: u32 = 0x7fff;
@@ -36,18 +36,18 @@ pub(crate) const LOCAL_POOL: u32 = 1 << 15;
 /// The maximum number of endpoints that a frontend uses.
 pub(crate) const ENDPOINTS_MAX: usize = LOCAL_POOL as usize - 1;
 
-/// A part of a frontend's endpoints.
+/// A subset of a frontend's endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Pool {
     All,
-    /// Those for clients outside the cluster, under policy `Local`.
+    /// The endpoints for clients outside the cluster, under policy `Local`.
     Local,
 }
 
 impl Pool {
     pub(crate) const ALL: [Self; 2] = [Self::All, Self::Local];
 
-    /// Index of its first endpoint.
+    /// The index of the pool's first endpoint.
     pub(super) fn first(self) -> u32 {
         match self {
             Self::All => 0,
@@ -62,7 +62,8 @@ impl FrontendKind {
         name_at!(self, "dispatch")
     }
 
-    /// The same for the codes in `external`. One map for both would look like a loop to the kernel.
+    /// The verdict map for the codes in `external`. With a single map for both, the kernel would detect a
+    /// loop.
     pub(crate) fn external_dispatch(self) -> &'static str {
         name_at!(self, "external-dispatch")
     }
@@ -98,17 +99,17 @@ pub struct Spread {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SharedChain {
     Balance(Spread),
-    /// The same for clients in the cluster; the map `external` decides about the others.
+    /// Balances clients in the cluster; the map `external` decides for all others.
     Policy(Spread),
-    /// To endpoints of this node, from outside the cluster: a value of `external`.
+    /// Balances external clients over this node's endpoints. A value of the map `external`.
     Local(Spread),
     Drop,
-    /// Dropped if from outside the cluster: a value of `external`.
+    /// Drops external clients. A value of the map `external`.
     LocalDrop,
 }
 
 impl SharedChain {
-    /// The number for it in maps.
+    /// The code that identifies the chain in maps.
     pub(crate) fn code(self) -> u32 {
         let code = |spread: Spread| {
             let affinity = if spread.affinity { AFFINITY } else { 0 };
@@ -153,7 +154,7 @@ impl SharedChain {
         (shared_chain.code() == code).then_some(shared_chain)
     }
 
-    /// The map from its code to its chain.
+    /// The verdict map that dispatches the code to the chain.
     pub(crate) fn dispatch(self, kind: FrontendKind) -> &'static str {
         match self {
             Self::Balance(_) | Self::Policy(_) | Self::Drop => kind.dispatch(),
@@ -161,7 +162,7 @@ impl SharedChain {
         }
     }
 
-    /// Its value in that map.
+    /// The chain's verdict in the dispatch map.
     pub(crate) fn verdict(self, kind: FrontendKind) -> Verdict {
         self.chain(kind).map_or(Verdict::Drop, Verdict::Goto)
     }
@@ -170,7 +171,7 @@ impl SharedChain {
         (!matches!(self, Self::Drop | Self::LocalDrop)).then(|| format!("{}{self}", name_at!(kind, "")))
     }
 
-    /// The rules of its chain.
+    /// The rules of the chain.
     pub(crate) fn rules(self, kind: FrontendKind, family: Family, pod_networks: &[IpNet]) -> Vec<Rule> {
         let (pool, spread) = match self {
             Self::Balance(spread) | Self::Policy(spread) => (Pool::All, spread),
@@ -232,7 +233,7 @@ fn translate(rule: Rule, kind: FrontendKind, family: Family) -> Rule {
     rule.dnat_map(family, &key, &SetId::Endpoints(kind).name())
 }
 
-/// The number that stands for the index of an endpoint, in priorities and in the keys of maps.
+/// The code for the index of an endpoint, used in packet priorities and map keys.
 pub(crate) const fn index_code(index: u32) -> u32 {
     MAGIC | index
 }
@@ -241,14 +242,15 @@ pub(crate) const fn index_of(code: u32) -> u32 {
     code & !MAGIC_MASK
 }
 
-/// Clears the priority after the last lookup. The rule belongs into a later chain, since a rule that translates is the last
-/// one of its hook.
+/// Clears the priority after the last lookup. The rule belongs in a later chain, since a NAT rule is the last
+/// one evaluated in its hook.
 pub(crate) fn clear(rule: Rule) -> Rule {
     let ours = rule.priority_masked(MAGIC_MASK, MAGIC);
     ours.clear_priority().comment("clear svcnet's scratch value")
 }
 
-/// For a packet that found policy `Local` before a change that removed the policy: see [`to_endpoint`].
+/// The rule for a packet that matched policy `Local` just before a change removed the policy; see
+/// [`to_endpoint`].
 pub(crate) fn policy_gone(kind: FrontendKind, family: Family) -> Rule {
     to_first(Rule::new(kind.outside_chain()), kind, family, Pool::All)
         .comment("the policy was just removed: use any endpoint")

@@ -1,15 +1,17 @@
-//! Clears conntrack entries that became stale through a change.
+//! Clears conntrack entries that a change made stale.
 //!
-//! Entries of UDP and SCTP ([`Protocol::outlives_endpoints`]) are stale if they lead to an endpoint that the client may no longer
-//! use. They are also stale if they were untranslated and the frontend now has endpoints or refuses: only the first packet of a
-//! connection passes our chains. Draining endpoints keep their connections.
+//! UDP and SCTP entries ([`Protocol::outlives_endpoints`]) are stale if they point to an endpoint that the
+//! client may no longer use. They are also stale if they were untranslated and the frontend now has endpoints
+//! or rejects traffic, because only the first packet of a connection traverses our chains. Draining endpoints
+//! keep their connections.
 //!
-//! Entries of TCP are stale if they are unanswered. The kernel translates retransmissions like the first packet for two minutes,
-//! even those of a later connection from the same port, so the client would keep trying a removed endpoint. Hosts have many TCP
-//! connections: these are checked at most once a second ([`StaleConnections::take_tcp`]).
+//! TCP entries are stale if they are unreplied. For two minutes, the kernel translates retransmissions like
+//! the first packet, even those of a later connection from the same port, so the client would keep trying a
+//! removed endpoint. Hosts have many TCP connections, so these are checked at most once a second
+//! ([`StaleConnections::take_tcp`]).
 //!
-//! The check runs after the commit, when new connections are translated correctly, and only after changes that can make entries
-//! stale: its cost grows with the number of connections.
+//! The check runs after the commit, when new connections are translated correctly, and only after changes
+//! that can make entries stale: its cost grows with the number of connections.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -72,8 +74,8 @@ impl StaleConnections {
         }
     }
 
-    /// After a full comparison, with the endpoints that the plan removes. Changes while the proxy did not run are otherwise
-    /// unknown.
+    /// Checks all connections after a full comparison, given the endpoints that the plan removes. Changes
+    /// made while the proxy was not running are otherwise unknown.
     pub(crate) fn of_everything(gone: Vec<RemovedEndpoint>) -> Self {
         let mut stale = Self {
             everything: true,
@@ -85,7 +87,7 @@ impl StaleConnections {
         stale
     }
 
-    /// Splits off the TCP connections, for later.
+    /// Splits off the TCP connections, to be checked later.
     pub(crate) fn take_tcp(&mut self) -> Self {
         let (tcp, others) = std::mem::take(&mut self.changed)
             .into_iter()

@@ -11,21 +11,21 @@ use svcnet_netlink::nft::Family;
 use svcnet_netlink::route::{MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};
 use svcnet_netlink::routing_rule::RoutingRule;
 
-/// Number of the routing table of link 0.
+/// The base routing table number, to which the link index is added.
 const ROUTING_TABLES: u32 = 115_000;
 /// The priority of the rules, unless another program has a rule before it.
 const PRIORITY: u32 = 115;
 
-/// A link whose requests might be answered through another one.
+/// A link whose replies might otherwise leave through another link.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Uplink {
     pub(super) link: u32,
     pub(super) name: String,
-    /// The routes of its table: the host's routes through it.
+    /// The routes in the uplink's table, which are the host's routes through that link.
     pub(super) routes: Vec<Route>,
 }
 
-/// By family: routes and rules of IPv4 and IPv6 are independent.
+/// The uplinks by family, because IPv4 and IPv6 routes and rules are independent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Desired(pub(super) BTreeMap<Family, BTreeSet<Uplink>>);
 
@@ -55,7 +55,7 @@ pub(super) fn is_own_table(table: u32) -> bool {
         .is_some_and(|link| u16::try_from(link).is_ok())
 }
 
-/// `routes` are those of all tables.
+/// Computes the uplinks. `routes` holds the routes of all tables.
 pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
     let mut desired = Desired::default();
     for family in [Family::Ip, Family::Ip6] {
@@ -67,7 +67,7 @@ pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
                 && (*table == MAIN || route.protocol != PROTOCOL_SVCNET)
         };
         let mut routes: Vec<(u32, Route)> = routes.iter().filter(is_of_host).copied().collect();
-        // The main table first, and the best route of each.
+        // Sort the main table first, and the best route first within each table.
         routes.sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
 
         let uplinks = uplinks(family, &routes, links);
@@ -86,13 +86,13 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         .collect();
     let is_main_default =
         |(table, route): &&(u32, Route)| *table == MAIN && route.destination.prefix_len() == 0;
-    // With several next hops (link 0), the kernel balances on purpose.
+    // A multipath route (link 0) is deliberate load balancing.
     let first = routes
         .iter()
         .find(is_main_default)
         .map(|(_, route)| route.link)
         .filter(|link| *link != 0);
-    // The links that take packets away from the main table's choice.
+    // Find the links that divert packets from the main table's route.
     let diverts = |(table, route): &&(u32, Route)| {
         let length = route.destination.prefix_len();
         let is_into_tunnel = length > 0 && route.protocol != PROTOCOL_KERNEL && tunnels.contains(&route.link);
@@ -136,8 +136,8 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
     uplinks
 }
 
-/// The default route of a link among its `routes`. OpenVPN sets two halves in its place, or replaces it and leaves only a host route
-/// to its server; the latter counts if the link `has_lost_default`.
+/// The default route of a link among its `routes`. OpenVPN overrides it with two /1 routes, or replaces it
+/// and leaves only a host route to its server; the latter counts if the link `has_lost_default`.
 fn default_route(routes: &[(u32, Route)], has_lost_default: bool) -> Option<Route> {
     let routes = || routes.iter().map(|(_, route)| route);
     let of_length = |length| routes().find(|route| route.destination.prefix_len() == length);
@@ -180,10 +180,11 @@ pub fn source(family: Family, link: u32) -> Option<IpAddr> {
     })
 }
 
-/// The priority of the rules, given that of the first rule of another program.
+/// The priority of the rules, given the priority of another program's first rule.
 ///
-/// A rule that is added without a priority, as by wg-quick, gets the number before the first one. So the rules move ahead of it
-/// afterwards. They avoid 0 as long as they can: further rules would all get 0 too, and so be evaluated in the wrong order.
+/// A rule added without a priority, as wg-quick does, gets the number just below the first existing rule, so
+/// our rules then move ahead of it. They avoid 0 as long as possible, because later rules would also get 0
+/// and be evaluated in the wrong order.
 pub(super) fn priority(first_foreign: Option<u32>) -> u32 {
     first_foreign.map_or(PRIORITY, |first| first.saturating_sub(1).min(PRIORITY))
 }
@@ -193,7 +194,7 @@ impl Uplink {
         ROUTING_TABLES + self.link
     }
 
-    /// A reply that the table has no route for continues with the host's rules.
+    /// The policy routing rule. A reply without a route in the table falls through to the host's rules.
     pub(super) fn rule(&self, family: Family, priority: u32) -> Option<RoutingRule> {
         Some(RoutingRule {
             priority,

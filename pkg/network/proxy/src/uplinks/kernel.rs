@@ -14,9 +14,10 @@ use super::desired::{Desired, desired, is_own_table, is_tunnel, priority, source
 use super::table::{SETS, contents, ruleset, table};
 use crate::model::FrontendKey;
 
-/// The routes that are read for each link and table, besides default routes and networks of the link. A host may have a full BGP table.
+/// Maximum number of routes read for each link and table, besides default and connected routes. A host may
+/// have a full BGP table.
 const ROUTES_MAX: usize = 1024;
-/// The kernel applies the larger one of this and a link's own value: 1 is strict, 2 loose.
+/// The kernel uses the maximum of this and the link's own value: 1 is strict, 2 is loose.
 pub(super) const RP_FILTER: &str = "net/ipv4/conf/all/rp_filter";
 
 /// The routes of our tables, and our rules.
@@ -26,11 +27,12 @@ struct Routing {
     rules: BTreeSet<RoutingRule>,
 }
 
-/// What [`converge`] found.
+/// The result of [`converge`].
 pub(super) struct UplinkState {
     pub(super) uplinks: Desired,
     pub(super) changed: bool,
-    /// The links with routes that matter, by index: default routes, those of other tables, and those of uplinks.
+    /// The indexes of the links with relevant routes: default routes, routes in other tables, and uplink
+    /// routes.
     pub(super) links: BTreeSet<u32>,
     pub(super) tunnels: BTreeSet<u32>,
 }
@@ -80,7 +82,7 @@ pub(super) fn converge(
     })
 }
 
-/// `None` if the kernel has no nf_tables.
+/// Returns `None` if the kernel lacks nf_tables.
 fn open_tables() -> anyhow::Result<Option<Socket>> {
     match Socket::open().and_then(|mut socket| socket.generation().map(|_| socket)) {
         Err(error) if error.is_unsupported() => Ok(None),
@@ -116,11 +118,12 @@ fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sys
 
     if values.contains("1") && value("all") != "2" {
         let Some(sysctls) = sysctls else {
-            bail!("the kernel checks source addresses strictly; set net.ipv4.conf.all.rp_filter=2");
+            bail!("reverse path filtering is strict; set net.ipv4.conf.all.rp_filter=2");
         };
         sysctls.set(RP_FILTER, "2")?;
         tracing::info!(
-            "set net.ipv4.conf.all.rp_filter=2: strict filtering drops requests that arrive on another link than the host's routes choose"
+            "set net.ipv4.conf.all.rp_filter=2: strict reverse path filtering drops requests that arrive \
+             on a link other than the one that the host's routes select"
         );
     }
     Ok(())

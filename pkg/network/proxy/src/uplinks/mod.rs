@@ -97,7 +97,8 @@ pub(crate) fn start(tasks: &mut JoinSet<()>, run_dir: &Path) -> [watch::Sender<S
     [relays, ingress]
 }
 
-/// Maintains the kernel's state. That of an earlier process stays until the served frontends are known.
+/// Maintains the kernel's state. State left by an earlier process is kept until the served frontends are
+/// known.
 async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<Served>, sysctls: Sysctls) {
     let topics = [Group::Link, Group::Address, Group::Route].map(Topic::Of);
     let topics = [&topics[..], &[Topic::Rules, Topic::Ipv4Settings]].concat();
@@ -157,14 +158,14 @@ fn report(result: &anyhow::Result<UplinkState>, reported: &mut Option<String>) {
             tracing::info!(uplinks = %found.uplinks, "replies leave through the link on which the requests arrive");
         }
         Err(error) if reason != *reported => {
-            tracing::warn!(%error, "replies to clients behind a second uplink or beside a VPN may be lost, retrying");
+            tracing::warn!(%error, "replies to clients may be lost on this host with multiple uplinks or a VPN, retrying");
         }
         _ => {}
     }
     *reported = reason;
 }
 
-/// Waits for a change that may alter the uplinks, or that has removed something of ours.
+/// Waits for a change that may alter the uplinks, or that has removed one of our objects.
 async fn next_change(mut monitor: ChangeMonitor, found: &UplinkState) {
     let has_uplinks = !found.uplinks.is_empty();
     let has_tunnel_default = !found.links.is_disjoint(&found.tunnels);

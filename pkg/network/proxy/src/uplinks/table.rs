@@ -20,7 +20,7 @@ const ADDRESSES: &str = "addresses";
 const PORTS: &str = "ports";
 const REQUEST: &str = "request";
 const REPLY: &str = "reply";
-/// After a connection's destination is translated, and before the packet is routed.
+/// The priority after DNAT and before routing.
 const AFTER_DSTNAT: i32 = PRIORITY_DSTNAT + 5;
 /// The maximum number of clients behind an uplink; replies to further ones follow the host's routes.
 const CLIENTS_MAX: u32 = 65_536;
@@ -98,7 +98,7 @@ fn base_chains(ruleset: Ruleset, family: Family) -> Ruleset {
         }
     }
 
-    // Translation has restored the source of the other replies by then.
+    // By this point, NAT has restored the source of all other replies.
     if let Some(first) = source(family, 0).map(IpNet::from) {
         let all = IpNet::new_assert(first.addr(), first.max_prefix_len() - 16);
         let restore = Rule::new("postrouting")

@@ -30,7 +30,7 @@ struct Inner {
 }
 
 impl Inner {
-    /// Deletes an unused address. With the last one, restores the kernel parameters.
+    /// Deletes an unused address. Deleting the last one restores the kernel parameters.
     fn remove(&mut self, ip: IpAddr) -> Result<(), rt::Error> {
         self.rtnl.delete_local_address(LocalFor::Relays, ip)?;
         self.local.remove(&ip);
@@ -45,7 +45,7 @@ impl Inner {
     }
 }
 
-/// Cheap to clone.
+/// The Service addresses that are made local. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Addresses(Arc<Mutex<Inner>>);
 
@@ -80,8 +80,8 @@ impl Addresses {
                 }
             }
         }
-        // The same source address as if the address were not local: the source of a translated connection must not be an
-        // address that may be deleted.
+        // Keep the source address that would be used if the address were not local: a translated connection
+        // must not have a source that may be deleted.
         let way = inner.rtnl.route_to(ip)?;
         let source = way.and_then(|way| way.source).filter(|source| *source != ip);
         inner.rtnl.add_local_address(LocalFor::Relays, ip, source)?;
@@ -98,7 +98,7 @@ impl Addresses {
         inner.remove(ip)
     }
 
-    /// `None` if the address was not made local here.
+    /// Returns a guard for the address, or `None` if this process did not make it local.
     pub(crate) fn hold(&self, ip: IpAddr) -> Option<AddressGuard> {
         self.lock().local.get_mut(&ip)?.holds += 1;
         Some(AddressGuard {
@@ -107,7 +107,8 @@ impl Addresses {
         })
     }
 
-    /// The addresses made local here, without those that are only waiting for their last connection to end.
+    /// The addresses made local by this process, except for those that only wait for their last connection to
+    /// close.
     pub(crate) fn observe(&self) -> Result<BTreeSet<IpAddr>, rt::Error> {
         let mut inner = self.lock();
         let mut there: BTreeSet<IpAddr> = inner

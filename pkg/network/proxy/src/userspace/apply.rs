@@ -21,7 +21,7 @@ use super::udp::UdpRelay;
 use super::{sockets, tcp};
 use crate::model::{FrontendKey, Protocol};
 
-/// Limit of frontends named in a log line.
+/// Maximum number of frontends listed in a log line.
 const NAMED_MAX: usize = 5;
 
 /// The open sockets, and what could not be opened.
@@ -39,7 +39,7 @@ struct Socket {
     filter: SocketFilter,
     rules: Arc<Rules>,
     choice: Arc<EndpointChoice>,
-    /// One, or one for each address that a node port answers on.
+    /// The frontend's socket, or one socket for each address that serves a node port.
     listening: Vec<Listening>,
     closing: watch::Sender<Option<Duration>>,
 }
@@ -70,7 +70,8 @@ impl OpenSockets {
         }
     }
 
-    /// Frontends that are opened from now on use these sockets. Closes those of an earlier call that are unused.
+    /// Uses these sockets for frontends that are opened from now on. Closes unused sockets from an earlier
+    /// call.
     pub(crate) fn inherit(&mut self, inherited: Option<Inherited>) {
         self.inherited = inherited.unwrap_or_default();
     }
@@ -80,7 +81,7 @@ impl OpenSockets {
         all.map(Listening::descriptor).collect()
     }
 
-    /// Stops reading from the sockets, which the next process has.
+    /// Stops reading from the sockets, which the next process now owns.
     pub(crate) fn hand_over(&mut self) {
         for listening in self.sockets.values().flat_map(|socket| &socket.listening) {
             if let Listening::Udp(relay) = listening {
@@ -101,10 +102,10 @@ impl OpenSockets {
         Ok(self.known())
     }
 
-    /// The state as far as this process knows.
+    /// The last known state, without reading the kernel.
     pub(crate) fn known(&self) -> Observed {
         let sockets = self.sockets.iter();
-        // Includes failed addresses, so that not every change retries them.
+        // Include failed addresses, so that they are not retried on every change.
         let unplaced = self.unplaced.keys().copied();
         Observed {
             sockets: sockets
@@ -149,11 +150,11 @@ impl OpenSockets {
             _ => None,
         });
         failed.extend(impossible);
-        self.tell(failed, &touched, desired);
+        self.report_unserved(failed, &touched, desired);
     }
 
     /// Records the frontends that are not served, and logs new ones.
-    fn tell(
+    fn report_unserved(
         &mut self,
         failed: BTreeMap<FrontendKey, String>,
         touched: &BTreeSet<FrontendKey>,
@@ -207,7 +208,7 @@ impl OpenSockets {
     fn open(&mut self, key: FrontendKey, filter: &SocketFilter, rules: &Arc<Rules>) -> Result<(), String> {
         if self.sockets.len() >= self.shared.limits.sockets {
             return Err(format!(
-                "only {} frontends have a socket: the limit of open files (ulimit -n) is reached",
+                "only {} frontends have a socket: the open file limit (ulimit -n) is reached",
                 self.shared.limits.sockets
             ));
         }

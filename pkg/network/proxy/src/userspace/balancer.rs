@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use crate::model::Endpoint;
 use crate::scheduler::Scheduler;
 
-/// Limit of clients with session affinity for each frontend. Further clients are balanced each time.
+/// Maximum number of clients with session affinity per frontend. Further clients are balanced on every
+/// connection.
 const CLIENTS_MAX: usize = 65_536;
 
 /// The state of schedulers and session affinity of a frontend.
@@ -34,7 +35,7 @@ pub(crate) struct ChoiceContext<'a> {
 }
 
 impl Balancer {
-    /// `None` if no endpoint accepts new connections.
+    /// Chooses an endpoint; `None` if no endpoint accepts new connections.
     pub(crate) fn choose(&mut self, ask: &ChoiceContext<'_>) -> Option<SocketAddr> {
         let able = |endpoint: &&Endpoint| endpoint.weight > 0 && !ask.not.contains(&endpoint.at);
         let able: Vec<Endpoint> = ask.endpoints.iter().filter(able).copied().collect();
@@ -117,7 +118,7 @@ impl Balancer {
         *self.active.entry(at).or_default() += 1;
     }
 
-    /// Counts the end of a connection.
+    /// Counts a closed connection.
     pub(crate) fn end(&mut self, at: SocketAddr) {
         if let Some(count) = self.active.get_mut(&at) {
             *count -= 1;
@@ -144,8 +145,8 @@ fn by_weight(able: &[Endpoint], random: u64) -> Option<&Endpoint> {
     })
 }
 
-/// Rendezvous hashing: each endpoint gets a score for the key, and the highest wins. Equal on all nodes, regardless of the
-/// order; a new or removed endpoint only moves its own keys.
+/// Rendezvous hashing: each endpoint gets a score for the key, and the highest wins. The result is identical
+/// on all nodes, regardless of order; adding or removing an endpoint moves only its own keys.
 fn by_hash(able: &[Endpoint], key: u64) -> Option<&Endpoint> {
     #[expect(clippy::cast_precision_loss, reason = "53 bits are enough")]
     let lot = |endpoint: &Endpoint| {
@@ -156,7 +157,7 @@ fn by_hash(able: &[Endpoint], key: u64) -> Option<&Endpoint> {
     able.iter().max_by(|a, b| lot(a).total_cmp(&lot(b)))
 }
 
-/// Arbitrary, but equal on all nodes.
+/// An arbitrary seed, identical on all nodes.
 const SEED: u64 = 0x7376_636e_6574;
 
 /// The finalizer of splitmix64. The hash of the standard library may change between versions, and all nodes must agree.
@@ -171,7 +172,7 @@ fn hash_ip(ip: IpAddr, seed: u64) -> u64 {
         IpAddr::V4(ip) => mix(seed ^ u64::from(ip.to_bits())),
         IpAddr::V6(ip) => {
             let bits = ip.to_bits();
-            #[expect(clippy::cast_possible_truncation, reason = "both halves go in")]
+            #[expect(clippy::cast_possible_truncation, reason = "both halves are hashed")]
             let (high, low) = ((bits >> 64) as u64, bits as u64);
             mix(mix(seed ^ high) ^ low)
         }

@@ -14,9 +14,9 @@ use crate::scheduler::Scheduler;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// For pods and this node.
+    /// The endpoints for pods and this node.
     pub(crate) inside: Box<[Endpoint]>,
-    /// For other clients, if different.
+    /// The endpoints for other clients, if different.
     pub(crate) outside: Option<Box<[Endpoint]>>,
     /// Endpoints that keep their clients but get no new ones.
     pub(crate) draining: Box<[SocketAddr]>,
@@ -42,9 +42,9 @@ pub(crate) enum DesiredFrontend {
         filter: SocketFilter,
         rules: Arc<Rules>,
     },
-    /// Without a socket, so that the kernel refuses connections.
+    /// Open no socket, so that the kernel refuses connections.
     Refuse,
-    /// This mode cannot serve it.
+    /// This mode cannot serve the frontend, for the given reason.
     Impossible(&'static str),
 }
 
@@ -112,19 +112,20 @@ impl Desired {
     }
 }
 
-/// The addresses out of `own` that are in these networks, sorted.
+/// The addresses in `own` that are in these networks, sorted.
 pub(crate) fn listen_at(networks: &[IpNet], own: impl IntoIterator<Item = IpAddr>) -> Box<[IpAddr]> {
     let answers = |ip: &IpAddr| networks.iter().any(|net| net.contains(ip)) && !is_link_local(*ip);
     let found: BTreeSet<IpAddr> = own.into_iter().filter(answers).collect();
     found.into_iter().collect()
 }
 
-/// Such an address is only valid with a link.
+/// Whether the address is link-local, and so only valid together with a link.
 fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-/// `pods` are the networks of pods, and `node_ports` the addresses that node ports answer on (`None` for all).
+/// Decides how to serve a frontend. `pods` are the pod CIDRs, and `node_ports` the addresses that serve node
+/// ports (`None` for all).
 pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[IpAddr]>) -> DesiredFrontend {
     if frontend.key.protocol() == Protocol::Sctp {
         return DesiredFrontend::Impossible("userspace mode relays TCP and UDP, not SCTP");
@@ -143,7 +144,7 @@ pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[I
         Some(Action::Balance(endpoints)) => Some(endpoints.as_slice().into()),
         // Clients outside the cluster are dropped in both cases: an open socket cannot refuse.
         Some(Action::Drop | Action::Reject) => {
-            // Unless all clients are dropped anyway.
+            // Skip this if all clients are dropped anyway.
             if from == AllowedClients::AllClients {
                 from = AllowedClients::Inside(pods.into());
             }

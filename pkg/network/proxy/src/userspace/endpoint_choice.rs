@@ -16,7 +16,7 @@ use super::source_addresses::{Source, Sources};
 use super::threads::Threads;
 use crate::model::Protocol;
 
-/// Shared by all frontends.
+/// State shared by all frontends.
 pub(crate) struct Shared {
     pub(crate) addresses: Addresses,
     pub(crate) sources: Sources,
@@ -39,7 +39,7 @@ impl Shared {
             || self.sessions.available_permits() < self.limits.sessions
     }
 
-    /// Changes when policies may have changed.
+    /// A receiver that is notified when policies may have changed.
     pub(crate) fn changes(&self) -> Option<watch::Receiver<u64>> {
         Some(self.policy.as_ref()?.changes())
     }
@@ -63,7 +63,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    /// `local` is the address that the client connected to.
+    /// Classifies a client. `local` is the address that it connected to.
     fn of(client: IpAddr, local: IpAddr) -> Self {
         let own = client == local
             || client.is_loopback()
@@ -93,7 +93,7 @@ struct State {
     balancer: Balancer,
 }
 
-/// The endpoint of a connection, which counts as open until this is dropped.
+/// The endpoint of a connection. The connection counts as open until this value is dropped.
 pub(crate) struct SelectedEndpoint {
     choice: Arc<EndpointChoice>,
     client: Client,
@@ -118,7 +118,7 @@ impl EndpointChoice {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies to new connections.
+    /// Sets the rules for new connections.
     pub(crate) fn direct(&self, rules: Arc<Rules>) {
         self.lock().rules = rules;
     }
@@ -179,7 +179,7 @@ impl EndpointChoice {
         })
     }
 
-    /// Whether it is a pod or this node.
+    /// Whether the client is a pod or this node.
     fn is_inside(&self, client: Client) -> bool {
         match client {
             Client::ThisNode => true,

@@ -66,8 +66,8 @@ pub fn observe() -> Result<Observed, Error> {
     Ok(observed)
 }
 
-/// Address and state in a line of the kernel's list (`tcp4_seq_show`), which has a number, the address as words in host byte
-/// order, the peer's address, and the state.
+/// Parses address and state from a line of the kernel's socket table (`tcp4_seq_show`), which has a number,
+/// the address as words in host byte order, the peer's address, and the state.
 fn socket(line: &str) -> Option<(SocketAddr, &str)> {
     let mut words = line.split_whitespace();
     let at = words.nth(1)?;
@@ -95,7 +95,7 @@ pub enum Operation {
     Place(IpAddr),
     Release(IpAddr),
     Open(FrontendKey),
-    /// There is no frontend with endpoints.
+    /// Closes a socket that has no frontend with endpoints.
     Close(Protocol, SocketAddr),
 }
 
@@ -138,7 +138,7 @@ impl Difference for Differences {
         &self.impossible
     }
 
-    /// Includes why a frontend cannot be served.
+    /// The operations for a frontend, including the reason if it cannot be served.
     fn of(&self, key: FrontendKey) -> Vec<String> {
         let at = match key {
             FrontendKey::Address { ip, .. } => Some(ip),
@@ -159,7 +159,8 @@ impl Difference for Differences {
     }
 }
 
-/// `node_ports` are the networks of the addresses that node ports answer on; all addresses if unset.
+/// Compares the frontends with the host's sockets. `node_ports` are the CIDRs of the addresses that serve
+/// node ports; all addresses if unset.
 pub fn diff(
     frontends: impl IntoIterator<Item = Frontend>,
     observed: &Observed,
@@ -197,11 +198,11 @@ pub fn diff(
     }
     // Sockets at other addresses belong to other programs.
     let relays = |ip: &IpAddr| observed.placed.contains(ip) && !observed.own.contains(ip);
-    let needless = observed.listening.iter().filter(|(_, at)| relays(&at.ip()));
-    let needless = needless.filter(|at| !listen.contains(at));
+    let unneeded = observed.listening.iter().filter(|(_, at)| relays(&at.ip()));
+    let unneeded = unneeded.filter(|at| !listen.contains(at));
     difference
         .operations
-        .extend(needless.map(|(protocol, at)| Operation::Close(*protocol, *at)));
+        .extend(unneeded.map(|(protocol, at)| Operation::Close(*protocol, *at)));
     let stays = |ip: &&IpAddr| desired.addresses.contains_key(ip) || observed.connected.contains(ip);
     let released = observed.placed.iter().filter(|ip| !stays(ip));
     difference

@@ -69,7 +69,7 @@ use threads::Threads;
 const RETRY: Duration = Duration::from_secs(5);
 /// How long sockets still accept connections after a switch to another mode.
 const GRACE: Duration = Duration::from_secs(1);
-/// Links answer ARP requests only for their own addresses.
+/// Strict ARP: links answer ARP requests only for their own addresses.
 pub(crate) const SYSCTLS: [(&str, &str); 2] = [
     ("net/ipv4/conf/all/arp_ignore", "1"),
     ("net/ipv4/conf/all/arp_announce", "2"),
@@ -133,9 +133,9 @@ pub struct Userspace {
 struct Inner {
     desired: Desired,
     held: OpenSockets,
-    /// Networks of the addresses that node ports answer on; all addresses if unset.
+    /// CIDRs of the addresses that serve node ports; all addresses if unset.
     node_port_networks: Option<Vec<IpNet>>,
-    /// The addresses of this host in them.
+    /// This host's addresses in those CIDRs.
     node_port_addresses: Option<Box<[IpAddr]>>,
     rtnl: Rtnl,
 }
@@ -181,7 +181,7 @@ impl Inner {
         self.desired.set(key, wanted);
     }
 
-    /// Updates the addresses that node ports answer on.
+    /// Updates the addresses that serve node ports.
     fn update_addresses(&mut self) -> Result<(), Error> {
         self.node_port_addresses = match &self.node_port_networks {
             None => None,
@@ -278,7 +278,7 @@ impl Backend for Userspace {
 }
 
 impl Drop for Userspace {
-    /// Connections continue while the threads exist.
+    /// Established connections continue as long as the threads exist.
     fn drop(&mut self) {
         self.run(|inner| {
             if self.relays.restart.hands_over() {
@@ -311,7 +311,7 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
             }
         };
         let Some(inner) = inner.upgrade() else { return };
-        sources.mend();
+        sources.repair();
         let mut inner = lock(&inner);
         let needed = match &disturbed {
             None => inner.held.has_unserved(),
@@ -332,8 +332,8 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
     }
 }
 
-/// Deletes the local addresses, restores kernel parameters, and returns whether there were any. Not while relays
-/// run.
+/// Deletes the local addresses, restores kernel parameters, and returns whether there were any. Must not be
+/// called while relays are running.
 pub fn cleanup(sysctls: &Sysctls) -> Result<bool, Error> {
     let mut rtnl = Rtnl::open()?;
     let addresses = rtnl.local_addresses(LocalFor::Relays)?;

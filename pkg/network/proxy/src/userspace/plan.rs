@@ -19,7 +19,7 @@ pub(crate) struct Observed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
     Place(IpAddr),
-    /// Releases an address once its last connection has ended.
+    /// Releases an address once its last connection has closed.
     Release(IpAddr),
     Open(FrontendKey, SocketFilter, Arc<Rules>),
     /// Changes the clients that are allowed.
@@ -45,7 +45,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// In order: an address is added before its sockets and released after them.
+/// The operations in order: an address is added before its sockets and released after them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Plan(pub(crate) Vec<Operation>);
 
@@ -107,7 +107,7 @@ fn plan(
                 first.push(Operation::Open(key, filter.clone(), rules.clone()));
             }
             (Some((filter, rules)), Some((is_filter, is_rules))) => {
-                // The filter first, so that no client reaches endpoints that are only for others.
+                // Update the filter first, so that no client reaches endpoints meant for other clients.
                 if filter != is_filter {
                     first.push(Operation::Guard(key, filter.clone()));
                 }

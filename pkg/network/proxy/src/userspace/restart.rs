@@ -1,4 +1,5 @@
-//! Relays between two processes: they serve their last frontends until the next process takes the sockets, and then drain.
+//! Relay handover across a restart: relays serve their last frontends until the next process takes the
+//! sockets, and then drain.
 
 use std::sync::Arc;
 use std::time::Duration;

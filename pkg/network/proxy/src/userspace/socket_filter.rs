@@ -15,7 +15,8 @@ pub(crate) struct SocketFilter {
     /// The only networks from which clients may connect, including this node.
     pub(crate) sources: Option<Box<[IpNet]>>,
     pub(crate) from: AllowedClients,
-    /// The addresses that a node port answers on; all addresses if unset. The kernel refuses connections to others.
+    /// The addresses that serve a node port; all addresses if unset. The kernel refuses connections to
+    /// others.
     pub(crate) at: Option<Box<[IpAddr]>>,
 }
 
@@ -82,7 +83,7 @@ impl SocketFilter {
     }
 }
 
-/// Drops packets from outside these networks, and continues after its last instruction with the others.
+/// Drops packets from outside these networks. Other packets continue after the last instruction.
 fn only_from(networks: &[IpNet], ipv6: bool) -> Vec<SockFilter> {
     // Built from the end, since each match jumps over the following ones.
     let mut behind = vec![instruction(RETURN, 0, 0, NOTHING)];

@@ -11,10 +11,10 @@ use svcnet_netlink::nft::Family;
 use super::socket_filter::SocketFilter;
 use crate::model::{FrontendKey, Protocol};
 
-/// Limit of connections to accept; the kernel caps it at net.core.somaxconn.
+/// The listen backlog; the kernel caps it at net.core.somaxconn.
 const BACKLOG: i32 = 4096;
-/// Open files reserved for the rest of the process.
-const FILES_OTHER: u64 = 512;
+/// File descriptors reserved for the rest of the process.
+const RESERVED_FILES: u64 = 512;
 
 /// The addresses of a frontend's sockets. Empty if the node has none of the addresses that are configured for
 /// node ports.
@@ -63,7 +63,7 @@ pub(crate) fn open(
     guard(&socket, filter, at.is_ipv6())?;
     socket.bind(&at.into())?;
     if kind == Type::DGRAM {
-        // Replies must have the address that the client sent to as source.
+        // Replies must come from the address that the client sent to.
         if at.is_ipv6() {
             setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
         } else {
@@ -87,7 +87,7 @@ pub(crate) fn guard<'a>(socket: impl Into<SockRef<'a>>, filter: &SocketFilter, i
     }
 }
 
-/// How the limit of open files is divided.
+/// How the open file limit is divided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) sockets: usize,
@@ -99,9 +99,10 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// Half for frontends, a quarter each for TCP and UDP; a part of the latter for waiting connections.
+    /// Allots half to frontends and a quarter each to TCP and UDP; part of the latter goes to waiting
+    /// connections.
     fn of(files: u64) -> Self {
-        let quarter = usize::try_from(files.saturating_sub(FILES_OTHER) / 4).unwrap_or(usize::MAX / 4);
+        let quarter = usize::try_from(files.saturating_sub(RESERVED_FILES) / 4).unwrap_or(usize::MAX / 4);
         let waiting = quarter / 10;
         Self {
             sockets: quarter * 2,

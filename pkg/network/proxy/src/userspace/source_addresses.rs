@@ -1,12 +1,13 @@
-//! The source addresses of relays for connections that policies allow. An address is made local with the first connection
-//! that needs it, and released after the mode has ended and the last such connection too.
+//! The source addresses that relays use for connections that policies allow. An address is made local for the
+//! first connection that needs it, and released once the mode is inactive and the last such connection has
+//! closed.
 //!
-//! For pods on other nodes, this is the last address of this node's pod CIDR, which is otherwise unused. The set `relays`
-//! in the policies of other nodes accepts it while the condition `ProxyMode` of this Node reports relays. For other
-//! destinations, the source is the usual address of the node, and policies apply there. The last IPv4 address is the
-//! broadcast address of the bridge: a local route ahead of the kernel's makes it an ordinary one
-//! (`Rtnl::claim_local_address`). Processes on a node in this mode can bind to it and so bypass policies elsewhere, just as
-//! they can bypass those of the pods on their own node.
+//! For pods on other nodes, the source is the last address of this node's pod CIDR, which is otherwise
+//! unused. The set `relays` in the policies of other nodes accepts it while this Node's `ProxyMode` condition
+//! reports relays. For other destinations, the source is the node's usual address, and policies apply there.
+//! The last IPv4 address is the bridge's broadcast address: a local route ahead of the kernel's turns it into
+//! a unicast address (`Rtnl::claim_local_address`). Processes on a node in this mode can bind to it and so
+//! bypass policies elsewhere, just as they can bypass the policies of the pods on their own node.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -23,7 +24,7 @@ struct Inner {
     backends: usize,
 }
 
-/// Cheap to clone.
+/// The source addresses in use. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Sources(Arc<Mutex<Inner>>);
 
@@ -47,7 +48,7 @@ impl Sources {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None` if the address cannot be made local, which needs CAP_NET_ADMIN.
+    /// Makes the address local and returns a guard, or `None` on failure. Requires CAP_NET_ADMIN.
     pub(crate) fn hold(&self, ip: IpAddr) -> Option<Source> {
         let mut inner = self.lock();
         if !inner.held.contains_key(&ip) {
@@ -70,12 +71,12 @@ impl Sources {
         !self.lock().held.is_empty()
     }
 
-    /// A backend was opened.
+    /// Records that a backend was opened.
     pub(crate) fn begin(&self) {
         self.lock().backends += 1;
     }
 
-    /// A backend was closed. After the last one, addresses only stay for connections.
+    /// Records that a backend was closed. After the last one, addresses are kept only for open connections.
     pub(crate) fn end(&self) {
         let mut inner = self.lock();
         inner.backends = inner.backends.saturating_sub(1);
@@ -83,7 +84,7 @@ impl Sources {
     }
 
     /// Restores addresses that other programs deleted.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn repair(&self) {
         let mut inner = self.lock();
         for ip in inner.held.keys().copied().collect::<Vec<_>>() {
             if let Err(error) = inner.rtnl.claim_local_address(LocalFor::RelaySource, ip) {
@@ -121,7 +122,8 @@ impl Drop for Source {
     }
 }
 
-/// Deletes the addresses of an earlier process, and returns whether there were any. Not while relays run.
+/// Deletes the addresses of an earlier process, and returns whether there were any. Must not be called while
+/// relays are running.
 pub(crate) fn cleanup(rtnl: &mut Rtnl) -> Result<bool, rt::Error> {
     let left = rtnl.local_addresses(LocalFor::RelaySource)?;
     for ip in &left {

@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::addresses::AddressGuard;
 use super::endpoint_choice::{EndpointChoice, NoEndpointReason, SelectedEndpoint};
 
-/// The timeout of each attempt to connect; their number limits the attempts. The first one includes a retransmission,
-/// so that a lost packet does not exclude an endpoint.
+/// The timeout of each connection attempt; the array length limits the attempts. The first timeout allows for
+/// a retransmission, so that one lost packet does not exclude an endpoint.
 const CONNECT_TIMEOUTS: [Duration; 4] = [
     Duration::from_millis(1500),
     Duration::from_secs(2),
@@ -26,17 +26,18 @@ const CONNECT_TIMEOUTS: [Duration; 4] = [
 /// Idle time before the first keepalive probe, and interval between probes.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(15));
 /// Delay after a failed accept, for instance with too many open files.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a denied client gets no response: the time for which the kernel retransmits a SYN (`tcp_syn_retries` of 6).
 const DENIED_MAX: Duration = Duration::from_secs(127);
-/// Interval between checks whether the peer of a waiting connection has closed it.
-const LOOK: Duration = Duration::from_secs(1);
-/// Interval between attempts of a waiting connection, in case endpoints change without a change of policies.
-const AGAIN: Duration = Duration::from_secs(5);
+/// Interval for checking whether the peer has closed a waiting connection.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Retry interval of a waiting connection, in case endpoints change while policies do not.
+const WAIT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Size of the buffer for each direction.
 const CHUNK: usize = 8 * 1024;
 
-/// Accepts connections until stopped, and then those in the queue and those that arrive within the given time.
+/// Accepts connections until stopped, and then also the queued ones and those that arrive within the given
+/// time.
 pub(crate) async fn serve(
     listener: Arc<TcpListener>,
     choice: Arc<EndpointChoice>,
@@ -59,7 +60,7 @@ pub(crate) async fn serve(
 }
 
 async fn take_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
-    // Taken before accept, so that connections above the limit wait in the kernel's queue.
+    // Acquire the permit before accept, so that connections above the limit wait in the kernel's queue.
     let Ok(permit) = choice.shared.connections.clone().acquire_owned().await else {
         return std::future::pending().await;
     };
@@ -75,7 +76,7 @@ async fn take_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
         }
         Err(error) => {
             tracing::debug!(%error, "cannot accept a connection");
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
         }
     }
 }
@@ -110,7 +111,7 @@ async fn relay(
         return reset(&client);
     };
     for stream in [&client, &server] {
-        // Only optimisations: failures do not matter.
+        // These options are only optimisations, so ignore failures.
         let keepalive = TcpKeepalive::new()
             .with_time(KEEPALIVE.0)
             .with_interval(KEEPALIVE.1);
@@ -123,9 +124,8 @@ async fn relay(
     }
 }
 
-/// Copies in both directions until both sides have closed; each side can close its direction alone. While policies
-/// deny the connection, data is held back as in the kernel, so that a mistake in a policy does not break
-/// connections.
+/// Copies in both directions until both sides have closed; half-close is supported. While policies deny the
+/// connection, data is held back as in the kernel, so that a mistake in a policy does not break connections.
 async fn exchange(
     client: &TcpStream,
     server: &TcpStream,
@@ -142,8 +142,8 @@ async fn exchange(
         tokio::select! {
             ended = &mut both, if allowed => return ended.map(drop),
             () = next(&mut changes) => {}
-            () = gone(client), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
-            () = gone(server), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
+            () = peer_closed(client), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
+            () = peer_closed(server), if !allowed => return Err(io::ErrorKind::ConnectionReset.into()),
         }
     }
 }
@@ -188,12 +188,12 @@ async fn next(changes: &mut Option<watch::Receiver<u64>>) {
 }
 
 /// Waits until the peer has closed its direction.
-async fn gone(stream: &TcpStream) {
+async fn peer_closed(stream: &TcpStream) {
     while let Ok(ready) = stream.ready(Interest::READABLE).await {
         if ready.is_read_closed() {
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
     }
 }
 
@@ -209,7 +209,7 @@ async fn wait(
     let deadline = Instant::now() + DENIED_MAX;
     let asked = async {
         loop {
-            _ = timeout(AGAIN, next(changes)).await;
+            _ = timeout(WAIT_RETRY_INTERVAL, next(changes)).await;
             match connect(peer, local, choice).await {
                 Err(NoEndpointReason::Denied) => {}
                 Err(NoEndpointReason::NoEndpoint) => return None,
@@ -219,7 +219,7 @@ async fn wait(
     };
     tokio::select! {
         served = timeout_at(deadline, asked) => served.ok().flatten(),
-        () = gone(client) => None,
+        () = peer_closed(client) => None,
     }
 }
 
@@ -244,7 +244,7 @@ async fn connect(
                 Err(unserved) => return Err(unserved),
             },
         };
-        let failed: io::Error = match timeout(limit, reach(&chosen)).await {
+        let failed: io::Error = match timeout(limit, connect_endpoint(&chosen)).await {
             Ok(Ok(server)) => return Ok((server, chosen)),
             Ok(Err(error)) => {
                 refused.push(chosen.at);
@@ -262,7 +262,7 @@ async fn connect(
 }
 
 /// Connects to an endpoint from the required source address.
-async fn reach(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
+async fn connect_endpoint(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
     let Some(source) = &chosen.from else {
         return TcpStream::connect(chosen.at).await;
     };
@@ -271,7 +271,7 @@ async fn reach(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
     } else {
         TcpSocket::new_v6()?
     };
-    leave_by(&socket, source.ip)?;
+    bind_source(&socket, source.ip)?;
     // Delays the choice of the port until the endpoint is known, which gives more ports for each endpoint.
     setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
     socket.bind(SocketAddr::new(source.ip, 0))?;
@@ -279,7 +279,7 @@ async fn reach(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
 }
 
 /// Allows binding to an address that is on no link.
-pub(crate) fn leave_by<'a>(socket: impl Into<SockRef<'a>>, source: IpAddr) -> io::Result<()> {
+pub(crate) fn bind_source<'a>(socket: impl Into<SockRef<'a>>, source: IpAddr) -> io::Result<()> {
     let socket = socket.into();
     if source.is_ipv4() {
         socket.set_freebind_v4(true)

@@ -20,16 +20,16 @@ use super::addresses::AddressGuard;
 use super::desired::Rules;
 use super::endpoint_choice::{EndpointChoice, SelectedEndpoint};
 use super::restart::UDP_DRAIN;
-use super::tcp::leave_by;
+use super::tcp::bind_source;
 
-/// Timeouts as in conntrack: after a request, with or without a response, and of a stream.
+/// Idle timeouts as in conntrack: after a single request, replied or not, and for a stream.
 const IDLE: Duration = Duration::from_secs(30);
 const IDLE_STREAM: Duration = Duration::from_secs(120);
-/// A client that still sends or receives after this time has a stream (`nf_conntrack_udp_packet`).
+/// A client that is still active after this time counts as a stream (`nf_conntrack_udp_packet`).
 const STREAM_AFTER: Duration = Duration::from_secs(2);
-/// When sockets run short, clients that got a response lose theirs after this time.
-const IDLE_CROWDED: Duration = Duration::from_secs(1);
-/// Minimum interval between searches for such clients.
+/// During a socket shortage, clients that have received a response are evicted after this idle time.
+const IDLE_BEFORE_EVICTION: Duration = Duration::from_secs(1);
+/// Minimum interval between eviction scans.
 const EVICT_INTERVAL: Duration = Duration::from_millis(100);
 const DATAGRAM_MAX: usize = 65_536;
 
@@ -42,15 +42,15 @@ pub(crate) struct UdpRelay {
     choice: Arc<EndpointChoice>,
     port: u16,
     clients: Mutex<HashMap<Peer, Client>>,
-    crowded: Mutex<SocketShortage>,
+    shortage: Mutex<SocketShortage>,
     drains_on_close: AtomicBool,
 }
 
-/// The state while sockets run short.
+/// The state during a socket shortage.
 #[derive(Debug, Default)]
 struct SocketShortage {
     evicted: Option<Instant>,
-    /// Whether the log says that datagrams are lost.
+    /// Whether the dropping of datagrams has been logged.
     reported: bool,
 }
 
@@ -76,7 +76,7 @@ impl UdpRelay {
             choice,
             port,
             clients: Mutex::default(),
-            crowded: Mutex::default(),
+            shortage: Mutex::default(),
             drains_on_close: AtomicBool::new(false),
         }
     }
@@ -94,46 +94,46 @@ impl UdpRelay {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies to new clients, and to those whose endpoint was removed.
+    /// Sets the rules for new clients, and for clients whose endpoint was removed.
     pub(crate) fn direct(&self, rules: &Rules) {
         self.keep(|session| rules.has(session.chosen.at));
     }
 
-    /// A permit for a new client, if necessary taken from one that has got its response.
+    /// Acquires a permit for a new client, if necessary by evicting one that has received its response.
     fn permit(&self) -> Option<OwnedSemaphorePermit> {
         let sessions = &self.choice.shared.sessions;
         let acquire = || sessions.clone().try_acquire_owned().ok();
         let permit = acquire();
-        let mut crowded = self.crowded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shortage = self.shortage.lock().unwrap_or_else(PoisonError::into_inner);
         if permit.is_some() {
-            crowded.reported &= sessions.available_permits() == 0;
+            shortage.reported &= sessions.available_permits() == 0;
             return permit;
         }
         let now = Instant::now();
-        if crowded
+        if shortage
             .evicted
             .is_none_or(|last| now.duration_since(last) >= EVICT_INTERVAL)
         {
-            crowded.evicted = Some(now);
+            shortage.evicted = Some(now);
             self.keep(|session| !session.is_done(now));
         }
         let permit = acquire();
         if permit.is_none() {
             metrics::counter!("svcnet_proxy_udp_clients_refused_total").increment(1);
-            if !std::mem::replace(&mut crowded.reported, true) {
+            if !std::mem::replace(&mut shortage.reported, true) {
                 tracing::warn!(
                     port = self.port,
-                    "too many UDP clients for the limit of open files: datagrams of new ones are lost; raise the limit \
-                     (LimitNOFILE), or use another proxy mode"
+                    "too many UDP clients for the open file limit: dropping datagrams from new clients; \
+                     raise the limit (LimitNOFILE), or use another proxy mode"
                 );
             }
         }
         permit
     }
 
-    /// Drops clients for which `stays` returns false. Their next datagram counts as that of a new client.
+    /// Evicts clients for which `stays` returns false. Their next datagram starts a new session.
     fn keep(&self, stays: impl Fn(&Session) -> bool) {
-        // Dropped after the lock is released, since that takes other locks.
+        // Drop them after releasing the lock, since dropping takes other locks.
         let gone: Vec<(Peer, Client)> = {
             let mut clients = self.clients();
             clients.extract_if(|_, client| !stays(&client.session)).collect()
@@ -143,7 +143,7 @@ impl UdpRelay {
         }
     }
 
-    /// Drops clients when policies deny them their endpoint.
+    /// Evicts clients when policies deny access to their endpoint.
     async fn follow_policies(&self) {
         let Some(mut changes) = self.choice.shared.changes() else {
             return std::future::pending().await;
@@ -154,7 +154,7 @@ impl UdpRelay {
         std::future::pending().await
     }
 
-    /// Relays until stopped. Clients may then be served in another way.
+    /// Relays until stopped. Another mode or process may then serve the clients.
     pub(crate) async fn serve(
         self: Arc<Self>,
         mut closing: watch::Receiver<Option<Duration>>,
@@ -190,7 +190,7 @@ impl UdpRelay {
         }
     }
 
-    /// Forwards a client's datagram. Failures lose the datagram, as UDP allows.
+    /// Forwards a client's datagram. On failure the datagram is dropped, as UDP allows.
     fn forward(self: &Arc<Self>, peer: Peer, datagram: &[u8]) {
         let known = self.clients().get(&peer).map(|client| client.session.clone());
         let Some(session) = known.or_else(|| self.admit(peer)) else {
@@ -225,7 +225,7 @@ impl UdpRelay {
                 return None;
             }
         };
-        // Locked while the task starts, so that it finds its entry when it ends.
+        // Hold the lock while spawning the task, so that it finds its entry when it exits.
         let mut clients = self.clients();
         let task = tokio::spawn(self.clone().answer(peer, session.clone())).abort_handle();
         clients.insert(
@@ -250,7 +250,7 @@ impl UdpRelay {
         loop {
             tokio::select! {
                 ready = session.socket.readable() => {
-                    if ready.is_err() || self.pass_back(peer, &session).is_err() {
+                    if ready.is_err() || self.relay_replies(peer, &session).is_err() {
                         break;
                     }
                 }
@@ -264,8 +264,8 @@ impl UdpRelay {
         self.clients().remove(&peer);
     }
 
-    /// Fails if the endpoint is gone.
-    fn pass_back(&self, peer: Peer, session: &Session) -> io::Result<()> {
+    /// Relays pending replies to the client. Fails if the endpoint is gone.
+    fn relay_replies(&self, peer: Peer, session: &Session) -> io::Result<()> {
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
             match session.socket.try_recv(&mut buffer) {
@@ -298,11 +298,13 @@ impl Session {
         used + idle(answered, used.duration_since(self.begun))
     }
 
-    /// Whether the client got its response, and is unlikely to send more.
+    /// Whether the client has received its response, and is unlikely to send more.
     fn is_done(&self, now: Instant) -> bool {
         let used = self.used();
         let answered = self.answered.load(Ordering::Relaxed);
-        answered && used.duration_since(self.begun) < STREAM_AFTER && now.duration_since(used) >= IDLE_CROWDED
+        answered
+            && used.duration_since(self.begun) < STREAM_AFTER
+            && now.duration_since(used) >= IDLE_BEFORE_EVICTION
     }
 }
 
@@ -319,7 +321,7 @@ fn socket_to(chosen: &SelectedEndpoint) -> io::Result<UdpSocket> {
     let at = chosen.at;
     let socket = Socket::new(Domain::for_address(at), Type::DGRAM.nonblocking(), None)?;
     if let Some(source) = &chosen.from {
-        leave_by(&socket, source.ip)?;
+        bind_source(&socket, source.ip)?;
         socket.bind(&SocketAddr::new(source.ip, 0).into())?;
     }
     socket.connect(&at.into())?;

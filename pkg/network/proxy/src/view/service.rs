@@ -22,7 +22,8 @@ pub struct ServicePort {
     pub protocol: Protocol,
     pub port: u16,
     pub node_port: Option<u16>,
-    /// The ingress added it for a TCP or UDP route: `externalTrafficPolicy` does not apply.
+    /// Whether the ingress added the port for a TCP or UDP route. If so, `externalTrafficPolicy` does not
+    /// apply.
     pub is_forwarded: bool,
 }
 
@@ -126,7 +127,7 @@ fn annotation<T, E: std::fmt::Display>(
     }
 }
 
-/// The weights of the Service, with those of single ports.
+/// The weights of the Service, including per-port overrides.
 fn weights(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Weights> {
     let mut weights = annotation(service, ANNOTATION_WEIGHTS, Weights::parse, warnings);
     for name in service.metadata.annotations.as_ref()?.keys() {
@@ -142,12 +143,12 @@ fn weights(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Weig
     weights
 }
 
-/// An invalid range allows no client.
+/// Parses the source ranges. An invalid range allows no client.
 fn source_ranges(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Box<[IpNet]>> {
     let network = |text: &str| {
         let network = legacy::network(text.trim());
         if network.is_none() {
-            warnings.push(format!("source range {text:?} is not a network such as 192.0.2.0/24").into());
+            warnings.push(format!("source range {text:?} is not a CIDR such as 192.0.2.0/24").into());
         }
         network
     };

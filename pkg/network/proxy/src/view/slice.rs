@@ -17,15 +17,15 @@ const LABEL_HEADLESS: &str = "service.kubernetes.io/headless";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SliceEndpoint {
     pub ip: IpAddr,
-    /// Whether it is on this node.
+    /// Whether the endpoint is on this node.
     pub local: bool,
-    /// Whether it accepts new connections.
+    /// Whether the endpoint accepts new connections.
     pub ready: bool,
-    /// Whether it is terminating but still serves (KEP-1669).
+    /// Whether the endpoint is terminating but still serves (KEP-1669).
     pub serving_terminating: bool,
-    /// The nodes that it is hinted for.
+    /// The endpoint's node hints.
     pub for_nodes: NodeHint,
-    /// The zones that it is hinted for.
+    /// The endpoint's zone hints.
     pub for_zones: Box<[Name]>,
     pub zone: Option<Name>,
     pub node: Option<Name>,
@@ -36,19 +36,19 @@ pub struct SliceEndpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum NodeHint {
     None,
-    /// This node is one of them.
+    /// The hints include this node.
     Here,
     Elsewhere,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFacts {
-    /// Its zone (`topology.kubernetes.io/zone`).
+    /// The node's zone (`topology.kubernetes.io/zone`).
     pub zone: Option<Box<str>>,
     /// The internal addresses, one for each family (`InternalIP`).
     pub addresses: Box<[IpAddr]>,
     pub pod_cidrs: Vec<ipnet::IpNet>,
-    /// Ports that its ingress gives to Services, by Service.
+    /// The ports that this node's ingress forwards to Services, by Service.
     pub forwarded: Box<[(Name, Protocol, u16)]>,
 }
 
@@ -70,12 +70,13 @@ pub struct Slice {
     pub service: Name,
     /// Name, protocol and number of each port.
     pub ports: Box<[(Name, Protocol, u16)]>,
-    /// Without those that cannot be used.
+    /// The usable endpoints.
     pub endpoints: Box<[SliceEndpoint]>,
 }
 
 impl Slice {
-    /// `None` for slices without a Service, of a headless Service, or with names instead of addresses.
+    /// Returns `None` for slices without a Service, of a headless Service, or with FQDNs instead of
+    /// addresses.
     pub fn new(slice: &discovery::EndpointSlice, node_name: &str, names: &mut Names) -> Option<Self> {
         let is_headless = slice.metadata.labels.as_ref()?.contains_key(LABEL_HEADLESS);
         let service = endpoint_slice::service(slice).filter(|_| !is_headless)?;
@@ -118,7 +119,7 @@ fn slice_endpoint(
     })
 }
 
-/// One copy of each name that many endpoints have.
+/// Interned names, which many endpoints share.
 #[derive(Debug, Default)]
 pub struct Names(HashSet<Name>);
 

@@ -72,8 +72,8 @@ fn diff_shows_differences_in_ipvs_mode() {
     assert!(same.is_empty(), "{same}");
     assert_eq!(
         same.held(web).unwrap(),
-        "IPVS sends 10.96.1.1:80 tcp by rr to 10.244.1.5:8080 (weight 1), 10.244.2.5:8080 (weight 1); \
-         10.96.1.1 is on kube-ipvs0"
+        "IPVS service 10.96.1.1:80 tcp (rr) forwards to 10.244.1.5:8080 (weight 1), \
+         10.244.2.5:8080 (weight 1); 10.96.1.1 is on kube-ipvs0"
     );
 
     all_is_listed(&world);

@@ -168,7 +168,7 @@ fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
-/// The same cluster as API objects, with the endpoints in two slices.
+/// Expresses the cluster as API objects, with the endpoints in two slices.
 fn told(world: &World) -> Engine {
     let policy = |local: bool| if local { "Local" } else { "Cluster" };
     let weights: Vec<String> = (0..world.pods.len())

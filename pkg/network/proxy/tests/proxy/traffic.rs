@@ -53,7 +53,7 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
             "{name} over UDP"
         );
     }
-    // From outside, if ClusterIPs are routed here: replies must return the same way.
+    // From outside, if ClusterIPs are routed here: replies must take the same path back.
     world::ip(&world.client, &format!("route add 10.96.0.0/12 via {NODE}"));
     assert_eq!(names(&world.client, VIP), ["a", "b", "c"], "from outside");
 }

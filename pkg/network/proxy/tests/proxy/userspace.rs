@@ -493,7 +493,7 @@ fn relays_enforce_network_policies() {
     until("the address is removed", || sources(&world).is_empty());
 }
 
-/// A resolver asks each question from a new port. With 20,000 open files there are sockets for 4,383 clients.
+/// A resolver sends each query from a new port. With 20,000 open files there are sockets for 4,383 clients.
 #[test]
 fn short_questions_do_not_use_up_the_sockets() {
     const CLIENTS: usize = 5_000;

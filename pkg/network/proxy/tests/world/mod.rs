@@ -173,7 +173,7 @@ impl World {
         self.restart_with_node_ports_on("all");
     }
 
-    /// The same with `--nodeport-addresses`.
+    /// The variant with `--nodeport-addresses`.
     pub(crate) fn restart_with_node_ports_on(&mut self, addresses: &str) {
         let relays = self.relays.clone();
         let open = || match relays {

@@ -1,10 +1,11 @@
 use std::time::Instant;
 
-use svcnet_runtime::Health;
+use svcnet_runtime::{Change, Health};
 
 use super::*;
 use crate::Settings;
 use crate::fake::{Fake, service};
+use crate::run::QUEUE_LENGTH;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,7 +35,7 @@ fn worker() -> (Fake, Health, mpsc::Sender<Message>, std::thread::JoinHandle<()>
     (fake, health, sender, thread)
 }
 
-fn tell(sender: &mpsc::Sender<Message>, update: Update) {
+fn send(sender: &mpsc::Sender<Message>, update: Update) {
     sender.blocking_send(Message::Update(update)).ok().unwrap();
 }
 
@@ -43,17 +44,17 @@ fn the_proxy_is_ready_after_the_first_sync() {
     let (fake, health, sender, thread) = worker();
     assert!(!health.report().0);
     fake.fail(3);
-    tell(
+    send(
         &sender,
         Update::Services(Change::Reset(vec![service("a", "10.96.0.1", None)])),
     );
-    tell(&sender, Update::Slices(Change::Reset(Vec::new())));
+    send(&sender, Update::Slices(Change::Reset(Vec::new())));
     until("it tries again until it is taken", || {
         fake.names() == ["default/a"]
     });
     until("it is ready", || health.report().0);
     for number in 0..100 {
-        tell(
+        send(
             &sender,
             Update::Services(Change::Apply(service(
                 &format!("s{number}"),
@@ -70,8 +71,8 @@ fn the_proxy_is_ready_after_the_first_sync() {
 #[test]
 fn foreign_changes_are_checked() {
     let (fake, _, sender, thread) = worker();
-    tell(&sender, Update::Services(Change::Reset(Vec::new())));
-    tell(&sender, Update::Slices(Change::Reset(Vec::new())));
+    send(&sender, Update::Services(Change::Reset(Vec::new())));
+    send(&sender, Update::Slices(Change::Reset(Vec::new())));
     until("the first sync", || fake.calls().contains(&"converge"));
     sender.blocking_send(Message::Touched).ok().unwrap();
     fake.0.lock().unwrap().touched = true;

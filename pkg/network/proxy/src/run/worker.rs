@@ -1,0 +1,337 @@
+//! The thread that applies queued changes to the kernel, retries failed syncs, and reports the result.
+
+use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use k8s_openapi::jiff::Timestamp;
+use svcnet_runtime::Component;
+use svcnet_runtime::events::Recorder;
+use tokio::runtime::Runtime;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use super::external_changes::watch_for_changes;
+use super::telemetry;
+use crate::config::Config;
+use crate::engine::{Engine, Update};
+use crate::health::{Checks, ProxyHealth};
+use crate::inspect::{Facts, Reply, Snapshot};
+use crate::mode::{Choice, KubeProxyConfig, Modes, report_mode};
+use crate::proxy_mode::Mode;
+use crate::sysctls::Sysctls;
+use crate::{tracking, uplinks};
+
+/// Initial and maximum backoff after the kernel rejects a change.
+pub(super) const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
+/// Interval of [`Engine::tidy`] while there is something to delete.
+const TIDY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const START: &str = "start the proxy's thread";
+
+/// Messages to the worker thread.
+pub(super) enum Message {
+    Update(Update),
+    Config(KubeProxyConfig),
+    /// Another program may have changed our objects in the kernel.
+    Touched,
+    /// Check whether the session affinity map is full.
+    CheckAffinity,
+    Inspect(Reply),
+}
+
+/// The worker's outputs.
+pub(super) struct Outputs {
+    pub(super) health: Component,
+    pub(super) proxy_health: ProxyHealth,
+    pub(super) checks: watch::Sender<Checks>,
+    pub(super) choice: watch::Sender<Option<Choice>>,
+    /// The frontends that relays serve.
+    pub(super) relayed: watch::Sender<uplinks::Served>,
+    pub(super) recorder: Recorder,
+    /// The name of this node.
+    pub(super) node: String,
+}
+
+/// The state needed to switch modes. Absent in tests.
+pub(super) struct Switching {
+    pub(super) modes: Modes,
+    pub(super) flags: Config,
+    pub(super) sender: mpsc::WeakSender<Message>,
+    /// Keeps the thread of [`watch_for_changes`] running.
+    pub(super) watcher: Option<Arc<()>>,
+}
+
+/// Programs the kernel.
+pub(super) struct Worker {
+    engine: Engine,
+    pub(super) facts: Facts,
+    out: Outputs,
+    pub(super) switching: Option<Switching>,
+    /// Set until the conntrack limits are raised. These sysctls exist only once a rule needs connection
+    /// tracking.
+    pub(super) tracking: Option<Sysctls>,
+    /// Ports of Services with more clients than the session affinity map can store.
+    affinity_full: BTreeSet<String>,
+    /// Inspectors wait for the next sync, because the owners of frontends are known only then.
+    inspections: Vec<Reply>,
+    retry: Duration,
+    tidied: Instant,
+    /// A runtime that provides the timer for receiving with a timeout.
+    clock: Runtime,
+}
+
+impl Worker {
+    pub(super) fn new(engine: Engine, out: Outputs, retry: Duration) -> std::io::Result<Self> {
+        Ok(Self {
+            engine,
+            facts: Facts::default(),
+            out,
+            switching: None,
+            tracking: None,
+            affinity_full: BTreeSet::new(),
+            inspections: Vec::new(),
+            retry,
+            tidied: Instant::now(),
+            clock: tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build()?,
+        })
+    }
+
+    pub(super) fn work(mut self, mut receiver: mpsc::Receiver<Message>) {
+        while let Some(first) = self.next(&mut receiver) {
+            let begin = Instant::now();
+            self.take(first);
+            while let Ok(more) = receiver.try_recv() {
+                self.take(more);
+            }
+
+            while self.engine.is_pending() && !self.sync(begin) {
+                self.answer_inspections();
+                std::thread::sleep(self.retry);
+                self.retry = (self.retry * 2).min(RETRY.1);
+                while let Ok(more) = receiver.try_recv() {
+                    self.take(more);
+                }
+                if receiver.is_closed() && receiver.is_empty() {
+                    return;
+                }
+            }
+
+            self.answer_inspections();
+            if self.engine.is_complete() && !self.engine.is_pending() {
+                self.out.proxy_health.updated(Timestamp::now());
+                for of in ["service", "endpoint"] {
+                    metrics::gauge!(format!("kubeproxy_sync_proxy_rules_{of}_changes_pending")).set(0.0);
+                }
+            }
+        }
+    }
+
+    fn answer_inspections(&mut self) {
+        for reply in self.inspections.drain(..) {
+            reply.send(|| Snapshot::of(&self.engine, &self.facts));
+        }
+    }
+
+    /// Waits for the next message, and runs periodic cleanup in the meantime.
+    fn next(&mut self, receiver: &mut mpsc::Receiver<Message>) -> Option<Message> {
+        let drains = |switching: &Switching| switching.modes.needs_cleanup();
+        while self.engine.needs_cleanup() || self.switching.as_ref().is_some_and(drains) {
+            let left = TIDY_INTERVAL.saturating_sub(self.tidied.elapsed());
+            if !left.is_zero()
+                && let Ok(work) = self
+                    .clock
+                    .block_on(async { timeout(left, receiver.recv()).await })
+            {
+                return work;
+            }
+
+            self.tidied = Instant::now();
+            if let Some(switching) = &mut self.switching {
+                switching.modes.tidy(&self.engine);
+            }
+            self.report_choice(None);
+            match self.engine.tidy() {
+                Ok(report) if report.operations > 0 => {
+                    tracing::debug!(plan.ops = report.operations, "deleted unused objects");
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot delete unused objects, checking the kernel's state");
+                    return Some(Message::Touched);
+                }
+            }
+        }
+        receiver.blocking_recv()
+    }
+
+    fn take(&mut self, work: Message) {
+        match work {
+            Message::Update(update) => {
+                metrics::counter!("svcnet_proxy_changes_total").increment(1);
+                self.engine.apply_change(update);
+            }
+            Message::Config(config) => self.configure(&config),
+            Message::Inspect(reply) => self.inspections.push(reply),
+            Message::CheckAffinity => self.check_affinity(),
+            Message::Touched => match self.engine.check() {
+                Ok(true) => tracing::info!("another program changed our tables, verifying them"),
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%error, "cannot watch for changes by other programs"),
+            },
+        }
+    }
+
+    /// Logs each Service once while the session affinity map cannot store its clients.
+    fn check_affinity(&mut self) {
+        let affinity_full = match self.engine.full_affinity_sets() {
+            Ok(affinity_full) => affinity_full,
+            Err(error) => {
+                tracing::debug!(%error, "cannot check whether the session affinity map is full");
+                return;
+            }
+        };
+        for service in affinity_full.difference(&self.affinity_full) {
+            tracing::warn!(
+                object.name = %service,
+                "the session affinity map is full: new clients get no affinity; a shorter \
+                    sessionAffinityConfig.clientIP.timeoutSeconds frees entries sooner"
+            );
+        }
+        self.affinity_full = affinity_full;
+    }
+
+    /// Applies a changed ConfigMap.
+    fn configure(&mut self, config: &KubeProxyConfig) {
+        let Some(switching) = &mut self.switching else {
+            return;
+        };
+        self.facts.config = config.over(&switching.flags);
+        let previous = switching.modes.choice().used;
+        let switched = switching.modes.configure(&self.facts.config, &mut self.engine);
+        if switched {
+            if self.engine.is_complete() {
+                switching.modes.clear(&self.engine);
+            }
+            if let Err(error) = self.watch() {
+                tracing::warn!(%error, "cannot watch for changes by other programs");
+            }
+        }
+        self.report_choice(Some(previous));
+        // Commands such as `svcnet proxy diff` need the mode.
+        if switched && self.engine.is_complete() {
+            self.report();
+        }
+    }
+
+    /// Reports the mode to the cluster if that has changed.
+    pub(super) fn report_choice(&self, previous: Option<Mode>) {
+        let Some(switching) = &self.switching else { return };
+        let choice = switching.modes.choice().clone();
+        let previous = previous.filter(|previous| *previous != choice.used);
+        let fell_back = choice.asked != choice.used;
+        let mut known = None;
+        self.out.choice.send_if_modified(|current| {
+            known = current.replace(choice.clone());
+            known.as_ref() != Some(&choice)
+        });
+        let stopped_relaying = known
+            .as_ref()
+            .is_some_and(|known| known.relaying && !choice.relaying);
+        if known.as_ref() != Some(&choice) && !stopped_relaying && (previous.is_some() || fell_back) {
+            report_mode(&self.out.recorder, &self.out.node, previous, &choice);
+        }
+    }
+
+    /// Starts a thread that watches for changes by other programs, and stops the previous backend's thread.
+    pub(super) fn watch(&mut self) -> anyhow::Result<()> {
+        let Some(switching) = &mut self.switching else {
+            return Ok(());
+        };
+        switching.watcher = None;
+        let sockets = self.engine.wake().into_iter().map(|fd| fd.try_clone_to_owned());
+        let sockets: Vec<OwnedFd> = sockets.collect::<Result<_, _>>().context(START)?;
+        if sockets.is_empty() {
+            return Ok(());
+        }
+        let needed = Arc::new(());
+        let (sender, watched) = (switching.sender.clone(), Arc::downgrade(&needed));
+        switching.watcher = Some(needed);
+        spawn("proxy-watch", move || {
+            watch_for_changes(&sockets, &sender, &watched)
+        })
+    }
+
+    /// Reports the state after a sync: status, health checks and metrics.
+    fn report(&mut self) {
+        let now = Timestamp::now();
+        self.out.health.ready();
+        self.facts.mode = self.engine.mode().parse().unwrap_or_default();
+        self.facts.services = self.engine.service_count();
+        self.facts.frontends = self.engine.frontend_count();
+        self.facts.last_sync = Some(now);
+        self.out.health.tell(&self.facts);
+        let relayed = (self.facts.mode == Mode::Userspace).then(|| self.engine.desired());
+        uplinks::publish(
+            &self.out.relayed,
+            relayed
+                .into_iter()
+                .flatten()
+                .map(|frontend| frontend.key)
+                .collect(),
+        );
+        if let Some(checks) = self.engine.take_checks() {
+            self.out.checks.send_replace(checks);
+        }
+
+        telemetry::record_state(&mut self.engine, &self.facts, now);
+    }
+
+    /// Programs the kernel, and returns whether that succeeded.
+    fn sync(&mut self, begin: Instant) -> bool {
+        let sync_begin = Instant::now();
+        let report = match self.engine.sync() {
+            Ok(report) => report,
+            Err(error) => {
+                metrics::counter!("svcnet_proxy_sync_failures_total").increment(1);
+                self.out.health.not_ready(error.to_string());
+                tracing::error!(%error, "cannot program services, retrying");
+                return false;
+            }
+        };
+
+        self.retry = RETRY.0;
+        if let Some(sysctls) = self.tracking.take() {
+            tracking::raise(&sysctls);
+        }
+        metrics::histogram!("kubeproxy_sync_proxy_rules_duration_seconds").record(sync_begin.elapsed());
+        self.report();
+        if let Some(switching) = &mut self.switching {
+            switching.modes.clear(&self.engine);
+        }
+
+        if report.operations > 0 {
+            metrics::counter!("svcnet_proxy_operations_total").increment(report.operations as u64);
+            metrics::counter!("svcnet_proxy_stale_entries_cleared_total").increment(report.cleared as u64);
+            tracing::info!(
+                plan.ops = report.operations,
+                bytes = report.bytes,
+                cleared = report.cleared,
+                elapsed_ms = svcnet_runtime::telemetry::milliseconds(begin.elapsed()),
+                "services programmed"
+            );
+        }
+        true
+    }
+}
+
+pub(super) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
+    let thread = std::thread::Builder::new().name(name.into());
+    thread.spawn(body).map(drop).context(START)
+}
+
+#[cfg(test)]
+mod tests;
