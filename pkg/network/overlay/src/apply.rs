@@ -60,7 +60,7 @@ pub fn apply<'a, S: Socket>(
     })
 }
 
-/// The route that the overlay sets for an entry; `None` for other entries.
+/// The route that the overlay installs for an entry; `None` for other entries.
 pub(crate) fn route(entry: &Entry, link: u32) -> Option<Route> {
     let Entry::Route {
         destination,
@@ -132,11 +132,11 @@ async fn apply_op(
         Operation::DisableChecksumOffload => {
             ethtool
                 .set_tx_checksum(VXLAN_NAME, false)
-                .map_err(|error| anyhow!("turn off tx-checksumming of {VXLAN_NAME}: {error}"))?;
+                .map_err(|error| anyhow!("disable tx-checksumming on {VXLAN_NAME}: {error}"))?;
         }
         Operation::DeleteUnexpectedRoute(route) => rt.delete_route(*route).await?,
         Operation::Delete(entry) => {
-            // Without its link, the entry is gone too.
+            // If the link is gone, so is the entry.
             if let Some(link) = links.index(entry.over(), rt).await? {
                 delete(*entry, link, rt).await?;
             }
@@ -144,7 +144,7 @@ async fn apply_op(
         Operation::Set(entry) => {
             let (entry, over) = (*entry, entry.over());
             let link = links.index(over, rt).await?;
-            let link = link.ok_or_else(|| anyhow!("{entry}: there is no link {over} yet"))?;
+            let link = link.ok_or_else(|| anyhow!("{entry}: link {over} does not exist yet"))?;
             set(entry, link, rt).await?;
         }
         // Parameters of the overlay's own links need no record: they disappear with the link.
@@ -204,7 +204,7 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
     })
 }
 
-/// Adds the program that uses the port, if that caused the error.
+/// Adds the name of the program that uses the port, if a port conflict caused the error.
 fn port_taken(port: u16, error: rt::Error) -> anyhow::Error {
     if !error.is_in_use() {
         return error.into();

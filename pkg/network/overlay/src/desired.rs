@@ -24,10 +24,11 @@ use crate::tunnels::{Channel, RANGE, Tunnels};
 use crate::view::{NodeNet, View};
 use crate::{Config, Mode};
 
-/// IPv6 forwarding of all links.
+/// The sysctl that enables IPv6 forwarding on all links.
 pub(crate) const IPV6_FORWARD: &str = "net/ipv6/conf/all/forwarding";
 
-/// Whether the kernel accepts routes from routers on a link: 1 means only while it does not forward, 2 always.
+/// The sysctl for accepting router advertisements on a link: 1 means only while forwarding is off, 2 means
+/// always.
 pub(crate) fn accept_ra(link: &str) -> String {
     format!("net/ipv6/conf/{link}/accept_ra")
 }
@@ -39,13 +40,13 @@ pub struct Facts {
     pub underlay: Underlay,
     /// All addresses of that link.
     pub addresses: Vec<IpAddr>,
-    /// The networks that the underlay reaches without a router.
+    /// The networks that are directly connected to the underlay.
     pub on_link: Vec<IpNet>,
     /// The addresses of the pods' bridge, once it exists.
     pub gateways: Vec<IpAddr>,
     /// Routes of other software into the pod networks, with their links.
     pub foreign: Vec<(IpNet, String)>,
-    /// Links with IPv6 routes from router advertisements, which the kernel forgets when it starts to forward.
+    /// Links with IPv6 routes from router advertisements, which the kernel drops when forwarding is enabled.
     pub advertised: Vec<String>,
     /// Whether hardware checksum offload corrupts packets on the VXLAN link.
     pub corrupts: bool,
@@ -53,14 +54,14 @@ pub struct Facts {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VxlanLink {
-    /// Cannot be changed after creation.
+    /// The VXLAN parameters, which cannot be changed after creation.
     pub vxlan: Vxlan,
     pub mac: MacAddr,
     pub mtu: u32,
     pub has_checksum_offload: bool,
 }
 
-/// The link that a route leads over.
+/// The output link of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RouteLink {
     Vxlan,
@@ -83,7 +84,7 @@ pub enum Entry {
     Route {
         destination: IpNet,
         over: RouteLink,
-        /// Always on the link, whatever its address.
+        /// The next hop, which is always treated as on-link, whatever its address.
         gateway: Option<IpAddr>,
         source: Option<IpAddr>,
         /// The path MTU, if it is smaller than the link's.
@@ -110,7 +111,7 @@ impl Entry {
         }
     }
 
-    /// The link that it belongs to or leads through.
+    /// The link that the entry belongs to or routes through.
     pub fn over(&self) -> RouteLink {
         match self {
             Self::Route { over, .. } => *over,
@@ -118,7 +119,7 @@ impl Entry {
         }
     }
 
-    /// Whether the kernel deletes it together with the VXLAN link.
+    /// Whether the kernel deletes the entry together with the VXLAN link.
     pub fn is_over_vxlan(&self) -> bool {
         self.over() == RouteLink::Vxlan
     }
@@ -166,14 +167,15 @@ impl fmt::Display for Entry {
 /// The contents of the nftables table, apart from the nodes' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Masquerade {
-    /// Traffic from these networks is masqueraded …
+    /// Traffic from these networks is masqueraded, unless its destination is in `inside`.
     pub sources: Vec<IpNet>,
-    /// … unless it goes to one of these.
+    /// Destinations that are exempt from masquerading.
     pub inside: Vec<IpNet>,
-    /// The link towards the other nodes, and the InternalIPs on it, which traffic to their addresses gets as its source.
+    /// The link towards the other nodes, and this node's InternalIPs on it, which become the source of
+    /// traffic to those nodes.
     pub to_nodes: (String, Vec<IpAddr>),
-    /// Whether to clamp the segment size of pods' TCP connections to the MTU of the routes, because some path is
-    /// smaller than its links allow.
+    /// Whether to clamp the MSS of pods' TCP connections to the route MTU, because some path MTU is smaller
+    /// than the link MTU.
     pub clamp: bool,
     /// If set, only [`Desired::nodes`] may send VXLAN packets to this node.
     pub guard: Option<Guard>,
@@ -187,7 +189,7 @@ impl Masquerade {
             || self.guard.is_some_and(|guard| guard.family == family)
     }
 
-    /// A node's addresses, of the families that have a table.
+    /// A node's addresses in the families that have a table.
     pub(crate) fn addresses(&self, node: &NodeNet) -> impl Iterator<Item = IpAddr> {
         node.senders()
             .filter(|address| self.has_table(Family::of(*address)))
@@ -209,7 +211,7 @@ pub struct Desired {
     pub entries: BTreeMap<Key, Entry>,
     pub sysctls: BTreeMap<String, &'static str>,
     pub masquerade: Masquerade,
-    /// The addresses of the other nodes, of the families that have a table.
+    /// The addresses of the other nodes, in the families that have a table.
     pub nodes: BTreeSet<IpAddr>,
     pub shared_filter: SharedFilter,
 }
@@ -218,7 +220,7 @@ pub struct Desired {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Waiting {
     Node,
-    /// A controller assigns it.
+    /// A controller has not assigned the node's pod CIDR yet.
     PodCidr,
 }
 
@@ -239,11 +241,11 @@ pub(crate) fn vxlan_address(cidr: PodCidr) -> IpAddr {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peer {
     pub entries: Vec<Entry>,
-    /// Why some or all of its pods are not reachable.
+    /// Why some or all of the peer's pods are unreachable.
     pub unreachable: Option<Unreachable>,
 }
 
-/// The entries that lead to a peer.
+/// The entries that route to a peer.
 pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &NodeNet) -> Peer {
     let mut peer = Peer::default();
     if node.pod_cidrs.is_empty() {
@@ -265,7 +267,7 @@ pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &Node
     peer
 }
 
-/// Why a peer may not have a pod network.
+/// Why a peer's pod CIDR is rejected, if it is.
 fn refusal(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<Unreachable> {
     if view.is_range_certain && !config.cluster_cidr.covers(cidr) {
         return Some(Unreachable::Outside(cidr, config.cluster_cidr.clone()));
@@ -273,7 +275,7 @@ fn refusal(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<Un
     (view.owner(cidr) != Some(name)).then_some(Unreachable::Claimed(cidr))
 }
 
-/// The pod networks of a node that this one uses.
+/// The pod CIDRs of a peer that this node routes to.
 pub(crate) fn routable(config: &Config, view: &View, facts: &Facts, name: &str) -> Vec<PodCidr> {
     let mut cidrs = view
         .node(name)
@@ -291,7 +293,7 @@ pub(crate) fn has_vxlan(config: &Config, view: &View) -> bool {
     }
 }
 
-/// The entries that lead to one pod network of a peer.
+/// The entries that route to one pod CIDR of a peer.
 fn network_entries(
     config: &Config,
     view: &View,
@@ -360,7 +362,7 @@ pub(crate) fn tunnel(
     }
 }
 
-/// flannel announces 16 bits.
+/// Converts the VNI to the 16 bits that flannel announces.
 fn short(vni: Vni) -> u16 {
     let [_, _, high, low] = vni.get().to_be_bytes();
     u16::from_be_bytes([high, low])
@@ -393,7 +395,7 @@ pub(crate) fn vxlan_mtu(config: &Config, facts: &Facts) -> u32 {
     facts.underlay.pod_mtu(config.mtu)
 }
 
-/// Why this node's pods have no IPv6, if that is so.
+/// Why this node's pods have no IPv6, if they lack it.
 pub(crate) fn lacks_ipv6(config: &Config, facts: &Facts) -> Option<TooSmallForIpv6> {
     if config.mode == Mode::Wireguard {
         return facts.underlay.with_wireguard(config.mtu).1;
@@ -407,7 +409,7 @@ pub(crate) fn lacks_ipv6(config: &Config, facts: &Facts) -> Option<TooSmallForIp
     underlay.lacks_ipv6(mtu, encapsulates)
 }
 
-/// The pod networks of a node that this one can have links and routes for.
+/// The pod CIDRs of a node for which this node can create links and routes.
 fn carried(config: &Config, facts: &Facts, node: &NodeNet) -> Vec<PodCidr> {
     let mut cidrs = node.pod_cidrs.clone();
     if cidrs.iter().any(is_ipv6) && lacks_ipv6(config, facts).is_some() {
@@ -420,7 +422,7 @@ pub(crate) fn is_ipv6(cidr: &PodCidr) -> bool {
     cidr.gateway().is_ipv6()
 }
 
-/// Whether some path is smaller than its link allows.
+/// Whether some path MTU is smaller than the MTU of its link.
 pub(crate) fn has_small_path_mtu(entries: &BTreeMap<Key, Entry>) -> bool {
     entries
         .values()
@@ -532,8 +534,8 @@ fn all_pods(config: &Config, own: &NodeNet, tunnels: Option<&Tunnels>) -> Vec<Ip
     [cluster, outside].concat()
 }
 
-/// If a node sends VXLAN packets from an address that its Node does not list (`--iface` next to a kubelet), others may
-/// do so too. The port then stays open to all senders.
+/// The guard for the VXLAN port, if any. If a node sends VXLAN packets from an address that its Node does not
+/// list (`--iface` next to a kubelet), others may do so too. The port then stays open to all senders.
 fn guard(config: &Config, own: &NodeNet, facts: &Facts) -> Option<Guard> {
     let address = facts.underlay.address;
     own.addresses.contains(&address).then(|| Guard {
@@ -559,8 +561,8 @@ fn pod_links(config: &Config, view: &View, facts: &Facts) -> Vec<String> {
     links.map(str::to_string).collect()
 }
 
-/// Routes to Services with a source that peers can answer, for nodes without a default route, or whose default route
-/// would choose another source. They need the bridge.
+/// Routes to Services with a source address that peers can reply to, for nodes without a default route, or
+/// whose default route would choose another source. They require the bridge.
 fn service_routes(services: &BTreeSet<IpNet>, facts: &Facts, cidr: PodCidr) -> impl Iterator<Item = Entry> {
     let source = cidr.gateway();
     let has_bridge = facts.gateways.contains(&source);

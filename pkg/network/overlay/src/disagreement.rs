@@ -53,6 +53,6 @@ pub(crate) fn route_conflict(foreign: &[(IpNet, String)], node: &NodeNet) -> Opt
     };
     let (net, link) = foreign.iter().find(|(net, _)| takes(net))?;
     Some(format!(
-        "another route sends packets for {net} to {link}; remedy: ip route delete {net} dev {link}"
+        "a conflicting route sends packets for {net} to {link}; remedy: ip route delete {net} dev {link}"
     ))
 }

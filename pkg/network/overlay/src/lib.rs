@@ -1,25 +1,26 @@
-//! The overlay: pods of different nodes reach each other by their addresses.
+//! The overlay, which lets pods on different nodes reach each other by IP address.
 //!
-//! Every node has a VXLAN link without learning. For each peer, the link's forwarding database maps the MAC address of the
-//! peer's VXLAN link to the node's address, a permanent neighbour maps the link's IP address to its MAC address, and a
-//! route sends the peer's pod network there. All three follow from the peer's Node object: the MAC address is computed
-//! from the node's name, and the IP address is the first of the pod network.
+//! Every node has a VXLAN link with learning disabled. For each peer, the link's forwarding database maps the
+//! MAC address of the peer's VXLAN link to the node's address, a permanent neighbour entry maps the link's IP
+//! address to its MAC address, and a route sends the peer's pod CIDR there. All three are derived from the
+//! peer's Node object: the MAC address is computed from the node's name, and the IP address is the first of
+//! the pod CIDR.
 //!
-//! flannel does the same, except that a node's MAC address is random and announced by annotations of its Node. The overlay
-//! follows the annotations of nodes with flannel, and writes its own ([`svcnet_api::flannel`]).
+//! flannel does the same, except that a node's MAC address is random and announced in annotations on its
+//! Node. The overlay honours the annotations of flannel nodes, and writes its own ([`svcnet_api::flannel`]).
 //!
-//! Peers on the same link can be reached by a route through the node itself, without encapsulation; see [`Mode`].
+//! Peers on the same link can be reached by a route via the node itself, without encapsulation; see [`Mode`].
 //! [`wireguard`] encrypts the packets instead, and supplies the routes to the peers that it serves.
-//! [`path_mtu`] probes how large packets to each peer may be, and a smaller path becomes the MTU of the peer's route.
+//! [`path_mtu`] probes the path MTU to each peer, and a smaller value becomes the MTU of the peer's route.
 //!
-//! The overlay owns its VXLAN link with all addresses, neighbours and forwarding entries, the routes with protocol 115,
-//! and the table `svcnet-overlay`. It does not touch the bridge of the pods. Where iptables has a table `filter`, the
-//! overlay keeps chains there that accept pod traffic ([`SharedFilter`]).
+//! The overlay owns its VXLAN link with all addresses, neighbours and forwarding entries, the routes with
+//! protocol 115, and the table `svcnet-overlay`. It does not touch the pod bridge. Where iptables has a table
+//! `filter`, the overlay keeps chains there that accept pod traffic ([`SharedFilter`]).
 //!
 //! [`desired`] and [`plan`] are pure; [`observe`] reads the kernel and [`apply`] writes it.
 //!
-//! Routes to the service range lead to the pods' bridge, with its address as source: nodes without a default route reach
-//! Services too, and peers can answer without masquerading.
+//! Routes to the Service CIDR point to the pod bridge, with its address as source, so nodes without a default
+//! route reach Services too, and peers can reply without masquerading.
 
 pub mod apply;
 pub mod desired;
@@ -61,7 +62,7 @@ pub struct Config {
     /// The pod network of the cluster.
     pub cluster_cidr: CidrList,
     pub service_cidr: CidrList,
-    /// The MTU of pods; by default that of the underlay less the encapsulation.
+    /// The pod MTU; by default the underlay's MTU minus the encapsulation overhead.
     pub mtu: Option<u32>,
     /// The interval between probes of the path to each peer.
     pub verify_every: Duration,
@@ -70,10 +71,10 @@ pub struct Config {
 /// The default of [`Config::verify_every`]: 33 packets a second among 1,000 nodes.
 pub const VERIFY_EVERY: Duration = Duration::from_secs(30);
 
-/// How packets reach pods of other nodes (`--overlay`).
+/// How packets reach pods on other nodes (`--overlay`).
 ///
-/// `auto` accepts packets of both other modes, so a cluster can switch modes through `auto` without losing packets.
-/// Setting a route atomically replaces that of the previous mode, before its link is deleted.
+/// `auto` accepts packets from both other modes, so a cluster can switch modes through `auto` without losing
+/// packets. A new route atomically replaces the previous mode's route before its link is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
     /// Always encapsulated.
@@ -83,7 +84,7 @@ pub enum Mode {
     Direct,
     /// Routed to peers on the same link, encapsulated to others (flannel's `DirectRouting`).
     Auto,
-    /// Encrypted. Nodes that still have VXLAN are reached through that.
+    /// Encrypted. Nodes that still use VXLAN are reached over VXLAN.
     Wireguard,
 }
 
@@ -127,14 +128,15 @@ pub struct Kernel<S = Blocking> {
 }
 
 impl Kernel {
-    /// In the namespace of the calling thread. [`observe`] and [`apply`] return their results.
+    /// Opens blocking sockets in the calling thread's namespace. [`observe`] and [`apply`] return their
+    /// results directly.
     pub fn open() -> Result<Self, KernelError> {
         Self::with(Rtnl::open()?)
     }
 }
 
 impl Kernel<Shared> {
-    /// The same for a task: [`observe`] and [`apply`] return futures.
+    /// Opens asynchronous sockets, for use in a task. [`observe`] and [`apply`] return futures.
     pub fn shared() -> Result<Self, KernelError> {
         Self::with(Rtnl::shared()?)
     }

@@ -1,16 +1,18 @@
 //! The nftables table `svcnet-overlay`.
 //!
-//! - Pod traffic that leaves the cluster is masqueraded, because hosts outside have no route to pods. Traffic to other nodes gets
-//!   its address by `snat`: WireGuard may take over its route, and the kernel ends a masqueraded connection that changes links.
-//! - If the path to some peer is smaller than its links allow, the segment size of pods' TCP connections is clamped:
-//!   routers that drop large packets often do not report it.
+//! - Pod traffic that leaves the cluster is masqueraded, because external hosts have no route to pods.
+//!   Traffic to other nodes uses `snat` instead: WireGuard may take over its route, and the kernel drops a
+//!   masqueraded connection that changes links.
+//! - If the path MTU to some peer is smaller than the link MTU, the MSS of pods' TCP connections is clamped,
+//!   because routers that drop large packets often send no ICMP error.
 //! - Redirects to pods are dropped: the node routes between its pods.
-//! - The UDP ports for traffic between nodes are protected. The kernel would deliver VXLAN packets from any sender into
-//!   the pod network, with arbitrary inner addresses, so only other nodes ([`NODES`]) may send them. Pods may send
-//!   neither VXLAN packets nor heartbeats to nodes, because after masquerading they would seem to come from this node.
+//! - The UDP ports for traffic between nodes are protected. The kernel would deliver VXLAN packets from any
+//!   sender into the pod network, with arbitrary inner addresses, so only other nodes ([`NODES`]) may send
+//!   them. Pods may send neither VXLAN packets nor heartbeats to nodes, because after masquerading they would
+//!   appear to come from this node.
 //!
-//! The guards are in chains of type nat, which only see the first packet of a UDP flow. They do not see packets that
-//! another program leaves untracked (`notrack`).
+//! The guards are in chains of type nat, which only see the first packet of a UDP flow. They do not see
+//! packets that another program leaves untracked (`notrack`).
 
 use std::net::IpAddr;
 
@@ -128,8 +130,9 @@ fn guards(family: Family, masquerade: &Masquerade, pods: &[IpNet]) -> Vec<Rule> 
     rules
 }
 
-/// Ends the connections from pods to other nodes whose source this host has lost. The kernel does that only for masqueraded ones.
-pub(crate) async fn end_stale_connections(
+/// Deletes connections from pods to other nodes whose source address this host no longer has. The kernel does
+/// that only for masqueraded connections.
+pub(crate) async fn delete_stale_connections(
     kernel: &mut Kernel<Shared>,
     desired: &Desired,
 ) -> Result<(), KernelError> {

@@ -20,7 +20,8 @@ use crate::{Config, Kernel, KernelError, Mode, masquerade};
 /// `RTPROT_RA`: routes from router advertisements.
 const PROTOCOL_ADVERTISED: u8 = 9;
 
-/// Whether this host forwarded IPv6 before svcnet started. Then it ignores router advertisements on purpose.
+/// Whether this host forwarded IPv6 before svcnet started. If so, it ignores router advertisements
+/// deliberately.
 pub fn is_router(sysctls: &Sysctls) -> bool {
     let forwards = sysctl::read(IPV6_FORWARD).is_ok_and(|value| value == "1");
     forwards && !sysctls.former().contains_key(IPV6_FORWARD)
@@ -121,8 +122,8 @@ async fn advertised(
     Ok(names.filter(only_as_host).collect())
 }
 
-/// The network that a route declares to be on-link, from an address on the link or by the operator. A default
-/// route without a gateway belongs to a point-to-point link.
+/// The network that a route declares on-link, whether derived from an address on the link or added by the
+/// operator. A default route without a gateway belongs to a point-to-point link.
 pub(crate) fn on_link_net(route: &Route) -> Option<IpNet> {
     let net = route.destination;
     let is_on_link = route.gateway.is_none() && route.protocol != PROTOCOL_SVCNET && net.prefix_len() > 0;
@@ -135,7 +136,7 @@ pub struct Links {
     pub vxlan: Option<u32>,
     pub underlay: u32,
     pub bridge: Option<u32>,
-    /// In the order of [`Channel::ALL`].
+    /// The WireGuard links, in the order of [`Channel::ALL`].
     pub wireguard: [Option<u32>; 3],
 }
 
@@ -155,7 +156,7 @@ impl Links {
         })
     }
 
-    /// The entry that a route stands for, if the overlay could have set it.
+    /// The entry that corresponds to a route, if the overlay could have installed it.
     pub fn entry(&self, route: &Route) -> Option<Entry> {
         let over = match Some(route.link) {
             link if link == self.vxlan => RouteLink::Vxlan,

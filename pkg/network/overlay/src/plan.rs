@@ -18,12 +18,12 @@ use crate::{Config, SharedFilter};
 /// The kernel objects that the overlay owns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Observed {
-    /// The link with the name of the overlay's.
+    /// The link that has the overlay's link name, if any.
     pub link: Option<ObservedLink>,
     pub entries: BTreeSet<Entry>,
-    /// Routes that belong to the overlay by link or protocol, in a form that it never sets.
+    /// Routes that belong to the overlay by link or protocol, but in a form that it never installs.
     pub unexpected_routes: Vec<UnexpectedRoute>,
-    /// The desired kernel parameters, as far as they exist.
+    /// The current values of the desired kernel parameters that exist.
     pub sysctls: BTreeMap<String, String>,
     /// Set if the nftables table is as desired.
     pub masquerade: Option<Masquerade>,
@@ -36,7 +36,7 @@ pub struct Observed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnexpectedRoute {
     pub route: Route,
-    /// Whether the kernel deletes it together with the VXLAN link.
+    /// Whether the kernel deletes the route together with the VXLAN link.
     pub over_vxlan: bool,
 }
 
@@ -54,7 +54,7 @@ pub struct ObservedLink {
 pub enum Operation {
     DeleteLink,
     AddLink(VxlanLink),
-    /// Also sets the link up.
+    /// Changes the link's settings, and sets it up.
     ChangeLink {
         mac: MacAddr,
         mtu: u32,
@@ -70,7 +70,7 @@ pub enum Operation {
     },
     /// Sends router solicitations, to restore routes that the kernel has dropped.
     SolicitRouters(String),
-    /// Replaces the nftables table, which loses the addresses of other nodes.
+    /// Replaces the nftables table, which discards the addresses of other nodes.
     Masquerade(Masquerade),
     /// Changes the addresses of other nodes in the table.
     Nodes {
@@ -238,11 +238,11 @@ fn plan_sysctls(desired: &Desired, observed: &Observed, ops: &mut Vec<Operation>
     }
 }
 
-/// What happens to the link that exists.
+/// What the plan does with the existing link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LinkAction {
     Kept,
-    /// Also if there was none.
+    /// The link is replaced, or created if there was none.
     Replaced,
     Deleted,
 }
@@ -267,7 +267,7 @@ fn plan_link(
         }
         Some(_) => {}
     }
-    // Unnecessarily disabled offload is the operator's choice.
+    // If offload is disabled without need, that is the operator's choice.
     if !desired.has_checksum_offload && reusable.is_none_or(|link| link.has_checksum_offload) {
         ops.push(Operation::DisableChecksumOffload);
     }
@@ -305,7 +305,7 @@ impl Desired {
         self.update(config, view, facts, &affected, |view| view.set(name, next))
     }
 
-    /// Updates the path MTU to a peer in the same way.
+    /// Updates the path MTU to a peer incrementally, like [`update_node`].
     pub fn update_path_mtu(
         &mut self,
         config: &Config,

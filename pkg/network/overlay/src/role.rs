@@ -1,7 +1,7 @@
 //! Reconciles the overlay's links, routes and rules.
 //!
-//! A change of one peer is applied at once, in proportion to the peer's entries. All other changes trigger a sync,
-//! which compares everything that the overlay owns.
+//! A change to one peer is applied immediately, at a cost proportional to the peer's entries. All other
+//! changes trigger a sync, which compares everything that the overlay owns.
 
 mod drift;
 mod report;
@@ -40,7 +40,7 @@ use crate::view::{NodeNet, View};
 use crate::wireguard::{Mesh, OverlayState, Settings};
 use crate::{Config, Kernel, apply, masquerade, observe};
 
-/// Other programs change links and routes in bursts.
+/// Debounce delay: other programs change links and routes in bursts.
 const SETTLE: Duration = Duration::from_millis(50);
 const TOPICS: [Topic; 5] = [
     Topic::Of(Group::Link),
@@ -68,7 +68,7 @@ pub struct Overlay {
     sysctls: Sysctls,
     /// The result of the last sync, kept up to date with changes of peers.
     current: Option<Current>,
-    /// The operations for changes of peers that `current` has and the kernel lacks.
+    /// The operations for peer changes that are in `current` but not yet in the kernel.
     pending: Plan,
     probes: Probes,
     /// Set while this node has WireGuard.
@@ -78,7 +78,7 @@ pub struct Overlay {
     status: OverlayStatus,
     /// The nf_tables generation at which the rules were last found intact.
     checked_generation: Option<u32>,
-    /// Checks in a row that found this node's address missing in its Node.
+    /// Number of consecutive checks that found this node's address missing from its Node.
     unlisted_checks: u8,
     service_cidr_wait: restart::Wait,
 }
@@ -91,7 +91,7 @@ struct Announced {
     observed: watch::Sender<Option<BTreeMap<String, String>>>,
 }
 
-/// `None` for those to remove.
+/// Annotations by name; `None` removes one.
 type Annotations = BTreeMap<&'static str, Option<String>>;
 
 struct Current {
@@ -106,7 +106,7 @@ impl Overlay {
         Self::fed(config, ctx, ctx.informers.subscribe(Scope::default()))
     }
 
-    /// As [`new`](Self::new), with the given watch events of Nodes.
+    /// Like [`new`](Self::new), but takes Node events from the given channel.
     pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
         Ok(Self {
             mesh: Mesh::new(config.mode, ctx)?.map(Box::new),
@@ -134,15 +134,15 @@ impl Overlay {
         })
     }
 
-    /// For clusters whose own server provides `--cluster-cidr`: ignores pod CIDRs outside of it. Otherwise the
-    /// flag may be wrong.
+    /// Ignores pod CIDRs outside `--cluster-cidr`. Use it when the cluster's own server provides that flag;
+    /// otherwise the flag may be wrong.
     #[must_use]
     pub fn with_known_range(mut self) -> Self {
         self.view.is_range_certain = true;
         self
     }
 
-    /// Sets how WireGuard is used, in its mode and while the node leaves it.
+    /// Sets the WireGuard settings, which apply in that mode and while the node migrates away from it.
     #[must_use]
     pub fn with_wireguard(mut self, settings: Settings) -> Self {
         if let Some(mesh) = &mut self.mesh {
@@ -168,7 +168,7 @@ impl Overlay {
         });
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
-            // Stops if it may not write the Node.
+            // The task exits if it is not allowed to write the Node.
             () = async { announcing.await; std::future::pending().await } => {}
         }
         self.monitor_error
@@ -265,7 +265,7 @@ impl Reconciler for Overlay {
         let plan = plan(&desired, &observed);
         let errors = self.apply(&plan, facts.underlay.link).await;
         if observed.masquerade.is_none()
-            && let Err(error) = masquerade::end_stale_connections(&mut self.kernel, &desired).await
+            && let Err(error) = masquerade::delete_stale_connections(&mut self.kernel, &desired).await
         {
             tracing::warn!(%error, "cannot clear stale connections");
         }
@@ -366,7 +366,8 @@ impl Overlay {
         replace(&self.announced.desired, desired);
     }
 
-    /// Takes the new state of a node. A change of this node's own Node triggers a sync, and so does any with WireGuard.
+    /// Handles a node's new state. A change to this node's own Node triggers a sync, as does any change when
+    /// WireGuard is in use.
     fn update_node(&mut self, key: &ObjectKey) -> Trigger {
         let (name, next) = (&key.name, self.nodes.get(key).cloned());
         self.probes.is_stale = true;
@@ -395,7 +396,8 @@ impl Overlay {
                 node = name,
                 bytes,
                 expected = facts.underlay.mtu,
-                "the path MTU to a node is smaller than the MTU of this node's link: limited the route to it"
+                "the path MTU to a node is smaller than the MTU of this node's link: lowered the MTU of \
+                 its route"
             ),
             None => tracing::info!(
                 node = name,
@@ -415,8 +417,8 @@ impl Overlay {
         }
         tracing::warn!(
             link = VXLAN_NAME,
-            "hardware checksum offload corrupts VXLAN packets: turned off tx-checksumming, which reduces \
-                throughput"
+            "hardware checksum offload corrupts VXLAN packets: disabled tx-checksumming, which reduces \
+             throughput"
         );
         NOW
     }

@@ -16,10 +16,10 @@ pub const SHARED_CHAINS: [&str; 2] = [FORWARD, INPUT];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedFilter {
-    /// The addresses of all pods.
+    /// The pod CIDRs of the cluster.
     pub pods: Vec<IpNet>,
-    /// The addresses of all Services. This host answers some itself, such as the cluster DNS, and all of them
-    /// in some proxy modes.
+    /// The Service CIDRs. This host serves some addresses itself, such as the cluster DNS, and all of them in
+    /// some proxy modes.
     pub services: Vec<IpNet>,
     /// The links on which packets of pods arrive.
     pub links: Vec<String>,

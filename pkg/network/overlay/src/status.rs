@@ -18,15 +18,15 @@ pub struct OverlayStatus {
     pub mtu: u32,
     /// The number of peers that are reached through VXLAN.
     pub encapsulated: usize,
-    /// The number of peers that are routed to.
+    /// The number of peers that are reached by direct routes.
     pub direct: usize,
-    /// Peers with a smaller path MTU than the links allow, in bytes between the nodes.
+    /// Peers whose path MTU is smaller than the link MTU, with the path MTU in bytes between the nodes.
     pub limited: BTreeMap<String, u32>,
     /// Why peers, or some of their pods, are unreachable.
     pub unreachable: BTreeMap<String, String>,
     /// Pod CIDRs outside `--cluster-cidr`, which are used anyway.
     pub disagreement: Option<String>,
-    /// Why this node's pods have no IPv6 although the cluster has.
+    /// Why this node's pods have no IPv6 although the cluster does.
     #[serde(default)]
     pub lacks_ipv6: Option<String>,
     /// Set, with the remedy, if other nodes use WireGuard and this one does not.
@@ -41,12 +41,12 @@ pub struct OverlayStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Checksums {
-    /// No peer has answered over VXLAN yet.
+    /// No peer has replied over VXLAN yet.
     #[default]
     Untested,
     Right,
-    /// They arrive wrong, so offloading is off.
+    /// Checksums arrive corrupted, so offloading is disabled.
     Corrupted,
-    /// Offload was off when the overlay started, by the operator or by an earlier run.
+    /// Offloading was already disabled when the overlay started, by the operator or by an earlier run.
     Off,
 }

@@ -13,9 +13,11 @@ pub(crate) const RANGE: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(254,
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Channel {
     Direct,
-    /// Also carries the IPv6 pods of nodes with flannel, which expect them at its port.
+    /// The channel through a relay. It also carries IPv6 pod traffic of flannel nodes, which expect that on
+    /// its port.
     Relayed,
-    /// The clients of `svcnet vpn`. It has a key of its own, which stays when the node's is replaced.
+    /// The channel for `svcnet vpn` clients. It has its own key, which is kept when the node's key is
+    /// replaced.
     Vpn,
 }
 
@@ -39,7 +41,7 @@ impl Channel {
 pub(crate) struct TunnelRoute {
     pub(crate) channel: Channel,
     pub(crate) source: IpAddr,
-    /// Set if it is smaller than the link's.
+    /// The route's MTU, if smaller than the link's.
     pub(crate) mtu: Option<u32>,
 }
 

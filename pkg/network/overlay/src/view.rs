@@ -58,8 +58,8 @@ impl NodeNet {
     }
 }
 
-/// Whether a node runs an svcnet agent that does not annotate it, as in older releases. The annotations of flannel are then out
-/// of date.
+/// Whether a node runs an svcnet agent that does not annotate it, as in older releases. The flannel
+/// annotations are then stale.
 fn has_silent_agent(node: &Node) -> bool {
     let annotations = node.metadata.annotations.as_ref();
     node::condition(node, CONDITION_PROXY_MODE).is_some()
@@ -77,13 +77,13 @@ enum Claim {
 #[derive(Debug, Clone, Default)]
 pub struct View {
     pub own_name: String,
-    /// Whether `--cluster-cidr` comes from the cluster's own server. Otherwise the flag may be wrong, rather than
-    /// a Node whose pod CIDR is outside of it.
+    /// Whether `--cluster-cidr` comes from the cluster's own server. If not, a pod CIDR outside it may mean
+    /// that the flag is wrong rather than the Node.
     pub is_range_certain: bool,
     pub service_cidrs: Index<Vec<IpNet>>,
     nodes: BTreeMap<String, NodeNet>,
     claims: HashMap<Claim, BTreeSet<String>>,
-    /// Path MTUs that are smaller than the links allow.
+    /// Path MTUs that are smaller than the link MTU.
     path_mtus: BTreeMap<String, u32>,
     /// Set while this node has WireGuard.
     pub(crate) tunnels: Option<Tunnels>,
@@ -101,7 +101,7 @@ impl View {
         self.node(&self.own_name)
     }
 
-    /// All nodes but this one.
+    /// All nodes except this one.
     pub fn peers(&self) -> impl Iterator<Item = (&str, &NodeNet)> {
         let nodes = self.nodes.iter().map(|(name, node)| (name.as_str(), node));
         nodes.filter(|(name, _)| *name != self.own_name)
@@ -111,7 +111,7 @@ impl View {
         self.nodes.get(name)
     }
 
-    /// The path MTU to a node, if it is smaller than the links allow.
+    /// The path MTU to a node, if it is smaller than the link MTU.
     pub fn path_mtu(&self, name: &str) -> Option<u32> {
         self.path_mtus.get(name).copied()
     }

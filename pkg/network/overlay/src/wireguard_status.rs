@@ -15,9 +15,9 @@ pub struct WireguardStatus {
     pub port: u16,
     pub key: PublicKey,
     pub is_relay: bool,
-    /// Where a relay sees this node's packets come from, if a router translates them.
+    /// The source address at which a relay sees this node, if it is behind NAT.
     pub seen_as: Option<SocketAddr>,
-    /// Whether the node has another mode, and waits for its peers to follow.
+    /// Whether the node has switched to another mode, and is waiting for its peers to follow.
     pub is_leaving: bool,
     /// The node that had this node's key too, until this one replaced it.
     pub cloned_from: Option<String>,
@@ -29,12 +29,12 @@ pub struct WireguardStatus {
 #[serde(rename_all = "camelCase")]
 pub struct PeerStatus {
     pub path: Path,
-    /// Whether its agent or kubelet reaches the API.
+    /// Whether the peer's agent or kubelet reaches the API server.
     pub is_alive: bool,
     pub handshake_seconds_ago: Option<u64>,
-    /// The largest packet of a pod that the path carries.
+    /// The largest pod packet that the path carries.
     pub mtu: Option<u32>,
-    /// Of the last 64 probes.
+    /// Packet loss over the last 64 probes.
     pub loss_percent: Option<u32>,
     pub round_trip_microseconds: Option<u32>,
     /// Why there is no path, no direct one, or no encrypted one.
@@ -91,7 +91,8 @@ impl fmt::Display for Age {
     }
 }
 
-/// As in `through n1, handshake 12s ago, mtu 1360, loss 0%, round trip 0.4 ms`, without the cause.
+/// Formats the status without the cause, as in `through n1, handshake 12s ago, mtu 1360, loss 0%, round trip
+/// 0.4 ms`.
 impl fmt::Display for PeerStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.path.fmt(f)?;
@@ -112,28 +113,25 @@ impl fmt::Display for PeerStatus {
 }
 
 impl PeerStatus {
-    /// Whether the node is up, but out of reach.
+    /// Whether the node is up but unreachable.
     pub fn is_broken(&self) -> bool {
         self.path == Path::None && self.is_alive
     }
 }
 
 impl WireguardStatus {
-    /// As in `in the kernel, UDP port 51820, relay`.
+    /// A one-line summary, such as `in the kernel, UDP port 51820, relay for other nodes`.
     pub fn summary(&self) -> String {
         let place = match self.implementation {
             Implementation::Kernel => "in the kernel",
-            Implementation::Userspace => "in user space (the kernel has none)",
+            Implementation::Userspace => "userspace (no kernel module)",
         };
         let mut parts = vec![place.to_string(), format!("UDP port {}", self.port)];
         parts.extend(self.is_relay.then(|| "relay for other nodes".to_string()));
-        parts.extend(
-            self.seen_as
-                .map(|seen| format!("behind a router, seen as {seen}")),
-        );
+        parts.extend(self.seen_as.map(|seen| format!("behind NAT, seen as {seen}")));
         parts.extend(
             self.is_leaving
-                .then(|| "kept until all nodes send here without it".to_string()),
+                .then(|| "kept until no node sends to this node over it".to_string()),
         );
         parts.join(", ")
     }
@@ -146,7 +144,7 @@ impl fmt::Display for WireguardStatus {
         if let Some(original) = &self.cloned_from {
             writeln!(
                 f,
-                "  this node had the key of {original}, as after cloning a disk, and has made a new one"
+                "  this node had the key of {original}, as after cloning a disk, and has generated a new one"
             )?;
         }
         for (name, peer) in &self.peers {

@@ -33,7 +33,7 @@ impl Background {
         Self(machine.ns.run(spawn).unwrap())
     }
 
-    /// Its output, after it has exited.
+    /// The process's output, after it has exited.
     fn output(mut self) -> String {
         let mut text = String::new();
         let mut stdout = self.0.stdout.take().unwrap();

@@ -124,7 +124,11 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     );
     let text = status_says(&lab, "n2", "n3: direct to 172.30.0.13:51820, handshake ");
     let is_in_kernel = status(&lab, "n2")["implementation"] == "kernel";
-    assert_eq!(text.out.contains("in user space"), !is_in_kernel, "{text:?}");
+    assert_eq!(
+        text.out.contains("userspace (no kernel module)"),
+        !is_in_kernel,
+        "{text:?}"
+    );
     let why = svcnet_on(&lab, "n2", &["why", "web2", "web3:80"]);
     assert!(
         why.text().contains("in WireGuard, direct to 172.30.0.13:51820"),

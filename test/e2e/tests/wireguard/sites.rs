@@ -135,7 +135,7 @@ fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     for (from, to) in [("n1", "n2"), ("n4", "n2"), ("n4", "n3")] {
         endpoint(from, to, "172.30.0.121:");
     }
-    status_says(&lab, "n2", "behind a router, seen as 172.30.0.121:");
+    status_says(&lab, "n2", "behind NAT, seen as 172.30.0.121:");
     assert_matrix(&lab, &pods);
     neighbours.assert_no_loss();
 }
@@ -150,7 +150,7 @@ fn a_strict_router_leaves_a_relayed_path_that_the_relay_cannot_read() {
         (&"n1".into(), &1360.into())
     );
     assert_matrix(&lab, &pods);
-    status_says(&lab, "n3", "no direct path: the routers let nothing through");
+    status_says(&lab, "n3", "no direct path: NAT traversal to UDP");
 
     shell(&lab, "n1", FORWARDED);
     for address in lab

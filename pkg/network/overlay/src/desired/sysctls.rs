@@ -20,7 +20,7 @@ pub(super) fn sysctls(
     let has_bridge = !facts.gateways.is_empty();
     let mut sysctls = BTreeMap::new();
     if let Some(tunnels) = tunnels {
-        // Two nodes choose their ways to each other independently, so replies may arrive on another link.
+        // Two nodes choose their paths to each other independently, so replies may arrive on another link.
         let links = tunnels.ports.keys().map(|channel| channel.link());
         for link in links.chain(encapsulates.then_some(VXLAN_NAME)) {
             sysctls.insert(format!("net/ipv4/conf/{link}/rp_filter"), "2");

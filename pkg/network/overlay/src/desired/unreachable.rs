@@ -7,18 +7,18 @@ use svcnet_api::types::{CidrList, MacAddr, PodCidr};
 /// Why a node's pods are not reachable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unreachable {
-    /// It has no InternalIP of the family that VXLAN packets of this node use.
+    /// The node has no InternalIP in the family of this node's VXLAN packets.
     NoAddress,
     NoPodCidr,
-    /// Another node owns its pod CIDR.
+    /// Another node owns the pod CIDR.
     Claimed(PodCidr),
-    /// Its pod network is outside of the cluster's range.
+    /// The node's pod CIDR is outside the cluster CIDR.
     Outside(PodCidr, CidrList),
-    /// Its flannel uses another VNI.
+    /// The node's flannel uses another VNI.
     OtherVni(u16),
-    /// Its flannel announces the MAC address of another node's VXLAN link.
+    /// The node's flannel announces the MAC address of another node's VXLAN link.
     SameMac(MacAddr),
-    /// In mode `direct`: this node's link reaches no address of the pod network's family without a router.
+    /// In mode `direct`: the node has no on-link address in the family of the pod CIDR.
     NotOnLink(PodCidr),
 }
 

@@ -1,9 +1,11 @@
-//! Tests whether checksums that are offloaded to the VXLAN link arrive intact. Some kernels and drivers compute a wrong
-//! one, or none, for the inner packet (flannel issue 1279), which the receiver then drops.
+//! Tests whether checksums that are offloaded to the VXLAN link arrive intact. Some kernels and drivers
+//! compute a wrong checksum, or none, for the inner packet (flannel issue 1279), which the receiver then
+//! drops.
 //!
-//! A host answers a datagram to a closed port (port unreachable, RFC 1122) only if its checksum is right. Checksums of
-//! echo requests are never offloaded. So a peer that answers echo requests and not datagrams points to corruption,
-//! which is confirmed by switching offloading off, on and off again: it must make the difference each time.
+//! A host replies to a datagram for a closed port (port unreachable, RFC 1122) only if its checksum is
+//! correct. Checksums of echo requests are never offloaded. So a peer that replies to echo requests but not
+//! to datagrams suggests corruption. The test confirms that by switching offloading off, on and off again:
+//! the result must follow each switch.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,11 +20,12 @@ use crate::status::Checksums;
 
 /// A port that traceroute expects to be closed.
 const PORT: u16 = 33434;
-/// After a burst, Linux sends one ICMP error a second (`icmp_ratelimit`).
+/// How long to wait for an ICMP error. After a burst, Linux sends one per second (`icmp_ratelimit`).
 const WAIT: Duration = Duration::from_millis(1100);
 const TRIES: usize = 3;
 
-/// Tests with peers that have answered an echo request. Leaves offloading off only if it corrupts checksums.
+/// Runs the test against peers that have replied to an echo request. Leaves offloading disabled only if it
+/// corrupts checksums.
 pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Checksums {
     match ethtool.tx_checksum(VXLAN_NAME) {
         Ok(true) => {}
@@ -47,7 +50,7 @@ pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Ch
     Checksums::Untested
 }
 
-/// Whether datagrams arrive without offloading, and only then.
+/// Whether datagrams arrive only while offloading is disabled.
 async fn is_corrupted(ethtool: &Ethtool, own: IpAddr, peer: IpAddr) -> io::Result<bool> {
     for _ in 0..2 {
         ethtool.set_tx_checksum(VXLAN_NAME, false)?;
@@ -66,7 +69,7 @@ async fn arrives(own: IpAddr, peer: IpAddr) -> bool {
         let socket = UdpSocket::bind(SocketAddr::new(own, 0)).await?;
         socket.connect(SocketAddr::new(peer, PORT)).await?;
         for _ in 0..TRIES {
-            // The kernel may report the answer to the datagram before.
+            // The kernel may report the ICMP error for the previous datagram here.
             match socket.send(b"svcnet").await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(true),
                 other => _ = other?,

@@ -1,12 +1,12 @@
-//! Path MTU discovery: probes how large packets to each peer may be.
+//! Path MTU discovery for each peer.
 //!
-//! Each peer periodically gets an echo request of the expected path MTU, with fragmentation forbidden. Without a reply,
-//! smaller ones follow, as in RFC 4821 and RFC 8899, without relying on ICMP errors from routers. Peers run svcnet and
-//! reply in every mode.
+//! Each peer periodically gets an echo request of the expected path MTU, with the don't-fragment flag.
+//! Without a reply, smaller ones follow, as in RFC 4821 and RFC 8899, without relying on ICMP errors from
+//! routers. Peers run svcnet and reply in every mode.
 //!
-//! In VXLAN mode, this module encapsulates the request itself, because the kernel's VXLAN datagrams may be fragmented.
-//! A smaller path MTU is set on the peer's route, so that the kernel reports it to pods, and while there is one, a rule
-//! clamps the MSS of TCP connections.
+//! In VXLAN mode, this module encapsulates the request itself, because the kernel's VXLAN datagrams may be
+//! fragmented. A smaller path MTU is set on the peer's route, so that the kernel reports it to pods, and
+//! while any such route exists, a rule clamps the MSS of TCP connections.
 
 mod checksum_offload;
 mod echo;
@@ -33,27 +33,28 @@ use crate::desired::Facts;
 use crate::status::Checksums;
 
 /// The time to wait for replies.
-const ROUND: Duration = Duration::from_secs(1);
-/// The back-off for a peer that does not reply: the first and the longest interval.
-const SILENT: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Initial and maximum backoff for a peer that does not reply.
+const NO_REPLY_BACKOFF: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// The number of peers probed at once, and the pause before the next ones.
 const BURST: usize = 16;
 const PAUSE: Duration = Duration::from_millis(20);
-/// Tests of checksum offloading without a result: peers may be starting, and some never send ICMP errors.
+/// Maximum number of inconclusive checksum offload tests: peers may be starting, and some never send ICMP
+/// errors.
 const CHECKSUM_TESTS_MAX: u8 = 3;
-/// Peers that take part in such a test.
+/// Maximum number of peers used in such a test.
 const WITNESSES_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) path: ProbePath,
-    /// The size of the packet that should pass, in bytes between the nodes.
+    /// The expected path MTU, in bytes between the nodes.
     pub(crate) size: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// The path MTU to a peer, in bytes between the nodes; `None` if all packets pass that should.
+    /// The path MTU to a peer, in bytes between the nodes; `None` if it is as expected.
     PathMtu {
         name: String,
         mtu: Option<u32>,
@@ -162,7 +163,7 @@ struct Task {
     due: BTreeSet<(Instant, String)>,
     /// The peers with running searches, by the number in their tokens.
     rounds: HashMap<u32, String>,
-    /// Peers that have answered over VXLAN: the addresses of both ends.
+    /// Peers that have replied over VXLAN, with the addresses of both ends.
     witnesses: BTreeMap<String, (IpAddr, IpAddr)>,
     checksum_tests_left: u8,
     findings: mpsc::Sender<Finding>,
@@ -207,7 +208,7 @@ impl Task {
                     due: now,
                     search: None,
                     reported: None,
-                    silence: SILENT[0],
+                    silence: NO_REPLY_BACKOFF[0],
                 }
             });
         }
@@ -245,7 +246,7 @@ impl Task {
         }
     }
 
-    /// Continues with peers that are due, up to a burst.
+    /// Probes the peers that are due, up to one burst.
     async fn probe(&mut self) {
         let now = Instant::now();
         for _ in 0..BURST {
@@ -268,7 +269,7 @@ impl Task {
             let pause = match step {
                 SearchProgress::Round(search) => {
                     self.send(&name, search);
-                    ROUND
+                    ROUND_TIMEOUT
                 }
                 SearchProgress::Done(outcome) => self.report(&name, outcome).await,
             };
@@ -317,13 +318,13 @@ impl Task {
             // Keep the last known path MTU.
             Outcome::Silent => {
                 let pause = peer.silence;
-                peer.silence = SILENT[1].min(pause * 2);
+                peer.silence = NO_REPLY_BACKOFF[1].min(pause * 2);
                 return pause;
             }
             Outcome::Whole => None,
             Outcome::Limited(mtu) => Some(mtu),
         };
-        peer.silence = SILENT[0];
+        peer.silence = NO_REPLY_BACKOFF[0];
         if peer.reported.replace(outcome) != Some(outcome) {
             let name = name.to_string();
             // Fails if the role has stopped.
@@ -335,8 +336,7 @@ impl Task {
         self.interval
     }
 
-    /// Replies to probes wait in their sockets in the meantime. If some are lost, those peers are probed
-    /// again.
+    /// Probe replies queue in their sockets in the meantime. If some are lost, those peers are probed again.
     async fn test_checksums(&mut self) {
         let Some((own, _)) = self.witnesses.values().next().copied() else {
             return;

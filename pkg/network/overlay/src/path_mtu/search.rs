@@ -1,8 +1,8 @@
 //! The search for the path MTU. Pure: the caller sends the packets and keeps the time.
 
-/// Sizes that are probed in parallel.
-const AT_ONCE: u32 = 16;
-/// Packets are also lost for reasons other than their size.
+/// Number of sizes probed in parallel.
+const PARALLEL_PROBES: u32 = 16;
+/// Attempts per size, because packets are also lost for reasons other than their size.
 const TRIES: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ enum SearchStage {
     Whole {
         tries: u32,
     },
-    /// Whether the smallest size passes.
+    /// Testing whether the smallest size passes.
     Smallest {
         tries: u32,
     },
@@ -61,15 +61,15 @@ impl Search {
         match self.stage {
             SearchStage::Whole { .. } => vec![self.whole],
             SearchStage::Smallest { .. } => vec![self.floor],
-            // The full size again: the peer may have started after the first rounds.
+            // Retry the full size: the peer may have started after the first rounds.
             SearchStage::Between { low, high } => {
-                let sizes = rungs(low, high).chain([self.whole]);
+                let sizes = sizes_between(low, high).chain([self.whole]);
                 sizes.flat_map(|size| [size, size]).collect()
             }
         }
     }
 
-    /// A packet of this size was answered.
+    /// Records that a packet of this size got a reply.
     pub(crate) fn passed(&mut self, size: u32) {
         self.best = self.best.max(Some(size));
     }
@@ -82,7 +82,7 @@ impl Search {
         }
     }
 
-    /// Call when no more answers are expected.
+    /// Ends the round. Call when no more replies are expected.
     pub(crate) fn end_round(mut self) -> SearchProgress {
         let best = self.best.take();
         self.stage = match (self.stage, best) {
@@ -102,7 +102,9 @@ impl Search {
             }
             (SearchStage::Between { low, high }, best) => {
                 let passes = best.unwrap_or(low).max(low);
-                let high = rungs(low, high).find(|size| *size > passes).unwrap_or(high);
+                let high = sizes_between(low, high)
+                    .find(|size| *size > passes)
+                    .unwrap_or(high);
                 SearchStage::Between { low: passes, high }
             }
         };
@@ -116,9 +118,9 @@ impl Search {
 }
 
 /// Evenly spaced sizes strictly between two sizes, ascending.
-fn rungs(low: u32, high: u32) -> impl Iterator<Item = u32> {
+fn sizes_between(low: u32, high: u32) -> impl Iterator<Item = u32> {
     let gap = high.saturating_sub(low);
-    let count = gap.saturating_sub(1).min(AT_ONCE);
+    let count = gap.saturating_sub(1).min(PARALLEL_PROBES);
     (1..=count).map(move |n| low + n * gap / (count + 1))
 }
 

@@ -517,7 +517,7 @@ fn any_net() -> impl Strategy<Value = NodeNet> {
         announced,
         addresses: address
             .iter()
-            // Half of them are behind a router.
+            // Half of them are behind NAT.
             .map(|a| std::net::Ipv4Addr::new(172, 30, a % 2, *a).into())
             .collect(),
         pod_cidrs: cidrs
@@ -632,7 +632,7 @@ fn applied_without_a_gap(plan: &Plan, before: &Observed) -> Observed {
 }
 
 proptest! {
-    /// Incremental updates lead to the same state as starting from scratch, in the model and in the kernel.
+    /// Incremental updates produce the same state as starting from scratch, in the model and in the kernel.
     #[test]
     fn changes_add_up_to_the_answer_from_scratch(
         mode in any_mode(),

@@ -1,4 +1,4 @@
-//! Notices when other programs change what the overlay owns or depends on.
+//! Detects changes by other programs to what the overlay owns or depends on.
 
 use svcnet_api::types::MacAddr;
 use svcnet_api::wellknown::OWN_LINKS;

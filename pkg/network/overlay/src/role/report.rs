@@ -15,7 +15,7 @@ use crate::status::OverlayStatus;
 use crate::view::NodeNet;
 use crate::wireguard::Mesh;
 
-/// At one check a second, this leaves the node time to update its Node.
+/// Checks before warning. At one check per second, this gives the node time to update its Node.
 const UNLISTED_CHECKS: u8 = 10;
 
 impl Overlay {
@@ -33,8 +33,8 @@ impl Overlay {
         if self.unlisted_checks == UNLISTED_CHECKS {
             tracing::warn!(
                 address = %facts.underlay.address,
-                "other nodes may drop this node's VXLAN packets: its Node object does not list the address that it sends from \
-                 (--node-ip)"
+                "other nodes may drop this node's VXLAN packets: its Node object does not list their \
+                 source address (--node-ip)"
             );
         }
     }
@@ -78,7 +78,7 @@ impl Overlay {
         }
     }
 
-    /// Why pods have no IPv6 although this node has a network for it.
+    /// Why pods have no IPv6 although this node has an IPv6 pod CIDR.
     fn lacks_ipv6(&self, facts: &Facts) -> Option<String> {
         self.view.own()?.pod_cidrs.iter().find(|cidr| is_ipv6(cidr))?;
         Some(lacks_ipv6(&self.config, facts)?.to_string())
@@ -88,7 +88,8 @@ impl Overlay {
         let mut others = self.encrypting.iter().map(|(key, ())| &key.name);
         let other = others.find(|name| self.mesh.is_none() && **name != self.view.own_name)?;
         Some(format!(
-            "{other} uses WireGuard, and this node does not: start it with --overlay wireguard, which also works behind a router"
+            "{other} uses WireGuard, and this node does not: start it with --overlay wireguard, which \
+             also works behind NAT"
         ))
     }
 
@@ -131,7 +132,7 @@ impl Overlay {
         self.probes.set_targets(targets);
     }
 
-    /// How to probe the path to a peer: the same way as packets for its pods.
+    /// The probe target for a peer. Probes take the same path as packets for its pods.
     fn target(&self, facts: &Facts, name: &str, node: &NodeNet, entries: &[Entry]) -> Option<Target> {
         let (own_address, mut neighbour) = (facts.underlay.address, None);
         for entry in entries {

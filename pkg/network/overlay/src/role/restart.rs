@@ -1,4 +1,4 @@
-//! Keeps what an earlier process has set up until this one knows better.
+//! Preserves the state of an earlier process until this one has enough information to replace it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::Overlay;
 use crate::desired::Facts;
 use crate::observe::Links;
 
-/// APIs before Kubernetes 1.33 have no ServiceCIDRs, so their list may never arrive.
+/// How long to wait for ServiceCIDRs. APIs before Kubernetes 1.33 lack them, so the list may never arrive.
 const SERVICE_CIDR_TIMEOUT: Duration = Duration::from_secs(2);
 const OURS: RouteFilter = RouteFilter {
     protocol: Some(PROTOCOL_SVCNET),
@@ -28,13 +28,13 @@ pub(super) enum Wait {
 }
 
 impl Wait {
-    /// A host without routes of svcnet has nothing to lose.
+    /// A host without svcnet routes does not need to wait.
     pub(super) fn new() -> Result<Self, rt::Error> {
         let is_new = Rtnl::open()?.routes(OURS)?.is_empty();
         Ok(if is_new { Self::Over } else { Self::ForNodes })
     }
 
-    /// Call when Nodes arrive: other lists should follow soon.
+    /// Starts the timeout. Call when the Nodes arrive: the other lists should follow soon.
     pub(super) fn start(&mut self) {
         if *self == Self::ForNodes {
             *self = Self::Until(Instant::now() + SERVICE_CIDR_TIMEOUT);
@@ -58,7 +58,8 @@ impl Wait {
 }
 
 impl Overlay {
-    /// Takes the path MTUs from the kernel's routes. Otherwise large packets would be lost until the probes find them again.
+    /// Adopts the path MTUs from the kernel's routes. Otherwise large packets would be lost until the probes
+    /// find them again.
     pub(super) async fn adopt_path_mtus(&mut self, facts: &Facts) -> Result<(), rt::Error> {
         let vxlan = Links::read(&mut self.kernel.rt, facts).await?.vxlan;
         for route in self.kernel.rt.routes(OURS).await? {
@@ -74,7 +75,7 @@ impl Overlay {
                 peers.find(|(_, node)| node.pod_cidrs.iter().any(|pods| pods.net() == route.destination));
             let name = peer.map(|(name, _)| name.to_string());
             drop(peers);
-            // The MTU of an IPv6 route may be larger than that of the path.
+            // The MTU of an IPv6 route may be larger than the path MTU.
             if let Some(name) =
                 name.filter(|name| self.view.path_mtu(name).is_none_or(|known| path_mtu < known))
             {

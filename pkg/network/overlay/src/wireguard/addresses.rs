@@ -1,4 +1,5 @@
-//! The addresses that nodes use only inside the tunnels. They follow from a node's pod CIDR, so nothing allocates them.
+//! The addresses that nodes use only inside the tunnels. They are derived from a node's pod CIDR, so they
+//! need no allocator.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -10,16 +11,16 @@ const NODE_BITS: u8 = 22;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AddressKind {
-    /// Answers probes of the direct channel: 254.0.0.0/10.
+    /// The target of probes on the direct channel: 254.0.0.0/10.
     Direct,
-    /// Answers probes of the relayed channel: 254.64.0.0/10.
+    /// The target of probes on the relayed channel: 254.64.0.0/10.
     Relayed,
     /// Sends and receives the encrypted packets of the relayed channel: 254.128.0.0/10.
     Transit,
 }
 
 impl AddressKind {
-    /// The address of the node with this first pod CIDR.
+    /// The address of the node whose first pod CIDR is `pods`.
     pub(super) fn address(self, pods: PodCidr) -> IpAddr {
         let net = pods.net();
         let bits = match net.network() {
@@ -27,12 +28,12 @@ impl AddressKind {
             IpAddr::V6(address) => u128::from(address),
         };
         let subnet = bits.checked_shr((net.max_prefix_len() - net.prefix_len()).into());
-        // Neither the first nor the last address of the network.
+        // Avoid the first and the last address of the network.
         let node = (subnet.unwrap_or(0) as u32 % (1 << NODE_BITS)) % ((1 << NODE_BITS) - 2) + 1;
         Ipv4Addr::from(254 << 24 | (self as u32) << NODE_BITS | node).into()
     }
 
-    /// The same, with the prefix that routes the addresses of all nodes to its link.
+    /// Like [`Self::address`], with the prefix that routes the addresses of all nodes to the link.
     pub(super) fn on_link(self, pods: PodCidr) -> IpNet {
         IpNet::new_assert(self.address(pods), 32 - NODE_BITS)
     }

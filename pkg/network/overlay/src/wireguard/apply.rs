@@ -16,9 +16,9 @@ use super::{Channel, RANGE, TunnelRoute};
 use crate::observe::is_link_local;
 use crate::{Kernel, KernelError};
 
-/// The routing table for packets of pods. svcnet's tables begin with the number of its routing protocol.
+/// The routing table for pod traffic. svcnet's table numbers begin with its routing protocol number.
 pub const ROUTING_TABLE: u32 = 11_551_820;
-/// Just before the main table.
+/// The rule priority, just before the main table.
 const RULE_PRIORITY: u32 = 32_700;
 
 pub(super) async fn addresses(
@@ -85,13 +85,13 @@ pub(super) async fn pod_routes(
     Ok(())
 }
 
-/// Removes everything of WireGuard. The routes end with their links.
+/// Removes all WireGuard state. The routes are deleted with their links.
 pub(super) async fn remove_all(kernel: &mut Kernel<Shared>) -> Result<(), KernelError> {
     pod_routes(&mut kernel.rt, &[], &BTreeMap::new(), &BTreeMap::new()).await?;
     for family in [Family::Ip, Family::Ip6] {
         kernel.nft.remove(&Table::new(family, TABLE))?;
     }
-    // The direct device last: the next agent continues here if it finds that one.
+    // Remove the direct device last: if the next agent finds it, it resumes this cleanup.
     for channel in Channel::ALL.into_iter().rev() {
         kernel.rt.delete_link_named(channel.link()).await?;
     }

@@ -1,7 +1,8 @@
-//! Calls to one WireGuard device that do not block the caller's thread.
+//! Non-blocking calls to one WireGuard device.
 //!
-//! A device in user space is a process, which may be stopped or starved. Each call to it runs on a blocking thread. Once one has
-//! timed out, the following ones fail quickly, so that the overlay keeps reading its watches, which other roles share.
+//! A userspace device is a process, which may be stopped or starved. Each call to it runs on a blocking
+//! thread. Once a call has timed out, later ones fail fast, so that the overlay keeps reading its watches,
+//! which other roles share.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use svcnet_wireguard::{Devices, Handle, Implementation};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// Shorter than the timeout of the control socket, so that a stopped process is recognized as such.
+/// The call timeout. It is shorter than the control socket's, so that a stopped process is recognized as
+/// such.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout after a call has timed out, until one completes.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(200);
@@ -56,7 +58,7 @@ impl Control {
             .await
     }
 
-    /// The kernel responds at once, so its devices need no thread.
+    /// Kernel devices respond immediately, so they need no thread.
     async fn call_device<T: Send + 'static>(
         &mut self,
         device: Handle,

@@ -8,13 +8,13 @@ use svcnet_api::wireguard::{PublicKey, Relay, VpnClient};
 use svcnet_netlink::underlay::IPV6_MTU_MIN;
 
 use super::addresses::AddressKind;
-use super::endpoints::{is_behind_router, is_foreign};
+use super::endpoints::{is_behind_nat, is_foreign};
 use super::peer_state::{Carrier, Health, PeerState};
 use super::view::{Cluster, Member};
 use super::{Channel, TunnelRoute, Tunnels};
 use crate::desired::vxlan_address;
 
-/// Keeps the mapping of a router open while the agent is stopped; `wg(8)` recommends this interval.
+/// Keeps NAT mappings open while the agent is stopped; `wg(8)` recommends this interval.
 const KEEPALIVE_SECONDS: u16 = 25;
 /// Bytes that the relayed channel adds inside the direct one: IPv4 20, UDP 8, WireGuard 32.
 pub(super) const RELAY_OVERHEAD: u32 = 60;
@@ -23,7 +23,7 @@ pub(super) type States = BTreeMap<String, PeerState>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Endpoint {
-    /// WireGuard and the attempts at a direct path choose it, beginning with this one.
+    /// WireGuard roaming and direct path attempts choose the endpoint, starting with this one.
     Initial(Option<SocketAddr>),
     Fixed(SocketAddr),
 }
@@ -46,7 +46,8 @@ pub(super) struct Desired {
     pub(super) devices: BTreeMap<Channel, DesiredDevice>,
     pub(super) carriers: BTreeMap<String, Carrier>,
     pub(super) tunnels: Tunnels,
-    /// The routes from pods to the peers' own addresses. The host cannot use them: they would catch the tunnels' own packets.
+    /// The routes from pods to the peers' own addresses. The host cannot use them: they would capture the
+    /// tunnels' own packets.
     pub(super) pod_routes: BTreeMap<IpNet, TunnelRoute>,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
     let mut desired = Desired::default();
     let clients = clients(cluster);
     desired.add_devices(cluster, &clients);
-    // Addresses that carry the packets of any tunnel must stay outside of all.
+    // Endpoint addresses of any tunnel must not be routed into a tunnel.
     let endpoints = states.values().flat_map(|state| state.direct.endpoint);
     let endpoints: BTreeSet<IpAddr> = endpoints.map(|endpoint| endpoint.ip()).collect();
     for (name, member) in &cluster.peers {
@@ -119,7 +120,7 @@ fn sends_unencrypted(cluster: &Cluster, member: &Member) -> bool {
     announced.any(|announced| announced.vxlan_to.contains(&cluster.host.name))
 }
 
-/// Whether a node that has another mode now can remove WireGuard.
+/// Whether a node that has switched to another mode can remove WireGuard.
 pub(super) fn may_leave(cluster: &Cluster, desired: &Desired) -> bool {
     let mut with_key = cluster
         .peers
@@ -160,7 +161,7 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
     valid.collect()
 }
 
-/// The MTU of a channel, if no path is smaller.
+/// The MTU of a channel, unless the path MTU is smaller.
 pub(super) fn channel_mtu(cluster: &Cluster, channel: Channel) -> u32 {
     match channel {
         Channel::Relayed => cluster.host.mtu.saturating_sub(RELAY_OVERHEAD),
@@ -168,7 +169,8 @@ pub(super) fn channel_mtu(cluster: &Cluster, channel: Channel) -> u32 {
     }
 }
 
-/// What this node observes as a relay. Until a peer has been probed, what an earlier agent published stays.
+/// The peer endpoints that this node observes as a relay. Until a peer has been probed, the value published
+/// by an earlier agent is kept.
 pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
     let published = cluster.own.relay().cloned().unwrap_or_default();
     let mut relay = Relay {
@@ -245,7 +247,8 @@ impl Peer<'_> {
         self.is_ambiguous(address) && !self.cluster.absent_here.contains(&address)
     }
 
-    /// Whether an address of the peer is in this host's network although the peer is not, as when two homes use the same one.
+    /// Whether an address of the peer is in this host's subnet although the peer is not, as when two home
+    /// networks use the same subnet.
     fn is_ambiguous(&self, address: IpAddr) -> bool {
         let direct = &self.state.direct;
         let answers_there =
@@ -258,9 +261,9 @@ impl Peer<'_> {
         let Self {
             cluster, name, state, ..
         } = self;
-        // A server in a cloud has a private address too, although its packets to the relays are not translated.
+        // A cloud server also has a private address, although its packets to the relays are not translated.
         let answers_elsewhere = state.direct.health() == Health::Answers && !cluster.is_at_same_site(name);
-        is_behind_router(cluster, name, address) || answers_elsewhere && is_foreign(cluster, address)
+        is_behind_nat(cluster, name, address) || answers_elsewhere && is_foreign(cluster, address)
     }
 }
 
@@ -309,7 +312,8 @@ impl Desired {
         endpoint: Endpoint,
         allowed: impl Iterator<Item = IpNet>,
     ) {
-        // Only direct channels need it: the relayed one runs inside them, and clients keep their own routers open.
+        // Only direct channels need keepalives: the relayed one runs inside them, and clients keep their own
+        // NAT mappings open.
         let keepalive_seconds = if channel == Channel::Direct {
             KEEPALIVE_SECONDS
         } else {
@@ -331,7 +335,7 @@ impl Desired {
             state,
         } = *peer;
         let Some(key) = cluster.key(name) else { return };
-        // A new key continues at the endpoint of the former one.
+        // A new key starts with the endpoint of the previous one.
         let initial = Endpoint::Initial(
             state
                 .direct
@@ -370,7 +374,7 @@ impl Desired {
         }
     }
 
-    /// Gives a peer's transit address to the next hop: on a relay the peer itself, elsewhere the relay.
+    /// Assigns a peer's transit address to the next hop: the peer itself on a relay, and the relay elsewhere.
     fn add_transit(&mut self, cluster: &Cluster, name: &str, member: &Member) {
         let next = if cluster.host.settings.is_relay {
             Some(name)
@@ -432,7 +436,7 @@ impl Desired {
     }
 }
 
-/// `None` if this node has no pods of the family, whose network provides the source address.
+/// Returns `None` if this node has no pod CIDR of the family, which provides the source address.
 fn route(cluster: &Cluster, to: IpNet, channel: Channel, mtu: Option<u32>) -> Option<(IpNet, TunnelRoute)> {
     let is_ipv6 = to.addr().is_ipv6();
     let mut sources = cluster.own.pod_cidrs.iter().map(|cidr| vxlan_address(*cidr));

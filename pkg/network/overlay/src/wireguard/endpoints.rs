@@ -6,15 +6,17 @@ use std::net::{IpAddr, SocketAddr};
 use super::RANGE;
 use super::view::{Cluster, Member};
 
-/// The ports that a node behind a router may move to: every fourth after the configured one, which leaves room for its other channels.
+/// The step between ports that a node behind NAT may move to: every fourth port after the configured one,
+/// which leaves room for its other channels.
 const PORT_STEP: u16 = 4;
 const PORT_STEPS: u16 = 250;
 
-/// The port of this node's direct channel, which is `current` so far.
+/// Chooses the port of this node's direct channel; `current` is the port in use.
 ///
-/// A router can keep the port of only one of its nodes. It gives the others a different one for each destination, which their peers
-/// cannot guess. So of the nodes behind one router with the same port, all but the oldest move to another one, and stay there. The
-/// oldest moves too if another one was first at the router.
+/// A NAT can preserve the port for only one of the nodes behind it. It maps the others to a different port
+/// for each destination, which their peers cannot guess. So when nodes behind one NAT share a port, all but
+/// the oldest move to another port, and stay there. The oldest moves too if another node got the NAT mapping
+/// first.
 pub(super) fn own_port(cluster: &Cluster, current: Option<u16>) -> u16 {
     let Cluster { host, own, peers, .. } = cluster;
     let configured = host.settings.port;
@@ -50,7 +52,7 @@ pub(super) fn own_port(cluster: &Cluster, current: Option<u16>) -> u16 {
     free.filter(|_| must_move).unwrap_or(current)
 }
 
-/// The endpoints to try, the shortest way first.
+/// The endpoints to try, shortest path first.
 pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<SocketAddr> {
     let host = &cluster.host;
     let Some(announced) = &member.announced else {
@@ -62,7 +64,7 @@ pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<
     let is_on_link = |address: &&IpAddr| host.is_on_link(**address);
     let mut all: Vec<SocketAddr> = own.clone().filter(is_on_link).map(at).collect();
     let (is_at_same_site, site) = (cluster.is_at_same_site(name), cluster.site(name));
-    // Neighbours could settle on the detour through their router.
+    // Nodes at the same site could otherwise settle on hairpinning through their NAT.
     let are_neighbours = is_at_same_site && !all.is_empty();
     all.extend(announced.endpoint.filter(|_| !are_neighbours || site.is_none()));
     if is_at_same_site {
@@ -73,7 +75,7 @@ pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<
         all.extend(host.api.iter().map(at));
     }
     all.extend(
-        own.filter(|address| !is_behind_router(cluster, name, **address))
+        own.filter(|address| !is_behind_nat(cluster, name, **address))
             .map(at),
     );
     let mut candidates = Vec::new();
@@ -95,14 +97,14 @@ fn is_usable(cluster: &Cluster, address: IpAddr) -> bool {
 }
 
 /// Whether an address of a peer is in the private network of another site, to which this host has no route.
-pub(super) fn is_behind_router(cluster: &Cluster, name: &str, address: IpAddr) -> bool {
+pub(super) fn is_behind_nat(cluster: &Cluster, name: &str, address: IpAddr) -> bool {
     cluster.site(name).is_some() && !cluster.is_at_same_site(name) && is_foreign(cluster, address)
 }
 
-/// Whether an address is private, and means nothing on this host's own networks.
+/// Whether an address is private and not part of this host's own networks.
 pub(super) fn is_foreign(cluster: &Cluster, address: IpAddr) -> bool {
     let is_private = match address {
-        // Also 100.64.0.0/10, behind the routers of providers (RFC 6598).
+        // Include 100.64.0.0/10, used for carrier-grade NAT (RFC 6598).
         IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
         IpAddr::V6(v6) => v6.is_unique_local(),
     };

@@ -9,7 +9,7 @@ use super::Channel;
 const NODE: &str = "node.key";
 const VPN: &str = "vpn.key";
 
-/// Each key is read or created when it is first needed.
+/// The keys, each read or generated on first use.
 pub(super) struct Keys {
     directory: PathBuf,
     node: Option<PrivateKey>,
@@ -36,7 +36,7 @@ impl Keys {
         }
     }
 
-    /// Replaces the node's key, first on the disk.
+    /// Replaces the node's key, writing it to disk first.
     pub(super) fn replace(&mut self) -> anyhow::Result<()> {
         let key = PrivateKey::generate();
         key.save(&self.directory.join(NODE))?;
@@ -44,7 +44,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Removes the VPN's key, which a clone has from its original too.
+    /// Removes the VPN key, which a clone also shares with its original.
     pub(super) fn forget_vpn(&mut self) -> std::io::Result<()> {
         self.vpn = None;
         svcnet_files::remove(&self.directory.join(VPN))

@@ -1,5 +1,5 @@
-//! Finds out whether the address of a node at another site also exists on this host's link, as it may when two sites use the same
-//! network. Pods reach the local machine if there is one, and the node otherwise.
+//! Detects whether the address of a node at another site also exists on this host's link, as it may when two
+//! sites use the same subnet. Pods reach the local machine if there is one, and the node otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,7 +12,8 @@ use super::ROUTING_TABLE;
 
 /// Seconds between two solicitations of an address.
 const INTERVAL_SECONDS: u32 = 30;
-/// Seconds after which its state is read. The kernel gives up after three requests, a second apart.
+/// Seconds to wait before reading the neighbour state. The kernel gives up after three requests, a second
+/// apart.
 const ANSWER_SECONDS: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -28,8 +29,8 @@ struct Probe {
 }
 
 impl LocalHosts {
-    /// Sets the addresses to probe on a link, and returns those that no local machine has. Until an address is probed, it keeps
-    /// the route that it has, so that a restart breaks no connection.
+    /// Sets the addresses to probe on a link, and returns those that no local machine has. Until an address
+    /// is probed, it keeps its current route, so that a restart breaks no connection.
     pub(super) async fn follow(
         &mut self,
         rt: &mut Rtnl<Shared>,

@@ -42,7 +42,8 @@ use crate::path_mtu::Probes;
 use crate::view::View;
 use crate::{Config, Kernel, Mode};
 
-/// How long VXLAN or WireGuard stays after its last use: peers announce a change only after they have made it.
+/// How long VXLAN or WireGuard is kept after its last use: peers announce a change only after they have made
+/// it.
 const GRACE: Duration = Duration::from_secs(5);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -66,7 +67,7 @@ pub(crate) struct Mesh {
     vpn_access: VpnAccess,
     states: States,
     keys: Keys,
-    /// In the order of [`Channel::ALL`].
+    /// The devices, in the order of [`Channel::ALL`].
     devices: [Control; 3],
     local_hosts: LocalHosts,
     handles: BTreeMap<Channel, Handle>,
@@ -77,23 +78,23 @@ pub(crate) struct Mesh {
     ticks: u64,
     tick: Tick,
     api: Option<(watch::Receiver<Vec<IpAddr>>, AbortOnDropHandle<()>)>,
-    /// The wall clock that this node has announced, and when it read it.
+    /// The wall-clock time that this node has announced, and when it was read.
     clock: (Timestamp, Instant),
-    former_way: FormerWay,
+    previous_transport: PreviousTransport,
     /// Whether the key was replaced on request, and the Node still has that request.
     has_replaced_key: bool,
     cloned_from: Option<String>,
 }
 
-/// The way that this node gives up: VXLAN, or WireGuard if it is leaving.
+/// The transport that this node is migrating away from: VXLAN, or WireGuard if the node is leaving that mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FormerWay {
+enum PreviousTransport {
     Needed,
     UnusedSince(Instant),
     Gone,
 }
 
-impl FormerWay {
+impl PreviousTransport {
     fn next(self, is_needed: bool) -> Self {
         match self {
             _ if is_needed => Self::Needed,
@@ -104,8 +105,9 @@ impl FormerWay {
     }
 }
 
-/// A tick waits for the devices, which neither the overlay's check nor the cancellable [`Mesh::next`] may do. So the check requests
-/// it, `next` returns for it, and it runs with the changes that are applied after each event.
+/// The state of the periodic tick. A tick waits for the devices, which neither the overlay's check nor the
+/// cancellable [`Mesh::next`] may do. So the check requests a tick, `next` returns, and the tick runs with
+/// the changes that are applied after each event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Tick {
     Requested,
@@ -124,7 +126,7 @@ struct Current {
 }
 
 impl Mesh {
-    /// `None` unless the node uses WireGuard, or still has its device.
+    /// Returns `None` unless the node uses WireGuard, or still has its device.
     pub(crate) fn new(mode: Mode, ctx: &Context) -> anyhow::Result<Option<Self>> {
         let mut rt = Rtnl::open()?;
         let is_leaving = mode != Mode::Wireguard;
@@ -151,13 +153,13 @@ impl Mesh {
             tick: Tick::Done,
             api: None,
             clock: (Timestamp::now(), Instant::now()),
-            former_way: FormerWay::Gone.next(is_leaving || rt.link(VXLAN_NAME)?.is_some()),
+            previous_transport: PreviousTransport::Gone.next(is_leaving || rt.link(VXLAN_NAME)?.is_some()),
             has_replaced_key: false,
             cloned_from: None,
         }))
     }
 
-    /// Takes a watch event, and returns whether it concerns WireGuard.
+    /// Handles a watch event, and returns whether it affects WireGuard.
     pub(crate) fn take(&mut self, change: Change<Node>) -> bool {
         let has_changed = !self
             .members
@@ -171,7 +173,7 @@ impl Mesh {
         self.members.get(&ObjectKey::new("", &self.name))
     }
 
-    /// Brings the devices into their desired state. Returns `None` when a node with another mode has removed them.
+    /// Reconciles the devices. Returns `None` once a node in another mode has removed them.
     pub(crate) async fn sync(
         &mut self,
         overlay: OverlayState<'_>,
@@ -192,13 +194,15 @@ impl Mesh {
         } else {
             desired.tunnels.needs_vxlan
         };
-        self.former_way = self.former_way.next(is_needed);
-        if cluster.host.is_leaving && self.former_way == FormerWay::Gone {
+        self.previous_transport = self.previous_transport.next(is_needed);
+        if cluster.host.is_leaving && self.previous_transport == PreviousTransport::Gone {
             apply::remove_all(kernel).await?;
-            tracing::info!("all nodes send here without WireGuard: removed its interfaces");
+            tracing::info!(
+                "no node sends to this node over WireGuard any more: removed the WireGuard interfaces"
+            );
             return Ok(None);
         }
-        desired.tunnels.needs_vxlan = self.former_way != FormerWay::Gone;
+        desired.tunnels.needs_vxlan = self.previous_transport != PreviousTransport::Gone;
         let has_vpn = desired.devices.contains_key(&Channel::Vpn);
         let services: Vec<IpNet> = service_ranges(overlay.config, overlay.view).into_iter().collect();
         let rulesets = rules::rulesets(
@@ -263,7 +267,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Reads this host, and adds a state for each new peer.
+    /// Reads this host's state, and adds a state for each new peer.
     async fn cluster(&mut self, overlay: OverlayState<'_>, rt: &mut Rtnl<Shared>) -> anyhow::Result<Cluster> {
         let OverlayState { config, view, facts } = overlay;
         let routes = rt.routes(RouteFilter::default()).await?;
@@ -285,7 +289,7 @@ impl Mesh {
                 .filter(|route| is_underlay(route.link))
                 .filter_map(on_link_net)
                 .collect(),
-            // VPN clients of the host replace the default route by two halves.
+            // VPN clients on the host override the default route with two /1 routes.
             routed: others
                 .iter()
                 .map(|route| route.destination)
@@ -340,7 +344,7 @@ impl Mesh {
         addresses.borrow_and_update().clone()
     }
 
-    /// Takes what the peers announce, and returns those with a new key.
+    /// Records the peers' announcements, and returns the peers with a new key.
     async fn update_states(&mut self, cluster: &Cluster) -> Vec<String> {
         let (mut renewed, mut attempts) = (Vec::new(), Vec::new());
         for (name, member) in &cluster.peers {
@@ -349,8 +353,8 @@ impl Mesh {
             };
             let key = cluster.key(name);
             if key.is_none() {
-                state.direct.rest();
-                state.relayed.rest();
+                state.direct.clear_results();
+                state.relayed.clear_results();
             }
             if std::mem::replace(&mut state.key, key) != key {
                 renewed.push(name.clone());
@@ -467,9 +471,9 @@ impl Mesh {
         }
     }
 
-    /// Reads the wall clock again if it was set, and returns whether so.
-    fn follow_clock(&mut self) -> bool {
-        /// Smaller steps delay a handshake no longer than that.
+    /// Rereads the wall clock if it was stepped, and returns whether it was.
+    fn detect_clock_step(&mut self) -> bool {
+        /// Smaller steps are ignored: they delay a handshake by at most this long.
         const STEP_SECONDS: u64 = 30;
         let (wall, read) = self.clock;
         let expected = SystemTime::from(wall) + read.elapsed();
@@ -482,8 +486,8 @@ impl Mesh {
     }
 }
 
-/// The state of a peer. It continues with the route that an earlier agent has set, with the name of its link, until probes have a
-/// result. `mtu` is that of the devices.
+/// The initial state of a peer. Until probes have a result, it keeps the route installed by an earlier agent,
+/// which is given with the name of its link. `mtu` is the devices' MTU.
 fn initial_state(route: Option<(&Route, &String)>, mtu: u32) -> PeerState {
     let Some((route, link)) = route else {
         return PeerState::new(Prober::new_id(), None);
@@ -502,7 +506,8 @@ fn initial_state(route: Option<(&Route, &String)>, mtu: u32) -> PeerState {
     state
 }
 
-/// Keeps the addresses of the API's hosts up to date. They stay while a name does not resolve.
+/// Keeps the addresses of the API hosts up to date. The last addresses are kept while a name does not
+/// resolve.
 async fn resolve_all(hosts: Vec<String>, addresses: watch::Sender<Vec<IpAddr>>) {
     let mut known = BTreeMap::new();
     loop {

@@ -1,23 +1,27 @@
-//! `--overlay wireguard`: encrypted paths between nodes, also behind routers.
+//! `--overlay wireguard`: encrypted paths between nodes, including nodes behind NAT.
 //!
-//! **Channels.** Two nodes share a *direct* channel (`svcnet-wg`), and unless one of them is a relay, a *relayed* one
-//! (`svcnet-relayed`), whose encrypted packets travel inside the direct channels of both to a relay. Both channels always accept the
-//! peer's pods, so only a route chooses between them: attempts at a direct path never disturb the relayed one, and a change loses
-//! nothing. A relay just routes, and it lacks the keys of what it forwards.
+//! **Channels.** Two nodes share a *direct* channel (`svcnet-wg`) and, unless one of them is a relay, a
+//! *relayed* one (`svcnet-relayed`), whose encrypted packets travel inside each node's direct channel to a
+//! relay. Both channels always accept the peer's pods, so only a route chooses between them: attempts at a
+//! direct path never disturb the relayed one, and switching loses no packets. A relay only routes, and does
+//! not have the keys for the traffic that it forwards.
 //!
-//! **Addresses.** Each node has an address for probing each channel, and one for the relayed packets ([`addresses`]).
+//! **Addresses.** Each node has an address for probing each channel, and one for the relayed packets
+//! ([`addresses`]).
 //!
-//! **Routers.** WireGuard follows the source of a peer's packets. A relay publishes the sources that it sees, and nodes without a
-//! direct path try those from both sides at once, which opens most routers ([`endpoints`]).
+//! **NAT traversal.** WireGuard roams to the source address of a peer's packets. A relay publishes the
+//! sources that it sees, and nodes without a direct path try them from both sides at once, which punches a
+//! hole through most NATs ([`endpoints`]).
 //!
-//! **Keys.** A node replaces its key first and announces it afterwards. In between it still receives through the former sessions, and
-//! holds its own packets. Each peer then moves the node's networks to the new key in one step and starts a handshake.
+//! **Keys.** A node replaces its key first and announces it afterwards. In between, it still receives through
+//! the old sessions, and queues its own packets. Each peer then moves the node's networks to the new key in
+//! one step and starts a handshake.
 //!
-//! **VXLAN.** A pair of nodes keeps VXLAN until WireGuard answers between them, and a node that leaves WireGuard keeps it until all
-//! others send to it through VXLAN.
+//! **VXLAN.** A pair of nodes keeps VXLAN until WireGuard works between them, and a node that leaves
+//! WireGuard keeps it until all others send to it over VXLAN.
 //!
-//! `view`, `addresses`, `endpoints`, `peer_state`, `desired`, `plan` and `report` are pure. `apply` and `rules` write the kernel, and
-//! `mesh` runs them all for the overlay, which sets the resulting routes.
+//! `view`, `addresses`, `endpoints`, `peer_state`, `desired`, `plan` and `report` are pure. `apply` and
+//! `rules` write the kernel, and `mesh` runs them all for the overlay, which installs the resulting routes.
 
 mod addresses;
 mod apply;
@@ -52,7 +56,7 @@ pub use crate::tunnels::Channel;
 use crate::tunnels::{RANGE, TunnelRoute, Tunnels};
 pub use crate::wireguard_status::{ClientStatus, Path, PeerStatus, WireguardStatus};
 
-/// The sockets that devices in user space leave behind.
+/// The control sockets that userspace devices leave behind.
 pub fn control_sockets(run_dir: &std::path::Path) -> [PathBuf; 3] {
     Channel::ALL.map(|channel| svcnet_wireguard::control_socket(run_dir, channel.link()))
 }

@@ -1,4 +1,4 @@
-//! What this node has learnt about the paths to a peer, and when it tries another endpoint.
+//! The state of the paths to a peer, and when to try another endpoint.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -8,12 +8,12 @@ use svcnet_netlink::wireguard::Peer;
 
 use super::Channel;
 
-/// Unanswered probes in a row after which a channel is silent. They are sent a second apart.
+/// Consecutive lost probes after which a channel counts as silent. They are sent a second apart.
 const MISSES_MAX: u32 = 3;
-/// Probes for each endpoint: WireGuard repeats a handshake after 5 seconds.
+/// Probes per endpoint: WireGuard retries a handshake after 5 seconds.
 const MISSES_PER_ENDPOINT: u32 = 6;
-/// The misses at which a channel that has never received anything starts over: the peer may have learnt this node's key just after
-/// the first handshake.
+/// The miss counts at which a channel that has never received anything restarts: the peer may have learnt
+/// this node's key just after the first handshake.
 const EARLY_RESTARTS: [u32; 3] = [1, 3, 5];
 /// WireGuard's `REJECT_AFTER_TIME`.
 const SESSION_SECONDS: u32 = 180;
@@ -37,10 +37,10 @@ pub(super) enum Carrier {
 /// The next attempt at a handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Attempt {
-    /// `None` keeps the endpoint.
+    /// The endpoint to try; `None` keeps the current one.
     pub(super) endpoint: Option<SocketAddr>,
-    /// Whether to remove the peer from the device first. That ends WireGuard's pause between handshakes, and its memory of the
-    /// peer's clock.
+    /// Whether to remove the peer from the device first. That resets WireGuard's delay between handshakes,
+    /// and the peer's last handshake timestamp.
     pub(super) restarts: bool,
 }
 
@@ -54,19 +54,20 @@ pub(super) struct ChannelState {
     has_answered: bool,
     is_waiting: bool,
     pub(super) round_trip: Option<Duration>,
-    /// Set if it is smaller than the channel's.
+    /// The path MTU, if smaller than the channel's MTU.
     pub(super) path_mtu: Option<u32>,
     pub(super) endpoint: Option<SocketAddr>,
     pub(super) last_handshake: Option<SystemTime>,
     received_bytes: u64,
     /// The number of misses at the last handshake.
     misses_at_handshake: u32,
-    /// Whether authentic packets have arrived since the last attempt.
+    /// Whether authenticated packets have arrived since the last attempt.
     has_received: bool,
     candidates: Vec<SocketAddr>,
     /// The index of the candidate that was tried last.
     tried: usize,
-    /// Set when the peer has restarted: its clock may be earlier than its last handshake, which WireGuard takes for a replay.
+    /// Set when the peer has restarted: its clock may be behind its last handshake, which WireGuard treats as
+    /// a replay.
     pub(super) may_reject_peer: bool,
 }
 
@@ -84,8 +85,9 @@ impl ChannelState {
         self.has_answered && self.misses == 0 && !self.is_waiting
     }
 
-    /// Whether a channel that has never answered is still in its first turn of all endpoints, and one more of the first. Until then,
-    /// a peer that is busy or learns this node's key late looks like a blocked port.
+    /// Whether a channel that has never responded is still in its first pass over all endpoints, plus one
+    /// retry of the first. Until then, a peer that is busy or learns this node's key late looks like a
+    /// blocked port.
     pub(super) fn is_in_first_attempts(&self) -> bool {
         let turns = u32::try_from(self.candidates.len() + 1).unwrap_or(u32::MAX);
         !self.has_answered && self.misses < MISSES_PER_ENDPOINT.saturating_mul(turns)
@@ -104,7 +106,7 @@ impl ChannelState {
     }
 
     pub(super) fn answered(&mut self, round_trip: Duration) {
-        // An outage is not the loss of the path that follows it.
+        // Do not count an outage towards the loss rate of the path that follows it.
         if self.health() != Health::Answers {
             (self.history, self.probes) = (0, 0);
         }
@@ -120,8 +122,8 @@ impl ChannelState {
         self.probes = u64::BITS.min(self.probes + 1);
     }
 
-    /// Forgets the results of a channel that is no longer probed.
-    pub(super) fn rest(&mut self) {
+    /// Clears the results of a channel that is no longer probed.
+    pub(super) fn clear_results(&mut self) {
         self.misses_at_handshake = 0;
         (self.misses, self.has_answered, self.is_waiting) = (0, false, false);
     }
@@ -140,7 +142,7 @@ impl ChannelState {
         self.last_handshake = peer.last_handshake.or(self.last_handshake);
     }
 
-    /// Whether a handshake has succeeded while probes were lost, within the life of a session.
+    /// Whether a handshake has succeeded while probes were lost, within the lifetime of a session.
     pub(super) fn has_session(&self) -> bool {
         self.misses_at_handshake > 0 && self.misses < self.misses_at_handshake.saturating_add(SESSION_SECONDS)
     }
@@ -149,7 +151,7 @@ impl ChannelState {
         &self.candidates
     }
 
-    /// Sets the endpoints to try. Unless the channel answers, a new one is tried at once.
+    /// Sets the endpoints to try. Unless the channel is healthy, a new one is tried immediately.
     pub(super) fn set_candidates(&mut self, candidates: Vec<SocketAddr>) -> Option<Attempt> {
         let former = std::mem::replace(&mut self.candidates, candidates);
         let new = self
@@ -164,13 +166,13 @@ impl ChannelState {
         })
     }
 
-    /// What to do after a probe was lost.
+    /// The next attempt after a lost probe, if any.
     pub(super) fn next_attempt(&mut self) -> Option<Attempt> {
         let is_early =
             self.received_bytes == 0 && !self.has_answered && EARLY_RESTARTS.contains(&self.misses);
         let is_silent = self.health() == Health::Silent;
         let has_received = std::mem::take(&mut self.has_received);
-        // The endpoint from which packets arrive is better than any guess.
+        // Prefer the endpoint that packets arrive from over any candidate.
         if has_received && !is_early {
             return None;
         }
@@ -209,13 +211,13 @@ pub(super) struct PeerState {
     pub(super) id: u32,
     pub(super) direct: ChannelState,
     pub(super) relayed: ChannelState,
-    /// As last routed, also by an earlier agent.
+    /// The carrier of the current route, which an earlier agent may have installed.
     pub(super) carrier: Option<Carrier>,
-    /// As last announced.
+    /// The key that the peer last announced.
     pub(super) key: Option<PublicKey>,
     pub(super) keyless_seconds: u32,
     time: Option<i64>,
-    /// By how many seconds its clock was last set back, until it answers again.
+    /// How many seconds the peer's clock was last set back. Cleared when the peer responds again.
     pub(super) clock_set_back: Option<i64>,
 }
 
@@ -246,14 +248,15 @@ impl PeerState {
         self.keyless_seconds > KEYLESS_SECONDS_MAX
     }
 
-    /// Whether any channel answers.
+    /// Whether any channel is responding.
     pub(super) fn answers(&self) -> bool {
         [&self.direct, &self.relayed]
             .iter()
             .any(|state| state.health() == Health::Answers)
     }
 
-    /// Takes the time in the peer's announcement, which changes when its agent starts or its clock is set.
+    /// Records the time in the peer's announcement, which changes when its agent starts or its clock is
+    /// stepped.
     pub(super) fn set_time(&mut self, time: i64) {
         let Some(former) = self.time.replace(time).filter(|former| *former != time) else {
             return;

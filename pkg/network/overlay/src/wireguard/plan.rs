@@ -1,4 +1,4 @@
-//! The changes that give a device its desired peers without dropping a packet of the others.
+//! The changes that give a device its desired peers without dropping packets of other peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,9 @@ use svcnet_netlink::wireguard::{Change, Device, Key, Peer, PeerChange};
 use super::desired::{DesiredDevice, DesiredPeer, Endpoint};
 use super::peer_state::Attempt;
 
-/// A key with which no handshake succeeds. The kernel removes single networks of a peer only since Linux 6.16, and replacing all of
-/// them drops packets meanwhile. So obsolete networks move to this peer, which is then removed.
+/// A key with which no handshake succeeds. The kernel can remove individual allowed IPs only since Linux
+/// 6.16, and replacing all of them drops packets in between. So obsolete networks are moved to this peer,
+/// which is then removed.
 const DISCARD: Key = [0; 32];
 
 pub(super) fn plan(desired: &DesiredDevice, observed: &Device) -> Vec<Change> {
@@ -39,7 +40,7 @@ pub(super) fn plan(desired: &DesiredDevice, observed: &Device) -> Vec<Change> {
         }));
         changes.push(Change::RemovePeer(DISCARD));
     }
-    // Last, when their networks have moved on.
+    // Remove peers last, after their networks have moved to other peers.
     let removed = existing.keys().filter(|key| !desired.peers.contains_key(key));
     changes.extend(removed.map(|key| Change::RemovePeer(key.0)));
     changes

@@ -1,4 +1,5 @@
-//! Echo requests through a channel. The peer's kernel answers them, so they work with flannel and while its agent is stopped.
+//! Echo requests through a channel. The peer's kernel replies, so they work with flannel and while the peer's
+//! agent is stopped.
 
 use std::io;
 use std::net::IpAddr;
@@ -35,12 +36,12 @@ impl Prober {
         })
     }
 
-    /// A random id for a peer. Its lowest bit is left for the channel.
+    /// A random id for a peer. The lowest bit is reserved for the channel.
     pub(super) fn new_id() -> u32 {
         rand::random::<u32>() & !1
     }
 
-    /// Wraps after 71 minutes.
+    /// A timestamp in microseconds, which wraps after 71 minutes.
     fn microseconds(&self) -> u32 {
         self.started.elapsed().as_micros() as u32
     }
@@ -54,7 +55,7 @@ impl Prober {
         } else {
             self.v6.as_ref()
         };
-        // It counts as lost.
+        // A probe that cannot be sent counts as lost.
         if let Some(Err(error)) = socket.map(|socket| socket.send(&request, ends.1)) {
             tracing::debug!(dst.addr = %ends.1, %error, "cannot send a probe");
         }

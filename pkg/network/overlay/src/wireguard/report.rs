@@ -1,4 +1,4 @@
-//! The path to each peer, and why there is none.
+//! Reports the path to each peer, or the reason why there is none.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ pub(super) enum Cause {
     Leaving,
     /// This older node has the same key.
     SharedKey(String),
-    /// The API has another key for this node than the one that it uses.
+    /// The key in this node's Node object differs from the one that it uses.
     OwnKeyUnknown,
     NodeDown,
     ClockSetBack {
@@ -27,26 +27,26 @@ pub(super) enum Cause {
     },
     /// Handshakes succeed, and probes are lost.
     DroppedInside,
-    /// The relay reaches this one of the two nodes no better.
+    /// The relay has no path to this node of the pair either.
     RelayMisses {
         relay: String,
         node: String,
     },
-    /// Neither channel answers, although this relay has reported no fault.
+    /// Neither channel responds, although this relay has reported no fault.
     RelaySilent(String),
-    /// Both nodes or one of them are behind a router.
-    Routers {
+    /// One or both nodes are behind NAT.
+    Nat {
         tried: Vec<SocketAddr>,
         has_relay: bool,
     },
-    /// Too early to blame a firewall.
+    /// The first attempts are still running, so it is too early to suspect a firewall.
     FirstAttempts {
         tried: Vec<SocketAddr>,
     },
     PortBlocked {
         tried: Vec<SocketAddr>,
     },
-    /// The peer may be behind a router, so it has to reach this relay.
+    /// The peer may be behind NAT, so it must initiate the connection to this relay.
     OwnPortBlocked {
         port: u16,
     },
@@ -60,45 +60,61 @@ impl fmt::Display for Cause {
         };
         match self {
             Self::NoKey => f.write_str(
-                "it announces neither a WireGuard key nor VXLAN: start it with --overlay wireguard (from direct, first with auto)",
+                "it announces neither a WireGuard key nor VXLAN: start it with --overlay wireguard (if it \
+                 uses direct, switch to auto first)",
             ),
             Self::OtherMode => f.write_str("it does not run with --overlay wireguard"),
             Self::Leaving => f.write_str("this node does not run with --overlay wireguard"),
             Self::SharedKey(holder) => write!(
                 f,
-                "it has the same key as {holder}, as after cloning a disk: start its agent, which then makes a new key"
+                "it has the same key as {holder}, as after cloning a disk: start its agent, which then \
+                 generates a new key"
             ),
             Self::OwnKeyUnknown => f.write_str(
-                "other nodes do not know this node's key, because its Node object has another one or none: the agent needs the API \
-                 and the permission to patch nodes/status",
+                "other nodes do not know this node's key, because its Node object has a different key or \
+                 none: the agent needs API access and permission to patch nodes/status",
             ),
-            Self::NodeDown => f.write_str("the node is down: it does not reach the API either"),
+            Self::NodeDown => f.write_str("the node is down: it does not reach the API server either"),
             Self::ClockSetBack { seconds } => write!(
                 f,
-                "its clock was set back by {seconds} seconds, and WireGuard takes its handshakes for replays: set its clock"
+                "its clock was set back by {seconds} seconds, so WireGuard rejects its handshakes as \
+                 replays: correct its clock"
             ),
             Self::DroppedInside => f.write_str(
-                "handshakes succeed, but pings in the tunnel are lost: a firewall on one of the nodes drops packets of svcnet's interfaces",
+                "handshakes succeed, but pings in the tunnel are lost: a firewall on one of the nodes \
+                 drops packets on svcnet's interfaces",
             ),
             Self::RelaySilent(relay) => write!(
                 f,
                 "no answer directly or through the relay {relay}: see svcnet status on {relay}"
             ),
             Self::RelayMisses { relay, node } => {
-                write!(f, "the relay {relay} has no path to {node}: see svcnet status on {node}")
+                write!(
+                    f,
+                    "the relay {relay} has no path to {node}: see svcnet status on {node}"
+                )
             }
-            Self::Routers { tried, .. } | Self::PortBlocked { tried } if tried.is_empty() => f.write_str(
-                "it has no address that this node can try: another address family, or this node's own address",
+            Self::Nat { tried, .. } | Self::PortBlocked { tried } if tried.is_empty() => f.write_str(
+                "it has no usable endpoint: its addresses are in another address family, or are this \
+                 node's own",
             ),
-            Self::Routers { tried, has_relay: true } => {
-                write!(f, "no direct path: the routers let nothing through to UDP {}", list(tried))
+            Self::Nat {
+                tried,
+                has_relay: true,
+            } => {
+                write!(f, "no direct path: NAT traversal to UDP {} failed", list(tried))
             }
-            Self::Routers { tried, has_relay: false } => write!(
+            Self::Nat {
+                tried,
+                has_relay: false,
+            } => write!(
                 f,
                 "no answer from UDP {}, and no relay connects the two: start a node that both reach with --wireguard-relay",
                 list(tried)
             ),
-            Self::FirstAttempts { tried } => write!(f, "no answer yet from UDP {}: still trying", list(tried)),
+            Self::FirstAttempts { tried } => {
+                write!(f, "no answer yet from UDP {}: still trying", list(tried))
+            }
             Self::OwnPortBlocked { port } => write!(
                 f,
                 "its packets do not arrive at this node's UDP port {port}, although the node is up: a firewall or router blocks that port"
@@ -116,7 +132,7 @@ pub(super) fn seconds_since(time: Option<SystemTime>, now: SystemTime) -> Option
     time.map(|time| now.duration_since(time).unwrap_or_default().as_secs())
 }
 
-/// `key` is the one that this node uses.
+/// The status of one peer. `key` is the key that this node uses.
 pub(super) fn peer(
     cluster: &Cluster,
     key: PublicKey,
@@ -231,7 +247,7 @@ fn blocked(cluster: &Cluster, name: &str, direct: &ChannelState) -> Cause {
     if is_relay || host.settings.is_relay || cluster.is_at_same_site(name) {
         return Cause::PortBlocked { tried };
     }
-    Cause::Routers {
+    Cause::Nat {
         tried,
         has_relay: cluster.relay_to(name).is_some(),
     }

@@ -1,11 +1,14 @@
 //! The nftables table `svcnet-wireguard`.
 //!
-//! - Connections that the node would masquerade towards a tunnel get the tunnels' address by `snat` instead. The kernel ends a
-//!   masqueraded connection when its route moves to another link, as it does between a direct and a relayed path.
-//! - Other nodes reach this node's ports from addresses of their pod networks, which the proxy leaves alone. If a node port leads away
-//!   from this node, replies must return through it, so such connections are translated here.
-//! - Routes end with their link, as when a process in user space is replaced. Packets for pods must then not follow the default route.
-//! - VPN clients reach pods and Services, but neither the ports of nodes, nor their networks, nor each other
+//! - Connections that the node would masquerade towards a tunnel get the tunnels' address by `snat` instead.
+//!   The kernel drops a masqueraded connection when its route moves to another link, as it does between a
+//!   direct and a relayed path.
+//! - Other nodes reach this node's ports from addresses in their pod CIDRs, which the proxy does not
+//!   masquerade. If a node port forwards to another node, replies must return through this one, so such
+//!   connections are translated here.
+//! - Routes are deleted with their link, as when a userspace device is replaced. Packets for pods must then
+//!   not follow the default route.
+//! - VPN clients reach pods and Services, but not the ports of nodes, their networks, or each other
 //!   ([`vpn_access`](super::vpn_access)).
 
 use std::net::IpAddr;
@@ -35,7 +38,7 @@ pub(super) fn rulesets(
             .of_family(source.is_ipv6())
             .filter(|all| all.contains(&source));
         let all = all.unwrap_or(pods.net());
-        // Before the proxy and the overlay, which masquerade.
+        // Run before the masquerading of the proxy and the overlay.
         let postrouting = Chain::base(
             "postrouting",
             ChainKind::Nat,
@@ -64,7 +67,8 @@ pub(super) fn rulesets(
     pods.iter().map(of).collect()
 }
 
-/// `own` are the pods and VPN clients of this node. A rule that translates skips the proxy's chain, which would clear its scratch value.
+/// The SNAT rules. `own` are the pods and VPN clients of this node. A rule that translates skips the proxy's
+/// chain, which would clear its scratch value.
 fn translations(own: impl Iterator<Item = IpNet> + Clone, all: IpNet, source: IpAddr) -> Vec<Rule> {
     let (rule, tunnel) = (|| Rule::new("postrouting"), || Rule::new(TUNNEL));
     let inside = own.clone().map(|own| {

@@ -289,7 +289,7 @@ fn the_cause_of_a_missing_path_is_named() {
     let of_nodes = |to, edit: &dyn Fn(&mut Members)| cause(to, edit, &|_| ());
     let never_answered = |misses| {
         move |state: &mut PeerState| {
-            state.direct.rest();
+            state.direct.clear_results();
             miss(&mut state.direct, misses);
         }
     };

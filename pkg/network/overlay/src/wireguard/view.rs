@@ -1,4 +1,4 @@
-//! The nodes, as far as WireGuard concerns them.
+//! WireGuard's view of the nodes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -19,14 +19,14 @@ use super::addresses::AddressKind;
 pub(super) struct Member {
     pub(super) pod_cidrs: Vec<PodCidr>,
     pub(super) internal_ips: Vec<IpAddr>,
-    /// These and its other addresses.
+    /// The InternalIPs and all other addresses of the node.
     pub(super) addresses: Vec<IpAddr>,
     pub(super) announced: Option<Announcement>,
-    /// Set if flannel serves it with WireGuard.
+    /// Set if the node runs flannel with WireGuard.
     pub(super) flannel: Option<WireguardAnnouncement>,
-    /// Whether it has a VXLAN link.
+    /// Whether the node has a VXLAN link.
     pub(super) has_vxlan: bool,
-    /// Whether its agent or kubelet reaches the API.
+    /// Whether the node's agent or kubelet reaches the API server.
     pub(super) is_alive: bool,
     pub(super) is_server: bool,
     pub(super) created: Timestamp,
@@ -63,13 +63,13 @@ impl Member {
         self.announced.as_ref()?.relay.as_ref()
     }
 
-    /// Its address in the tunnels, if svcnet serves it with WireGuard.
+    /// The node's address in the tunnels, if it runs svcnet with WireGuard.
     pub(super) fn tunnel_address(&self, purpose: AddressKind) -> Option<IpAddr> {
         self.announced.as_ref()?;
         Some(purpose.address(*self.pod_cidrs.first()?))
     }
 
-    /// Whether packets from this address come from the node without translation.
+    /// Whether packets from this address come from the node without NAT.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         let mut announced = self.announced.iter();
         self.addresses.contains(&address)
@@ -79,24 +79,24 @@ impl Member {
     }
 }
 
-/// This host, apart from its Node.
+/// The state of this host that is not in its Node.
 #[derive(Debug, Clone)]
 pub(super) struct Host {
     pub(super) name: String,
     pub(super) settings: Settings,
-    /// Whether it has another mode now.
+    /// Whether the host has switched to another mode.
     pub(super) is_leaving: bool,
-    /// Its address towards the other nodes, and all of its addresses.
+    /// The host's address towards the other nodes, and all of its addresses.
     pub(super) address: IpAddr,
     pub(super) addresses: Vec<IpAddr>,
-    /// The networks that it reaches without a router.
+    /// The directly connected networks.
     pub(super) on_link: Vec<IpNet>,
     /// The networks to which other programs have set routes, except default routes.
     pub(super) routed: Vec<IpNet>,
-    /// The addresses at which it reaches the API.
+    /// The addresses at which the host reaches the API server.
     pub(super) api: Vec<IpAddr>,
     pub(super) cluster_cidr: CidrList,
-    /// The MTU of its devices.
+    /// The MTU of the WireGuard devices.
     pub(super) mtu: u32,
 }
 
@@ -106,7 +106,7 @@ impl Host {
     }
 }
 
-/// All nodes, with the conflicts between them decided as on every other node.
+/// All nodes, with conflicts resolved in the same way as on every other node.
 #[derive(Debug, Clone)]
 pub(super) struct Cluster {
     pub(super) host: Host,
@@ -122,7 +122,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// The members have only those pod CIDRs that this node routes to them.
+    /// Builds the view. The members must have only the pod CIDRs that this node routes to them.
     pub(super) fn new(host: Host, own: Member, peers: BTreeMap<String, Member>) -> Self {
         let mut all: Vec<(&String, &Member)> = peers.iter().chain([(&host.name, &own)]).collect();
         all.sort_by_key(|(name, member)| (member.created, *name));
@@ -150,19 +150,19 @@ impl Cluster {
         }
     }
 
-    /// The older node that has this peer's key too.
+    /// The older node that has the same key as this peer, if any.
     pub(super) fn key_holder(&self, name: &str) -> Option<&str> {
         let holder = self.key_holders.get(&self.peers.get(name)?.key()?)?;
         Some(holder.as_str()).filter(|holder| *holder != name)
     }
 
-    /// Another node that keeps this host's key.
+    /// Another node that has this host's key and takes precedence.
     pub(super) fn competitor(&self, key: PublicKey) -> Option<&str> {
         let holder = self.key_holders.get(&key)?;
         Some(holder.as_str()).filter(|holder| *holder != self.host.name)
     }
 
-    /// A peer's key, if it may use it.
+    /// A peer's key, if the peer is entitled to it.
     pub(super) fn key(&self, name: &str) -> Option<PublicKey> {
         let member = self
             .peers
@@ -196,7 +196,7 @@ impl Cluster {
         best.map(|(relay, ..)| relay)
     }
 
-    /// Where relays see a node's packets come from, if a router translates them.
+    /// The source addresses at which relays see a node that is behind NAT.
     pub(super) fn seen(&self, name: &str) -> impl Iterator<Item = SocketAddr> {
         let relays = self
             .own
@@ -206,7 +206,7 @@ impl Cluster {
         relays.filter_map(move |relay| relay.seen.get(name).copied())
     }
 
-    /// The outer address of a node's router.
+    /// The public address of a node's NAT.
     pub(super) fn site(&self, name: &str) -> Option<IpAddr> {
         self.seen(name).next().map(|endpoint| endpoint.ip())
     }
@@ -215,7 +215,7 @@ impl Cluster {
         self.site(name) == self.site(&self.host.name)
     }
 
-    /// A peer's InternalIPs that identify it.
+    /// The InternalIPs that identify a peer uniquely.
     pub(super) fn unique_addresses<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = IpAddr> + 'a {
         let addresses = member.internal_ips.iter().copied();
         addresses.filter(|address| {

@@ -1,7 +1,8 @@
 //! What VPN clients may reach: pods, and the ports of Services.
 //!
-//! Address ranges are not enough to decide that. The cluster DNS address, and in IPVS and userspace mode every ClusterIP, is local to the
-//! relay, so a socket bound to all addresses answers there. And each pod CIDR contains addresses of its node.
+//! Address ranges are not enough to decide that. The cluster DNS address, and in IPVS and userspace mode
+//! every ClusterIP, is local to the relay, so a wildcard socket accepts connections there. Each pod CIDR also
+//! contains addresses of its node.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -104,7 +104,7 @@ impl Running {
         self.health.report().1.contains("[+]overlay ok")
     }
 
-    /// Its part of `/status`.
+    /// The overlay's part of `/status`.
     pub(crate) fn status(&self) -> Value {
         let status: Value = serde_json::from_str(&self.health.status()).unwrap();
         status["overlay"]["facts"].clone()

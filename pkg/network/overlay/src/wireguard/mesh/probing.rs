@@ -1,4 +1,4 @@
-//! Probes the channels, tries other endpoints for those that are silent, and reports the result.
+//! Probes the channels, tries other endpoints for unresponsive ones, and reports the result.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Peer;
 use svcnet_runtime::if_any;
 
-use super::{Current, FormerWay, Mesh, Tick};
+use super::{Current, Mesh, PreviousTransport, Tick};
 use crate::desired::vxlan_address;
 use crate::path_mtu::{Finding, ProbePath, Target};
 use crate::wireguard::addresses::AddressKind;
@@ -22,14 +22,15 @@ use crate::wireguard::view::Cluster;
 use crate::wireguard::vpn_access::frontends;
 use crate::wireguard::{Channel, ClientStatus, Path, WireguardStatus, plan};
 
-/// Seconds between probes of a channel that answers, and the probes in a second to which a large cluster stretches that.
+/// Seconds between probes of a healthy channel, and the limit of probes per second, which lengthens that
+/// interval in a large cluster.
 const INTERVAL_SECONDS: u64 = 2;
 const PROBES_PER_SECOND: u64 = 50;
 /// Seconds between attempts to confirm a request for a new key.
 const KEY_RETRY_SECONDS: u64 = 10;
 
 impl Mesh {
-    /// Waits for a reply to a probe or for other news, and returns whether that needs a sync.
+    /// Waits for a probe reply or another event, and returns whether it requires a sync.
     pub(crate) async fn next(&mut self) -> bool {
         if self.tick == Tick::Requested {
             self.tick = Tick::Due;
@@ -72,13 +73,13 @@ impl Mesh {
             tracing::warn!(
                 node = name,
                 bytes,
-                "large packets to a node are lost: limited the route to it"
+                "large packets to a node are lost: lowered the MTU of its route"
             );
         }
         has_changed
     }
 
-    /// Call once a second.
+    /// Requests a tick. Call once a second.
     pub(crate) fn request_tick(&mut self) {
         self.tick = Tick::Requested;
     }
@@ -106,9 +107,12 @@ impl Mesh {
         let has_changed = !self.states.values().map(summary).eq(before);
         self.probe_due().await;
         let has_changed = self.local_hosts.tick(rt).await || has_changed;
-        let is_grace_over = self.former_way.next(self.former_way == FormerWay::Needed) != self.former_way;
+        let is_grace_over = self
+            .previous_transport
+            .next(self.previous_transport == PreviousTransport::Needed)
+            != self.previous_transport;
         let retries_key = self.ticks.is_multiple_of(KEY_RETRY_SECONDS) && self.is_key_due();
-        self.follow_clock() || has_changed || is_grace_over || retries_key
+        self.detect_clock_step() || has_changed || is_grace_over || retries_key
     }
 
     /// Reads endpoints and handshakes. The next sync repairs a device that cannot be read.
@@ -147,7 +151,7 @@ impl Mesh {
                 let ends = ends(cluster, name, channel).filter(|_| channel == Channel::Direct || needs_relay);
                 let (id, key, probed) = (state.id, state.key, state.channel_mut(channel));
                 let Some((key, ends)) = key.zip(ends) else {
-                    probed.rest();
+                    probed.clear_results();
                     continue;
                 };
                 if !probed.is_settled() {
@@ -165,7 +169,7 @@ impl Mesh {
         }
     }
 
-    /// Probes both channels of some peers out of turn, which also starts the handshakes that they need.
+    /// Probes both channels of the chosen peers immediately, which also starts any handshakes that they need.
     pub(super) fn probe_now(&self, is_chosen: impl Fn(&str) -> bool) {
         let Some(Current { cluster, .. }) = &self.current else {
             return;

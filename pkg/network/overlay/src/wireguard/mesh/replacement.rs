@@ -16,7 +16,8 @@ const API_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDSHAKE_PAUSE: Duration = Duration::from_millis(5);
 
 impl Mesh {
-    /// Returns whether the key is new. The sync that follows gives it to the devices.
+    /// Replaces the key if that is due, and returns whether it did. The next sync configures the devices with
+    /// it.
     pub(super) async fn replace_key_if_due(&mut self, cluster: &Cluster) -> anyhow::Result<bool> {
         let key = self.keys.of(Channel::Direct)?.public();
         if let Some(original) = cluster.competitor(key) {
@@ -26,7 +27,7 @@ impl Mesh {
             self.keys.replace()?;
             tracing::warn!(
                 node = original,
-                "another node has this node's WireGuard key, as after cloning a disk: made a new key"
+                "another node has this node's WireGuard key, as after cloning a disk: generated a new key"
             );
             self.cloned_from = Some(original.to_string());
             return Ok(true);
@@ -36,8 +37,9 @@ impl Mesh {
         }
         self.keys.replace()?;
         self.has_replaced_key = true;
-        // A handshake that this node starts now is ignored, and keeps it from starting one later, when it could cross that of a
-        // peer. On the relayed channel it must leave before the direct one holds its packets.
+        // A handshake that this node starts now is ignored, and stops it from starting one later, when it
+        // could collide with a peer's. On the relayed channel, it must be sent before the direct channel
+        // starts queueing its packets.
         if let Some(relayed) = self.handles.get(&Channel::Relayed) {
             let changes = vec![self.keys.of(Channel::Relayed)?.change()];
             self.devices[Channel::Relayed as usize]
@@ -50,7 +52,7 @@ impl Mesh {
         Ok(true)
     }
 
-    /// Whether the Node asks for a new key, and the peers know the current one.
+    /// Whether the Node requests a new key, and the peers know the current one.
     pub(super) fn is_key_due(&self) -> bool {
         let key = self.current.as_ref().map(|current| current.key);
         let is_requested = self
@@ -59,7 +61,8 @@ impl Mesh {
         is_requested && key.is_some() && !self.has_replaced_key
     }
 
-    /// The request may come from the journal of an agent without API, which could not announce the new key.
+    /// Confirms the request with the API server. It may come from the journal of an agent without API access,
+    /// which could not announce the new key.
     async fn api_confirms_request(&self) -> bool {
         let nodes = Api::<Node>::all(self.client.clone());
         let node = timeout(API_TIMEOUT, nodes.get(&self.name)).await;
