@@ -10,7 +10,7 @@ use crate::link::{hash_of, host_name};
 use crate::protocol::{Attachment, Bandwidth, Rate};
 
 const IFB_PREFIX: &str = "ifb";
-/// An Ethernet header with tags.
+/// The size of an Ethernet header with tags.
 const FRAME_EXTRA: u64 = 22;
 
 /// The name of an attachment's `ifb` link.
@@ -18,7 +18,7 @@ pub fn ifb_name(attachment: &Attachment) -> String {
     format!("{IFB_PREFIX}{}", hash_of(attachment))
 }
 
-/// Whether it is a name from [`ifb_name`]; for cleanup.
+/// Whether the name comes from [`ifb_name`]. Used for cleanup.
 pub fn is_ifb_name(name: &str) -> bool {
     name.strip_prefix(IFB_PREFIX).is_some_and(crate::link::is_hash)
 }
@@ -36,7 +36,7 @@ fn bucket(rate: Rate, mtu: u32) -> TokenBucket {
     }
 }
 
-/// Limits an attachment with a new link. After a failure [`delete`] cleans up.
+/// Applies rate limits to an attachment with a new link. After a failure, [`delete`] cleans up.
 pub fn apply(
     rt: &mut Rtnl,
     attachment: &Attachment,
@@ -66,7 +66,7 @@ pub fn apply(
     Ok(())
 }
 
-/// Deletes the `ifb` link, if it exists. The bucket on the container's link goes with that.
+/// Deletes the `ifb` link, if it exists. The token bucket on the container's link is deleted with that link.
 pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
     match rt.link(&ifb_name(attachment))? {
         Some(link) => rt.delete_link(link.index),
@@ -74,7 +74,8 @@ pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
     }
 }
 
-/// The limits that the kernel applies to an attachment. The burst is not read back: it is the largest one, a second.
+/// The limits that the kernel applies to an attachment. The burst is not read back; it is reported as the
+/// maximum of one second.
 pub(crate) fn observe(rt: &mut Rtnl, attachment: &Attachment) -> Result<Bandwidth, rt::Error> {
     let mut rate_on = |name: String| {
         let Some(link) = rt.link(&name)? else {

@@ -17,12 +17,12 @@ use crate::link::mac_of;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Desired {
-    /// Fixed, because a bridge otherwise takes over the address of a port.
+    /// A fixed MAC address, because a bridge otherwise adopts the address of a port.
     pub mac: MacAddr,
     pub mtu: u32,
     /// The gateway of each pod network.
     pub addresses: BTreeSet<IpNet>,
-    /// The host's ends of the pods' links.
+    /// The host ends of the pods' veth pairs.
     pub ports: BTreeSet<String>,
 }
 
@@ -30,13 +30,13 @@ pub struct Desired {
 pub struct Observed {
     /// The link with the bridge's name.
     pub link: Option<ObservedLink>,
-    /// Without link-local ones.
+    /// The addresses, excluding link-local ones.
     pub addresses: BTreeSet<IpNet>,
     /// The desired ports that are in the bridge, isolated and up.
     pub plugged: BTreeSet<String>,
     /// The desired ports that exist.
     pub present: BTreeSet<String>,
-    /// Those of [`BRIDGE_FILTERS`] that are on.
+    /// The [`BRIDGE_FILTERS`] that are enabled.
     pub filters: BTreeSet<&'static str>,
 }
 
@@ -63,7 +63,7 @@ pub enum Operation {
     AddLink {
         mac: MacAddr,
     },
-    /// Set Ethernet address and MTU, and set the link up.
+    /// Set the MAC address and MTU, and set the link up.
     ChangeLink {
         mac: MacAddr,
         mtu: u32,
@@ -72,7 +72,7 @@ pub enum Operation {
     SetAddress(IpNet),
     /// Attach a pod's link to the bridge, isolated and up.
     Plug(String),
-    /// Turn off one of [`BRIDGE_FILTERS`].
+    /// Disable one of [`BRIDGE_FILTERS`].
     StopFilter(&'static str),
 }
 
@@ -121,7 +121,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Operation> {
         }
         other => {
             ops.extend(other.as_ref().map(|_| Operation::DeleteLink));
-            // An MTU set at creation would follow the smallest of the ports.
+            // An MTU set at creation would follow the smallest MTU of the ports.
             ops.extend([Operation::AddLink { mac }, Operation::ChangeLink { mac, mtu }]);
         }
     }
@@ -175,7 +175,7 @@ pub fn observe<'a, S: Socket>(rt: &'a mut Rtnl<S>, desired: &'a Desired) -> Answ
     })
 }
 
-/// The pod networks in use: those of the bridge, while it has a pod's port.
+/// The pod networks in use: the bridge's networks, as long as a pod is attached to it.
 pub fn networks_in_use<S: Socket>(rt: &mut Rtnl<S>) -> Answer<'_, S, Vec<IpNet>> {
     rt.run(|mut rt| async move {
         let links = rt.links().await?;

@@ -1,5 +1,5 @@
-//! Directories of PersistentVolumeClaims on this node (`svcnet_api::wellknown::CLAIMS_DIR`). A kubelet creates them for root alone, and
-//! deletes none.
+//! Directories of PersistentVolumeClaims on this node (`svcnet_api::wellknown::CLAIMS_DIR`). A kubelet
+//! creates them writable only by root, and never deletes them.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -11,9 +11,9 @@ use svcnet_api::read::volume::{Phase, Volume};
 use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_runtime::WholeObject;
 
-/// What a kubelet gives a new directory (`hostPath` with `DirectoryOrCreate`).
+/// The mode that a kubelet gives a new directory (`hostPath` with `DirectoryOrCreate`).
 const MODE_NEW: u32 = 0o755;
-/// Containers run as any user.
+/// A world-writable mode, because containers may run as any user.
 const MODE_OPEN: u32 = 0o777;
 
 /// Lets all users write to new directories. Kubelets create them before a pod has its network, and start containers after that.
@@ -34,11 +34,11 @@ fn directories(dir: &Path) -> Vec<std::path::PathBuf> {
     directories.map(|entry| entry.path()).collect()
 }
 
-/// Whether a volume says that its directory on this node is no longer needed.
+/// Whether a volume marks its directory on this node as no longer needed.
 ///
-/// The volume has to say so itself: a server that lost it, or was restored from an older backup, deletes nothing. A directory of
-/// that name on any node but the volume's contains different data, and is kept.
-fn gives_up(volume: &WholeObject, node: &str, path: &Path) -> bool {
+/// The volume must state this explicitly, so that a server that lost it, or was restored from an older
+/// backup, deletes nothing. A directory of that name on any other node contains different data, and is kept.
+fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
     let volume = Volume::of(&volume.metadata, &volume.fields);
     volume.phase == Phase::Released
         && volume.is_deleted_on_release
@@ -61,7 +61,7 @@ pub(crate) async fn delete_released(client: kube::Client, node: String) {
         let is_released = client
             .request::<WholeObject>(request)
             .await
-            .is_ok_and(|volume| gives_up(&volume, &node, &path));
+            .is_ok_and(|volume| can_delete(&volume, &node, &path));
         if !is_released {
             continue;
         }
@@ -120,11 +120,11 @@ mod tests {
         };
         let (released, path) = (volume("Released", "Delete"), Path::new("/d/pvc-1_a_b"));
 
-        assert!(gives_up(&released, "n1", path));
-        assert!(!gives_up(&released, "n2", path), "a copy of a split claim");
-        assert!(!gives_up(&released, "n1", Path::new("/d/pvc-1_a_c")));
-        assert!(!gives_up(&volume("Released", "Retain"), "n1", path));
-        assert!(!gives_up(&volume("Bound", "Delete"), "n1", path));
-        assert!(!gives_up(&WholeObject::default(), "n1", path));
+        assert!(can_delete(&released, "n1", path));
+        assert!(!can_delete(&released, "n2", path), "a copy of a split claim");
+        assert!(!can_delete(&released, "n1", Path::new("/d/pvc-1_a_c")));
+        assert!(!can_delete(&volume("Released", "Retain"), "n1", path));
+        assert!(!can_delete(&volume("Bound", "Delete"), "n1", path));
+        assert!(!can_delete(&WholeObject::default(), "n1", path));
     }
 }

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::protocol::{AddResult, CniError, Command, Invocation, PodRef, Version, code};
 
-/// A daemon that takes longer has lost the request.
+/// The request timeout. A daemon that takes longer has lost the request.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The daemon's answer: a result, which may be null, or an error.
+/// The daemon's response: a result, which may be null, or an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Answer {
@@ -33,7 +33,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error for the runtime.
+    /// Converts the error into a CNI error for the runtime.
     pub fn into_cni(self) -> CniError {
         match self {
             Self::Refused(error) => error,
@@ -78,7 +78,7 @@ impl Client {
     pub fn add(&self, container: &str, netns: &Path, pod: Option<&PodRef>) -> Result<AddResult, Error> {
         let answer = self.call(&invocation(Command::Add, container, netns, pod))?;
         let unreadable =
-            |e| CniError::new(code::DECODE, "failed to decode the svcnet agent's answer").because(e);
+            |e| CniError::new(code::DECODE, "failed to decode the svcnet agent's response").because(e);
         Ok(serde_json::from_value(answer).map_err(unreadable)?)
     }
 

@@ -15,17 +15,18 @@ use crate::protocol::{CAPABILITIES, Version};
 /// The plugin's type in a network configuration, and its file name.
 pub const PLUGIN: &str = "svcnet-cni";
 
-/// Runtimes read the directory in order of names, and this one sorts early.
+/// The configuration's file name. Runtimes read the directory in lexical order, and this name sorts early.
 pub const FILE_NAME: &str = "10-svcnet.conflist";
 /// The name of the temporary file in older agents. libcni reads every file with this extension.
 const OLD_DRAFT: &str = ".10-svcnet.conflist";
 
 pub const NETWORK: &str = "svcnet";
 
-/// Added to the name of another network's configuration. Runtimes ignore the extension.
+/// The suffix added to another network's configuration to disable it. Runtimes ignore this extension.
 const SET_ASIDE: &str = ".svcnet-off";
 
-/// The configuration for runtimes. Those that know version 1.1.0 choose from `cniVersions`, older ones read `cniVersion`.
+/// The configuration for runtimes. Runtimes that support version 1.1.0 choose from `cniVersions`; older ones
+/// read `cniVersion`.
 pub fn text(socket: &Path, data_dir: &Path) -> String {
     let capabilities: Map<String, Value> = CAPABILITIES
         .iter()
@@ -44,8 +45,9 @@ pub fn text(socket: &Path, data_dir: &Path) -> String {
     format!("{value:#}\n")
 }
 
-/// Configurations of other networks that runtimes would use instead of svcnet's: they use the first file by name. Not Multus,
-/// which delegates to the next network, and not those that call svcnet's plugin.
+/// Configurations of other networks that runtimes would use instead of svcnet's, since they use the first
+/// file by name. Excludes Multus, which delegates to the next network, and configurations that call svcnet's
+/// plugin.
 pub(crate) fn competing_configs(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let paths = files.map(|file| file.path()).filter(|path| {
@@ -108,14 +110,16 @@ fn write_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Result<()
         if fs::read_to_string(&path).is_ok_and(|current| current == text) {
             return Ok(());
         }
-        // Runtimes notice only renames within the directory, which this is. libcni ignores the draft's extension.
+        // Runtimes notice only renames within the directory, so write it that way. libcni ignores the
+        // temporary file's extension.
         svcnet_files::replace(&path, text.as_bytes(), READABLE)
     };
     write().with_context(|| install(&path))
 }
 
-/// Installs the plugin: a symbolic link to this program, which acts as the plugin when it runs under that name. Also installs
-/// `loopback`, which runtimes call for each container, unless another program has.
+/// Installs the plugin: a symbolic link to this program, which acts as the plugin when it runs under that
+/// name. Also installs `loopback`, which runtimes call for each container, unless another program has
+/// installed it.
 pub fn install_plugin(dir: &Path) -> anyhow::Result<()> {
     let link = |name: &str, replace: bool| {
         let path = dir.join(name);
@@ -149,7 +153,7 @@ pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(dir)?;
         let draft = draft(&plugin);
         remove(&draft)?;
-        // Keeps the mode.
+        // Copying preserves the file mode.
         fs::copy(std::env::current_exe()?, &draft)?;
         fs::File::open(&draft)?.sync_all()?;
         rename(&draft, &plugin)

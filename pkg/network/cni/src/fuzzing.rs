@@ -1,5 +1,5 @@
-//! Entry points of the fuzz targets; the tests run them over `fuzz/seeds`. Input of a runtime may be refused, but never
-//! crashes the plugin or the daemon.
+//! Entry points of the fuzz targets; the tests run them over `fuzz/seeds`. Input from a runtime may be
+//! rejected, but must never crash the plugin or the daemon.
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a panic is a finding")]
 
 use std::collections::HashMap;

@@ -13,13 +13,13 @@ use crate::protocol::{Attachment, PodRef};
 #[derive(Debug, Clone, Copy)]
 pub struct IsolatedContainer<'a> {
     pub attachment: &'a Attachment,
-    /// The pod, if the runtime named it.
+    /// The pod, if the runtime specified it.
     pub pod: Option<&'a PodRef>,
     pub addresses: &'a [IpAddr],
-    /// The Ethernet address of its end of the link; none if it may use any.
+    /// The MAC address of the container's end of the link; `None` if it may use any.
     pub mac: Option<MacAddr>,
-    /// Whether the API learns of the pod from the daemon, and of its labels only after it has started. Until then it
-    /// must have no traffic.
+    /// Whether the daemon registers the pod in the API, with its labels only after it has started. Until
+    /// then, all its traffic must be denied.
     pub late: bool,
 }
 
@@ -27,7 +27,7 @@ pub struct IsolatedContainer<'a> {
 pub type Subject<'a> = IsolatedContainer<'a>;
 
 impl IsolatedContainer<'_> {
-    /// The host's end of its link, a port of the bridge.
+    /// The host end of the container's link, which is a port of the bridge.
     pub fn link(&self) -> String {
         host_name(self.attachment)
     }
@@ -48,17 +48,18 @@ impl<'a> From<&'a Lease> for IsolatedContainer<'a> {
 
 /// Enforces policies on containers. The daemon calls it from threads that may block.
 pub trait Isolation: fmt::Debug + Send + Sync {
-    /// Whether the API has this pod with this uid. Then it is not [late](Subject::late), and the daemon need not query the
-    /// API.
+    /// Whether the API has this pod with this uid. If so, it is not [late](Subject::late), and the daemon
+    /// need not query the API.
     fn knows(&self, pod: &PodRef) -> bool;
 
     /// Returns once the kernel enforces the policies on the container's addresses. Called before its link exists, with addresses
     /// that no other container has. On an error ADD fails, and [`Self::release`] is called.
     fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String>;
 
-    /// Called after the link is deleted and before the addresses are free again. It may wait for the kernel only.
+    /// Called after the link is deleted and before the addresses are freed. May block only on the kernel.
     fn release(&self, subject: IsolatedContainer<'_>);
 
-    /// Called with all attached containers when the daemon starts. They keep running; it may wait for the kernel only.
+    /// Called with all attached containers when the daemon starts; they keep running. May block only on the
+    /// kernel.
     fn restore(&self, all: &[IsolatedContainer<'_>]);
 }

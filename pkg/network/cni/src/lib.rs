@@ -1,16 +1,17 @@
-//! The Container Network Interface. A container runtime runs the plugin for each container, and the plugin forwards the request
-//! to the daemon in the agent.
+//! The Container Network Interface. A container runtime runs the plugin for each container, and the plugin
+//! forwards the request to the daemon in the agent.
 //!
 //! - [`protocol`]: requests and results as in the specification.
 //! - [`ipam`]: address leases, on disk.
 //! - [`link`]: a pod's link; [`bridge`]: the bridge that connects them.
-//! - [`hostport`]: ports of the host that are mapped to pods; [`bandwidth`]: rate limits.
+//! - [`hostport`]: host ports that are mapped to pods; [`bandwidth`]: rate limits.
 //! - [`isolation`]: the interface to the role that enforces policies.
 //! - [`CniDaemon`]: the role. It serialises the calls for a container, and reports pod addresses to the API.
 //! - [`cri`]: a client of the container runtime.
-//! - [`plugin`]: the program that runtimes run; [`client`]: the same for other programs.
+//! - [`plugin`]: the program that runtimes run; [`client`]: a client of the daemon for other programs.
 //!
-//! The daemon owns the bridge with its addresses, the pods' links, the tables `svcnet-hostport`, and the directory of leases.
+//! The daemon owns the bridge with its addresses, the pods' links, the tables `svcnet-hostport`, and the
+//! lease directory.
 
 pub mod bandwidth;
 pub mod bridge;
@@ -45,9 +46,9 @@ use svcnet_netlink::underlay::Choice;
 
 #[derive(Debug, Clone, Default)]
 pub struct Config {
-    /// Determines the default MTU.
+    /// The underlay link, which determines the default MTU.
     pub underlay: Choice,
-    /// Nodes exchange pod packets without encapsulation, so the MTU needs no allowance for it.
+    /// Whether nodes exchange pod packets without encapsulation, so that the MTU needs no allowance for it.
     pub direct: bool,
     /// The MTU of pods.
     pub mtu: Option<u32>,

@@ -36,7 +36,7 @@ pub enum Error {
     Netlink(#[from] rt::Error),
     #[error(transparent)]
     NetNs(#[from] netns::Error),
-    /// The pod has an interface with that name.
+    /// The pod already has an interface with that name.
     #[error("interface {0} already exists")]
     Exists(String),
     #[error("the bridge {BRIDGE_NAME} does not exist")]
@@ -50,7 +50,7 @@ pub struct PodLink {
     pub host_name: String,
     /// The name of the pod's end.
     pub ifname: String,
-    /// The Ethernet address of the pod's end.
+    /// The MAC address of the pod's end.
     pub mac: MacAddr,
     pub mtu: u32,
     /// The pod's addresses, each with the gateway of its network.
@@ -58,7 +58,7 @@ pub struct PodLink {
 }
 
 const HOST_PREFIX: &str = "veth";
-/// The start of the container ID of a [`placeholder`].
+/// The prefix of the container ID of a [`placeholder`].
 const PLACEHOLDER_PREFIX: &str = "svcnet-recovered-";
 /// Length of [`hash_of`].
 const HASH_LENGTH: usize = 10;
@@ -68,7 +68,7 @@ pub fn host_name(attachment: &Attachment) -> String {
     format!("{HOST_PREFIX}{}", hash_of(attachment))
 }
 
-/// Whether it is a name from [`host_name`].
+/// Whether the name comes from [`host_name`].
 pub fn is_host_name(name: &str) -> bool {
     name.strip_prefix(HOST_PREFIX).is_some_and(is_hash)
 }
@@ -79,7 +79,8 @@ pub(crate) fn is_host_end(link: &Link, bridge: Option<u32>) -> bool {
     is_host_name(&link.name) && (is_port || link.mac == Some(host_mac(&link.name).octets()))
 }
 
-/// Stands for the attachment of a link whose container ID is lost. Its links have the same names as those of the real one.
+/// A placeholder attachment for a link whose container ID is lost. It yields the same link names as the real
+/// attachment.
 pub(crate) fn placeholder(host_name: &str, ifname: &str) -> Option<Attachment> {
     Attachment::new(&format!("{PLACEHOLDER_PREFIX}{}", hash_in(host_name)), ifname).ok()
 }
@@ -113,8 +114,8 @@ pub(crate) fn is_hash(text: &str) -> bool {
     text.len() == HASH_LENGTH && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The Ethernet address derived from an IP address. It stays valid in neighbour caches when another pod gets the address (`0a:58`
-/// and the four bytes, as the reference plugins once did).
+/// The MAC address derived from an IP address. It stays valid in neighbour caches when another pod gets the
+/// address (`0a:58` and the four bytes, as the reference plugins once did).
 pub fn mac_of(address: IpAddr) -> MacAddr {
     match address {
         IpAddr::V4(a) => {
@@ -125,7 +126,7 @@ pub fn mac_of(address: IpAddr) -> MacAddr {
     }
 }
 
-/// The Ethernet address of a node's end, known without asking the kernel.
+/// The MAC address of the host end, computed without querying the kernel.
 fn host_mac(name: &str) -> MacAddr {
     hashed_mac(name.as_bytes())
 }
@@ -144,8 +145,8 @@ pub(crate) fn default_route(gateway: IpAddr) -> IpNet {
 }
 
 impl PodLink {
-    /// The link of an attachment with these addresses, which are part of these pod networks. By default its Ethernet address
-    /// follows from the first address.
+    /// The link of an attachment with these addresses, which are part of these pod networks. By default, its
+    /// MAC address is derived from the first address.
     pub fn new(
         attachment: &Attachment,
         addresses: &[IpAddr],
@@ -213,11 +214,11 @@ pub fn add(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<CreatedLink, 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreatedLink {
     pub bridge_mac: Option<MacAddr>,
-    /// The Ethernet address of the node's end.
+    /// The MAC address of the host end.
     pub host_mac: MacAddr,
 }
 
-/// Creates both ends in their namespaces, with their names, and down.
+/// Creates the veth pair, with both ends named, in their namespaces, and down.
 fn add_pair(rt: &mut Rtnl, netns: &NetNs, link: &PodLink, bridge: &Link) -> Result<(), rt::Error> {
     let near = VethEnd {
         name: &link.host_name,

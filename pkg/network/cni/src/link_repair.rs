@@ -1,7 +1,8 @@
 //! Restores what another program has removed from a pod's link, without recreating what is intact.
 //!
-//! Some pods take over their network on purpose: gVisor moves the addresses into its own stack, KubeVirt passes them to a virtual
-//! machine, a VPN client replaces the default route. The inside of such a namespace is left alone ([`is_customized`]).
+//! Some pods take over their network deliberately: gVisor moves the addresses into its own stack, KubeVirt
+//! passes them to a virtual machine, a VPN client replaces the default route. The inside of such a namespace
+//! is left alone ([`is_customized`]).
 
 use std::fs;
 
@@ -48,7 +49,7 @@ pub(crate) fn repair_pod_end(
     netns: &NetNs,
     link: &PodLink,
 ) -> Result<bool, Error> {
-    // The path may lead to another namespace by now.
+    // The path may refer to another namespace by now.
     let Some(index) = host.lower else { return Ok(false) };
     if host.peer_netns.is_none() || rt.id_of(netns)? != host.peer_netns {
         return Ok(false);
@@ -88,7 +89,7 @@ pub(crate) fn repair_pod_end(
     }
     restored += pod.restore_implicit(end, |net| desired.contains(&net))?;
 
-    // A route to the same destination that the pod has set itself stays.
+    // Keep a route to the same destination that the pod has added itself.
     let observed = pod.all_routes(None)?;
     for route in link.routes(index) {
         if !observed

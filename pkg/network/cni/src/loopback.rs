@@ -15,7 +15,7 @@ use crate::protocol::{AddResult, CniError, Command, Context, Interface, IpConfig
 /// The type in a configuration, and the plugin's file name.
 pub(crate) const NAME: &str = "loopback";
 
-/// Answers a call without the daemon.
+/// Handles a call without the daemon.
 pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
     let path = request.netns.clone().unwrap_or_default();
     let failed = |e: rt::Error| CniError::new(code::KERNEL, "failed to set lo up").because(e);

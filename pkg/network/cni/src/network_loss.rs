@@ -11,9 +11,10 @@ use crate::link;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkLoss {
-    /// As after `svcnet cleanup --force`.
+    /// The pod's link is gone, as after `svcnet cleanup --force`.
     Link,
-    /// As after a change of `--cluster-cidr` or of the node's name.
+    /// The pod's address is outside the pod CIDRs, as after a change of `--cluster-cidr` or of the node's
+    /// name.
     Range,
 }
 
@@ -26,8 +27,8 @@ impl fmt::Display for NetworkLoss {
     }
 }
 
-/// The pods of this node that have lost their network. `links` are the names of the node's links, and `networks` its pod CIDRs.
-/// Pods that are just starting or ending may be included.
+/// The pods of this node that have lost their network. `links` are the names of the node's links, and
+/// `networks` its pod CIDRs. Pods that are starting or terminating may be included.
 pub fn pods_without_network(
     data_dir: &Path,
     links: &BTreeSet<String>,

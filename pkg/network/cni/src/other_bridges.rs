@@ -19,7 +19,7 @@ const PARAMETERS: [(Family, &str); 2] = [
     (Family::Ip6, "net/bridge/bridge-nf-call-ip6tables"),
 ];
 
-/// Turns a bridge's own setting on.
+/// Enables a bridge's own filter setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Operation {
     index: u32,

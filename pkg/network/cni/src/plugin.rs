@@ -42,7 +42,7 @@ pub fn main() -> ExitCode {
     exit
 }
 
-/// The version in which to report errors.
+/// The CNI version in which to report errors.
 fn version_of(stdin: &[u8]) -> String {
     let config: Value = serde_json::from_slice(stdin).unwrap_or_default();
     config["cniVersion"]
@@ -51,7 +51,7 @@ fn version_of(stdin: &[u8]) -> String {
         .to_string()
 }
 
-/// Answers a call with the value to print, or null for nothing.
+/// Handles a call, and returns the value to print, or null for none.
 pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, CniError> {
     let invocation = Invocation::from_env(&env, stdin)?;
     let text = |key: &str| invocation.config.get(key).and_then(Value::as_str);
@@ -98,7 +98,7 @@ fn call(client: &Client, invocation: &Invocation) -> Result<Value, Error> {
 /// The daemon's paths: from the configuration that it has written, or the defaults.
 struct Paths {
     socket: PathBuf,
-    /// None if the configuration contains a socket only.
+    /// The data directory; `None` if the configuration specifies only a socket.
     data_dir: Option<PathBuf>,
 }
 
@@ -116,9 +116,9 @@ impl Paths {
     }
 }
 
-/// Runtimes also remove containers while the agent is down, and never repeat the request. The lock on the leases shows whether
-/// another process uses them; then the daemon is about to start. It frees unreachable leases when it starts, because their link
-/// and namespace no longer exist.
+/// Handles DEL while the agent is down, because runtimes never repeat the request. The lock on the leases
+/// shows whether another process uses them, in which case the daemon is about to start. At startup, the
+/// daemon frees unreachable leases, because their link and namespace no longer exist.
 fn delete_without_daemon(attachment: &Attachment, paths: &Paths, away: Error) -> Result<(), CniError> {
     let dir = paths
         .data_dir

@@ -32,8 +32,8 @@ use crate::cri;
 use crate::ipam::Lease;
 use crate::protocol::PodRef;
 
-/// Whether the API has the pod with this uid, or may get it from another client that has created the object with its name. Assumes
-/// yes if the API does not respond.
+/// Whether the API has the pod with this uid, or may get it from another client that has created the object
+/// with its name. Assumes so if the API server does not respond.
 pub(crate) async fn is_known(client: &kube::Client, pod: &PodRef, uid: &str) -> bool {
     let api: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     match api.get_opt(&pod.name).await {
@@ -58,14 +58,14 @@ enum DesiredPod {
         uid: Option<String>,
         addresses: Vec<IpAddr>,
         host: Option<IpAddr>,
-        /// For an object that the daemon creates.
+        /// The container, for a Pod object that the daemon creates.
         container: String,
         labels: BTreeMap<String, String>,
         aliases: Vec<String>,
         /// The kubelet creates the object of its pod.
         by_kubelet: bool,
     },
-    /// If the daemon has created its object, it deletes that.
+    /// The pod has terminated. If the daemon created its Pod object, it deletes it.
     Ended { uid: Option<String> },
 }
 
@@ -84,7 +84,7 @@ struct Inner {
 
 struct Pending {
     wanted: DesiredPod,
-    /// Applies to rejections of this pod.
+    /// The backoff after the API server rejects this pod.
     backoff: Backoff,
     due: Instant,
 }
@@ -105,7 +105,7 @@ impl Registrar {
         self.put(pod, wanted);
     }
 
-    /// Reports that a pod has ended.
+    /// Reports that a pod has terminated.
     pub(crate) fn unregister(&self, pod: &PodRef) {
         self.put(pod, DesiredPod::Ended { uid: pod.uid.clone() });
     }
@@ -125,8 +125,8 @@ impl Registrar {
         self.inner.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends reports until shutdown. First it deletes the objects of pods that ended while the daemon was down: those that the
-    /// daemon has created and that are not in `running`.
+    /// Sends reports until shutdown. First deletes the objects of pods that terminated while the daemon was
+    /// down, which are those that the daemon created and that are not in `running`.
     pub(crate) async fn run(self, reporter: Reporter, running: Vec<Key>, shutdown: CancellationToken) {
         let work = async {
             let mut backoff = Backoff::default();
@@ -159,7 +159,7 @@ impl Registrar {
         for (key, wanted) in due {
             match reporter.report(&key, &wanted).await {
                 Ok(()) => self.done(&key, &wanted),
-                Err(error) if is_about_one_pod(&error) => self.refused(&key, &wanted, &error),
+                Err(error) if is_pod_rejection(&error) => self.refused(&key, &wanted, &error),
                 // The other reports would fail too.
                 Err(error) => {
                     self.wait(backoff, &error).await;
@@ -167,7 +167,7 @@ impl Registrar {
                 }
             }
             if backoff.reset() {
-                tracing::info!("pod addresses are registered again");
+                tracing::info!("pod address registration recovered");
             }
         }
         self.pending().values().map(|entry| entry.due).min()
@@ -194,7 +194,7 @@ impl Registrar {
     }
 
     async fn wait(&self, backoff: &mut Backoff, error: &kube::Error) {
-        // The texts of connection errors vary between attempts.
+        // The messages of connection errors vary between attempts.
         let news = match error {
             kube::Error::Api(status) => status.message.as_str(),
             _ => "unreachable",
@@ -207,7 +207,7 @@ impl Registrar {
 }
 
 /// Whether the API has rejected this pod rather than this agent.
-fn is_about_one_pod(error: &kube::Error) -> bool {
+fn is_pod_rejection(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code) && ![401, 408, 429].contains(&status.code))
 }
 
@@ -216,7 +216,7 @@ pub(crate) struct Reporter {
     pub(crate) client: kube::Client,
     pub(crate) node: String,
     pub(crate) runtime: Option<cri::Runtime>,
-    /// Then only the kubelet creates Pods for this node.
+    /// Whether this node has a kubelet. If so, only the kubelet creates its Pods.
     pub(crate) has_kubelet: bool,
 }
 
@@ -276,7 +276,7 @@ impl Reporter {
         }
     }
 
-    /// Deletes the objects of pods that have ended.
+    /// Deletes the objects of terminated pods.
     async fn remove_ended(&self, running: &[Key]) -> Result<(), kube::Error> {
         let all: Api<Pod> = Api::all(self.client.clone());
         let ours = ListParams::default()
@@ -400,7 +400,7 @@ fn running_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Value {
     status
 }
 
-/// The status to patch; none if the object is up to date.
+/// The status to patch; `None` if the object is up to date.
 fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Option<Value> {
     let status = pod.status.clone().unwrap_or_default();
     let current: Vec<String> = status

@@ -91,7 +91,7 @@ fn address_mac_and_resolver_are_those_asked_for() {
         (
             json!({ "mac": "nonsense" }),
             7,
-            "invalid MAC address: \"nonsense\" is not the Ethernet address of one host, like 02:00:00:00:00:01",
+            "invalid MAC address: \"nonsense\" is not a unicast MAC address such as 02:00:00:00:00:01",
         ),
     ] {
         assert_eq!(failure(add(&node, &other, runtime)), (code, words.to_string()));
@@ -324,7 +324,7 @@ fn limits_hold_in_each_direction() {
     assert_eq!(node.run("ip -br link show type ifb").1, "");
 }
 
-/// Its calls, and which of them it rejects.
+/// Records the calls that it receives, and which of them it rejects.
 #[derive(Debug, Default)]
 struct Policies {
     /// Uids of pods that it knows.

@@ -1,5 +1,5 @@
-//! Ports of the host that lead to containers, with real packets from outside, from the node and its loopback, and from
-//! containers. Afterwards nothing is left.
+//! Host ports that forward to containers, with real packets from outside, from the node and its loopback, and
+//! from containers. Afterwards nothing is left.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::serve::{Network, Server, lock, not_yet};
+use super::serve::{Network, Server, lock, not_ready_error};
 use crate::ipam::{self, AddressRequest, Lease, RangeSet, Unsynced};
 use crate::isolation::IsolatedContainer;
 use crate::link::{self, CreatedLink, PodLink, default_route};
@@ -25,12 +25,12 @@ use crate::protocol::{
 };
 use crate::{bandwidth, claims, hostport, registrar};
 
-/// How long to wait for the API to report whether it knows a pod.
+/// How long to wait for the API server when looking up a pod.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
     pub(super) fn add(&self, attachment: &Attachment, request: &Request) -> Result<Value, CniError> {
-        let network = self.network().ok_or_else(|| not_yet(code::RETRY))?;
+        let network = self.network().ok_or_else(|| not_ready_error(code::RETRY))?;
         let sets = network.range_sets(&request.config)?;
         let path = request.netns.as_deref().unwrap_or(Path::new(""));
         let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
@@ -81,7 +81,7 @@ impl Server {
             return Ok(());
         };
         let complete = link::check(rt, netns, &pod_link(&lease, network)).is_ok_and(|wrong| wrong.is_empty());
-        // The repair of a link also completes that of an interrupted ADD, whose caller has no result yet.
+        // A link repair also completes the link of an interrupted ADD, whose caller has no result yet.
         let was_repaired = lock(&self.repaired).remove(attachment);
         if complete && !was_repaired {
             return Err(exists(&link::Error::Exists(attachment.ifname().to_string())));
@@ -110,13 +110,13 @@ impl Server {
             Err(error) if matches!(error.code, code::EXHAUSTED | code::ADDRESS | code::PORT_TAKEN) => error,
             other => return other,
         };
-        // The address or port may belong to a container that no longer exists, the address also to the agent
-        // itself.
+        // The address or port may belong to a container that no longer exists. The address may also be the
+        // agent's own.
         let vanished = self.release_vanished().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot release addresses of containers that no longer exist");
             0
         });
-        // Locked, so that the agent does not take its address back before the container has it.
+        // Hold the lock, so that the agent does not reclaim its address before the container has it.
         let mut probe = lock(&self.probe_namespace);
         let gave_up = refused.code != code::PORT_TAKEN
             && self.delete_probe(&mut probe).unwrap_or_else(|error| {
@@ -194,8 +194,9 @@ impl Server {
         Ok(made)
     }
 
-    /// The pod as the lease names it. With a kubelet, svcnet creates no Pod object for a pod that the API does not know.
-    /// Without a uid the policy role does not wait for one, and applies NetworkPolicies once a Pod of that name exists.
+    /// The pod reference to store in the lease. With a kubelet, svcnet creates no Pod object for a pod that
+    /// is not in the API. Without a uid, the policy role does not wait for one, and applies NetworkPolicies
+    /// once a Pod of that name exists.
     fn pod_for_lease(&self, pod: &PodRef, by_kubelet: bool) -> PodRef {
         let is_known = || {
             self.isolation
@@ -209,7 +210,8 @@ impl Server {
         }
     }
 
-    /// Whether the API does not have a pod. Assumes that it has if it does not respond.
+    /// Whether a pod is missing from the API. If the API server does not respond, the pod is assumed to
+    /// exist.
     fn is_unknown(&self, pod: &PodRef) -> bool {
         let Some(uid) = &pod.uid else { return false };
         let known = timeout(LOOKUP_TIMEOUT, registrar::is_known(&self.client, pod, uid));

@@ -7,7 +7,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 
 use super::attach::pod_link;
-use super::serve::{Server, not_yet};
+use super::serve::{Server, not_ready_error};
 use crate::ipam::Lease;
 use crate::protocol::{AddResult, Attachment, CniError, Context, Request, code};
 use crate::{bandwidth, hostport, link};
@@ -25,7 +25,7 @@ impl Server {
         let previous = previous
             .transpose()
             .context(code::DECODE, "failed to decode prevResult")?;
-        let network = self.network().ok_or_else(|| not_yet(code::RETRY))?;
+        let network = self.network().ok_or_else(|| not_ready_error(code::RETRY))?;
         let _lock = self.container_locks.lock(attachment.container());
         let lease = self.ipam().get(attachment).cloned();
         let lease = lease.ok_or_else(|| differs(format!("{attachment} has no address")))?;
@@ -40,7 +40,7 @@ impl Server {
         let path = request.netns.as_deref().unwrap_or(Path::new(""));
         let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
         let mut wanted = pod_link(&lease, &network);
-        // A later plugin, such as the reference plugin `tuning`, may have changed the Ethernet address.
+        // A later plugin, such as the reference plugin `tuning`, may have changed the MAC address.
         let interfaces = previous.iter().flat_map(|previous| &previous.interfaces);
         let mut own = interfaces.filter(|i| i.sandbox.is_some() && i.name == attachment.ifname());
         if let Some(mac) = own.next().and_then(|i| i.mac.parse().ok()) {

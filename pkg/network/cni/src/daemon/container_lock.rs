@@ -33,7 +33,7 @@ impl ContainerLocks {
         }
     }
 
-    /// None while another request for the container is in progress.
+    /// Returns `None` while another request for the container is in progress.
     pub(super) fn try_lock(&self, container: &str) -> Option<ContainerLock<'_>> {
         let container = container.to_string();
         let is_free = lock(&self.containers).insert(container.clone());

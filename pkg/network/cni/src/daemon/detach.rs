@@ -1,4 +1,4 @@
-//! DEL and GC, and cleanup after containers that ended without DEL.
+//! DEL and GC, and cleanup after containers that exited without DEL.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -93,7 +93,7 @@ impl Server {
         Ok(count)
     }
 
-    /// Reports the attached containers to the policy role, which has started with this process.
+    /// Reports the attached containers to the policy role, which started with this process.
     pub(super) fn restore_isolation(&self) {
         let Some(isolation) = &self.isolation else { return };
         let leases: Vec<Lease> = self.ipam().leases().cloned().collect();
@@ -101,8 +101,8 @@ impl Server {
         isolation.restore(&all);
     }
 
-    /// Deletes our links without a lease: ADD writes the lease first, so they are orphaned. A link of a running container
-    /// stays: it has no address from which to rebuild its lease.
+    /// Deletes our links that have no lease: ADD writes the lease first, so they are orphaned. The link of a
+    /// running container is kept: it has no address from which to rebuild its lease.
     pub(super) fn delete_orphans(&self) -> anyhow::Result<()> {
         let mut rt = Rtnl::open()?;
         let links = rt.links()?;
@@ -137,8 +137,9 @@ fn has_link(lease: &Lease, name: &str) -> bool {
     link::host_name(&lease.attachment) == name || bandwidth::ifb_name(&lease.attachment) == name
 }
 
-/// Whether a container's namespace no longer exists. If it exists without the link, the container still runs, and its DEL will
-/// follow. But a path in `/proc` may now belong to another process, so there the link decides.
+/// Whether a container's namespace no longer exists. If it exists without the link, the container is still
+/// running, and its DEL will follow. But a path in `/proc` may now belong to another process, so for such
+/// paths the link's existence decides.
 fn is_gone(lease: &Lease) -> bool {
     match NetNs::open_path(&lease.netns) {
         Ok(netns) if lease.netns.starts_with(Path::new("/proc")) => {

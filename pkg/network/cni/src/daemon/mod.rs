@@ -52,13 +52,13 @@ use serve::{Network, Server};
 const CALL_BYTES_MAX: u64 = 1 << 20;
 /// The timeout for a plugin to send its request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Changes by other programs come in bursts.
+/// Debounce delay: changes by other programs come in bursts.
 const SETTLE: Duration = Duration::from_millis(50);
 /// The delay before empty tables are removed, because the next container may need them.
 const EMPTY_TABLE_DELAY: Duration = Duration::from_secs(2);
-/// Interval of checks for changes without an event: files of plugins and runtimes, and a parameter of the host.
+/// The polling interval for changes without an event: files of plugins and runtimes, and a host sysctl.
 const POLL: Duration = Duration::from_secs(1);
-/// Upper bound between reconciliations.
+/// Maximum interval between reconciliations.
 const RESYNC: Duration = Duration::from_secs(60);
 /// How long to wait for a plugin that uses the leases without the daemon.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ impl CniDaemon {
         Self::fed(config, ctx, ctx.informers.subscribe(Scope::default()))
     }
 
-    /// A daemon with another source of nodes.
+    /// Creates a daemon that takes Node events from the given channel.
     pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> anyhow::Result<Self> {
         let ipam = open_leases(&leases_dir(&ctx.data_dir))?;
         let component = ctx.health.component("cni");
@@ -170,7 +170,7 @@ impl CniDaemon {
                     next_pass = next_pass.min(Instant::now() + EMPTY_TABLE_DELAY);
                 }
                 _ = poll.tick() => {
-                    if self.maintainer.is_disturbed(&mut listener) {
+                    if self.maintainer.has_drifted(&mut listener) {
                         next_pass = Instant::now();
                     }
                 }
@@ -184,12 +184,12 @@ impl CniDaemon {
             }
         }
         listener.close();
-        // Otherwise it would end shortly afterwards, with the process.
+        // Otherwise the namespace would be deleted shortly afterwards, when the process exits.
         let _ = self.server.delete_probe_namespace();
         Ok(())
     }
 
-    /// Checks what triggers no event.
+    /// Checks the state that produces no events.
     fn resync(&self, repairs: &mut Repairs) {
         self.maintainer.reconcile();
         if !repairs.has_notifications() {
@@ -217,7 +217,7 @@ impl CniDaemon {
         };
         let (server, shutdown) = (Arc::clone(&self.server), self.shutdown.clone());
         self.spawn(async move {
-            // The registrar deletes the Pod objects that no lease names.
+            // The registrar deletes the Pod objects that no lease refers to.
             recover::identify_pods(&server, &reporter.node).await;
             let (registrar, pods) = (server.registrar.clone(), server.pods());
             drop(server);
@@ -250,7 +250,7 @@ async fn serve(mut stream: UnixStream, server: Arc<Server>) {
             (&mut stream).take(CALL_BYTES_MAX).read_to_end(&mut call),
         )
         .await??;
-        // Kernel and disk block for a short time.
+        // Kernel and disk operations block briefly.
         let answer = tokio::task::spawn_blocking(move || server.answer(&call)).await?;
         stream.write_all(&answer).await
     };
@@ -297,7 +297,7 @@ impl OwnNode {
 }
 
 impl BridgeMaintainer {
-    /// Whether the change concerns this node's pod networks.
+    /// Handles a Node change, and returns whether it affects this node's pod networks.
     fn take(&mut self, change: Change<Node>) -> bool {
         let is_own = |node: &&Arc<Node>| node.metadata.name.as_deref() == Some(&self.node_name);
         let next = match &change {
@@ -380,7 +380,7 @@ impl BridgeMaintainer {
         let mut own = own.with_context(|| format!("waiting for a pod CIDR for node {}", self.node_name))?;
         let (mtu, lacks_ipv6) = self.mtu().await?;
         if let Some(why) = lacks_ipv6 {
-            // The overlay reports it. Pods work with IPv4 alone.
+            // The overlay reports this problem. Pods still work with IPv4 alone.
             own.cidrs.retain(|cidr| cidr.gateway().is_ipv4());
             if own.cidrs.is_empty() {
                 return Err(why.into());
@@ -390,7 +390,8 @@ impl BridgeMaintainer {
         let desired = bridge::desired(&own.cidrs, mtu, ports);
         let kept = other_bridges::keep_filters(&mut self.rt, &self.sysctls).await;
         for op in kept.context("keep iptables filtering on other bridges")? {
-            tracing::info!(%op, "enabled iptables filtering on another bridge, because svcnet turns off the host-wide setting");
+            tracing::info!(%op, "enabled iptables filtering on another bridge, because svcnet disables the host-wide \
+                 setting");
         }
         let observed = bridge::observe(&mut self.rt, &desired).await?;
         let ops = bridge::plan(&desired, &observed);
@@ -410,13 +411,13 @@ impl BridgeMaintainer {
         };
         self.server.set_network(network.clone());
         self.install()?;
-        // Pods do not depend on it.
+        // A failure is not fatal: pods do not depend on the probe namespace.
         if let Err(error) = self.server.update_probe_namespace(&network) {
             tracing::debug!(%error, "probing the pod network from the host itself");
         }
         match &self.socket_error {
             Some(why) => bail!(
-                "plugins cannot call the agent: listen on {}: {why}",
+                "the CNI plugin cannot reach the agent: listen on {}: {why}",
                 self.socket.display()
             ),
             None => Ok(()),
@@ -442,7 +443,7 @@ impl BridgeMaintainer {
 
     /// Whether another program has reverted something without an event since the last run. Replaces a deleted socket
     /// immediately.
-    fn is_disturbed(&mut self, listener: &mut LocalSocket) -> bool {
+    fn has_drifted(&mut self, listener: &mut LocalSocket) -> bool {
         if !listener.exists() {
             match LocalSocket::open(&self.socket) {
                 Ok(new) => {

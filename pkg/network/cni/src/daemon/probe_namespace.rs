@@ -43,7 +43,7 @@ impl Server {
         let addresses: Vec<(IpAddr, IpAddr)> = network.cidrs.iter().filter_map(hold).collect();
         let own: Vec<IpAddr> = addresses.iter().map(|(address, _)| *address).collect();
         let Some(first) = own.first() else {
-            // All addresses are in use.
+            // No address is free for the probe namespace.
             self.probe_source.send_replace(Some(ProbeSource::host()));
             return Ok(());
         };

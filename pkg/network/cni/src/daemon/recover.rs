@@ -1,7 +1,8 @@
 //! Rebuilds the leases of running containers whose files are damaged or missing.
 //!
-//! The kernel has their addresses, MAC address, namespace, host ports and rate limits. The name of a damaged file has the
-//! container's ID; without a file, a placeholder stands for it ([`link::placeholder`]). The API knows which pod has the address.
+//! The kernel has their addresses, MAC address, namespace, host ports and rate limits. The name of a damaged
+//! file contains the container ID; without a file, a placeholder is used ([`link::placeholder`]). The API
+//! identifies the pod that has the address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,7 +28,7 @@ use crate::link::{self, mac_of};
 use crate::protocol::{PodRef, RuntimeConfig};
 use crate::{bandwidth, conflist, hostport, registrar};
 
-/// A container with CAP_NET_ADMIN can give itself any number of addresses.
+/// Maximum number of addresses per lease. A container with CAP_NET_ADMIN can add any number.
 const ADDRESSES_MAX: usize = 8;
 
 impl Server {
@@ -71,7 +72,8 @@ impl Server {
         Ok(())
     }
 
-    /// `None` if the link has no address. `networks` are those of the bridge.
+    /// Builds a lease from the kernel's state; `None` if the link has no address. `networks` are the bridge's
+    /// networks.
     fn lease_in_kernel(
         &self,
         rt: &mut Rtnl,
@@ -81,7 +83,7 @@ impl Server {
         let (end, observed) = match rt.peer_of(host) {
             Ok(Some(peer)) => peer,
             Ok(None) => return Ok(None),
-            // The namespace has ended meanwhile, and the link with it.
+            // The namespace was deleted in the meantime, and the link with it.
             Err(_)
                 if rt
                     .link(&host.name)?
@@ -133,7 +135,7 @@ impl Server {
         leases.cloned().collect()
     }
 
-    /// Names the pod of each rebuilt lease, if exactly one of these has its address.
+    /// Identifies the pod of each rebuilt lease, if exactly one of these pods has its address.
     fn identify(&self, pods: &[Pod]) {
         for mut lease in self.unidentified() {
             let has_address = |pod: &&Pod| {
@@ -177,7 +179,8 @@ impl Server {
     }
 }
 
-/// Waits until the API has named the pods of rebuilt leases. Returns at once if there are none.
+/// Waits until the pods of rebuilt leases are identified through the API. Returns immediately if there are
+/// none.
 pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
     let api: Api<Pod> = Api::all(server.client.clone());
     let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
@@ -201,13 +204,14 @@ pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
     }
 }
 
-/// The addresses that the daemon may have given to a link, the one that its MAC address follows from first.
+/// The addresses that the daemon may have assigned to a link, starting with the one that its MAC address is
+/// derived from.
 fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -> Vec<IpAddr> {
     let single = observed
         .iter()
         .filter(|net| net.prefix_len() == net.max_prefix_len());
     let mut addresses: Vec<IpAddr> = single.map(IpNet::addr).collect();
-    // Sandboxes such as gVisor take the addresses off the link.
+    // Sandboxes such as gVisor remove the addresses from the link.
     if let Some([0x0a, 0x58, a, b, c, d]) = mac.map(MacAddr::octets)
         && !addresses.contains(&IpAddr::from([a, b, c, d]))
     {

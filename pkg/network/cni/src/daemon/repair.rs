@@ -24,16 +24,16 @@ use crate::isolation::IsolatedContainer;
 use crate::link::{self, PodLink};
 use crate::{bandwidth, hostport, link_repair};
 
-/// Long enough for a runtime or chained plugin to finish a change of several steps.
+/// Debounce delay, long enough for a runtime or chained plugin to finish a multi-step change.
 const SETTLE: Duration = Duration::from_millis(300);
 
 /// The containers whose links may be damaged.
 #[derive(Debug, Default)]
 struct Suspects {
     all: bool,
-    /// By the suffix of their links' names.
+    /// Containers identified by the suffix of their link names.
     hashes: BTreeSet<String>,
-    /// By the ID of their namespace.
+    /// Containers identified by their namespace ID.
     namespaces: BTreeSet<i32>,
 }
 
@@ -75,7 +75,7 @@ impl Repairs {
         self.schedule(SETTLE);
     }
 
-    /// Takes an event of the host's namespace.
+    /// Handles an event from the host's namespace.
     pub(super) fn take(&mut self, notification: &Notification) {
         let (change, link) = match notification {
             Notification::Event(Event::Lost) => return self.check_all(),
@@ -98,7 +98,7 @@ impl Repairs {
         self.due = Some(self.due.map_or(deadline, |due| due.min(deadline)));
     }
 
-    /// Waits for the next step, and takes it. Cancel safe.
+    /// Waits for the next step, and runs it. Cancel safe.
     pub(super) async fn step(&mut self) {
         let due = self.due.filter(|_| self.running.is_none());
         tokio::select! {
@@ -223,8 +223,8 @@ impl Server {
         Ok(is_repaired)
     }
 
-    /// Whether the lease's path still leads to its container, although no link proves that. A process ID may have been reused, and so
-    /// may a name: then the namespace is newer than the lease.
+    /// Whether the lease's path still refers to its container, when no link proves it. A process ID or a name
+    /// may have been reused, in which case the namespace is newer than the lease.
     fn is_namespace_of(&self, lease: &Lease, netns: &NetNs) -> anyhow::Result<bool> {
         if lease.netns.starts_with("/proc") || netns.id()? == NetNs::current()?.id()? {
             return Ok(false);
@@ -263,7 +263,7 @@ pub(super) async fn keep_host_ports(server: Arc<Server>) {
     let mut monitor = match TableMonitor::open(hostport::TABLE) {
         Ok(monitor) => monitor,
         Err(error) => {
-            return tracing::warn!(%error, "cannot watch the tables of host ports: checking them once a minute");
+            return tracing::warn!(%error, "cannot watch the host port tables: checking them once a minute");
         }
     };
 

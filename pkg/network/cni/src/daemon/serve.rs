@@ -45,7 +45,7 @@ impl Network {
     }
 }
 
-/// Answers calls, each on a thread of its own.
+/// Handles calls, each on its own thread.
 pub(super) struct Server {
     started: Instant,
     component: Component,
@@ -63,7 +63,7 @@ pub(super) struct Server {
     pub(super) ports_mapped: Notify,
     /// The attachments whose links were repaired since their ADD.
     pub(super) repaired: Mutex<BTreeSet<Attachment>>,
-    /// Links of containers without a lease that were logged already.
+    /// Links of containers without a lease that have already been logged.
     pub(super) unleased: Mutex<BTreeSet<String>>,
     pub(super) container_locks: ContainerLocks,
     pub(super) isolation: Option<Arc<dyn Isolation>>,
@@ -75,11 +75,11 @@ pub(super) struct Server {
     pub(super) client: kube::Client,
     /// The agent's own namespace on the pod network.
     pub(super) probe_namespace: Mutex<Option<ProbeNamespace>>,
-    /// The same for its users; none until the pod network works.
+    /// Publishes the probe namespace to its users; `None` until the pod network works.
     pub(super) probe_source: watch::Sender<Option<ProbeSource>>,
 }
 
-/// Data behind these locks is consistent even after a panic.
+/// Locks a mutex, ignoring poisoning: the data behind these locks is consistent even after a panic.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -125,7 +125,7 @@ impl Server {
         }
         *current = Some(network.clone());
         drop(current);
-        // The API may have missed some.
+        // The API server may have missed some reports.
         let ipam = self.ipam();
         ipam.leases()
             .for_each(|lease| self.registrar.register(lease, network.host));
@@ -193,7 +193,7 @@ impl Server {
         lease: Option<&Lease>,
     ) -> Result<(), CniError> {
         let mapped = lease.filter(|l| !l.runtime.port_mappings.is_empty());
-        // Held until the lease is deleted: otherwise another request could map its ports again.
+        // Hold the lock until the lease is deleted: otherwise another request could map its ports again.
         let mut host_ports = mapped.map(|_| lock(&self.host_ports));
         if let Some(host_ports) = &mut host_ports {
             let desired = hostport::desired(self.ipam().leases().filter(|l| l.attachment != *attachment));
@@ -284,7 +284,7 @@ impl Server {
         while !works() && self.started.elapsed() < START_MAX {
             thread::sleep(START_POLL);
         }
-        let network = self.network().ok_or_else(|| not_yet(code::UNAVAILABLE))?;
+        let network = self.network().ok_or_else(|| not_ready_error(code::UNAVAILABLE))?;
         if let Some(why) = lock(&self.not_ready_reason).clone() {
             let has_containers = self.ipam().leases().next().is_some();
             let code = if has_containers {
@@ -311,8 +311,8 @@ fn sync(
     Ok(())
 }
 
-/// The error until the pod network is ready for the first time.
-pub(super) fn not_yet(code: u32) -> CniError {
+/// The error to return until the pod network is ready for the first time.
+pub(super) fn not_ready_error(code: u32) -> CniError {
     CniError::new(code, "this node's pod network is not ready yet")
         .because("the agent is waiting for the node's pod CIDR or link: see its log or /readyz")
 }

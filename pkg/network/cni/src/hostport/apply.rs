@@ -17,7 +17,7 @@ use super::{Desired, Frontend, Target, desired};
 use crate::ipam::Lease;
 use crate::protocol::{HostIp, PortMapping};
 
-/// The link on which ipvs mode, kube-proxy's too, keeps the addresses of Services.
+/// The link on which ipvs mode, in svcnet and in kube-proxy, keeps Service addresses.
 const IPVS_LINK: &str = "kube-ipvs0";
 
 #[derive(Debug, thiserror::Error)]
@@ -33,12 +33,13 @@ pub enum Error {
 /// The host ports of a network namespace.
 #[derive(Debug)]
 pub struct HostPorts {
-    /// Addresses of this host on which no host port answers.
+    /// Addresses of this host that serve no host ports.
     reserved: Vec<IpAddr>,
     /// The host's own addresses, cached until [`Self::invalidate`].
     addresses: Option<BTreeSet<IpAddr>>,
-    /// Kept open: closing an nf_tables socket waits until the kernel has freed the objects that any program has just
-    /// deleted (`nft_rcv_nl_event`), which takes an RCU grace period, tens of milliseconds.
+    /// The socket, which is kept open: closing an nf_tables socket waits until the kernel has freed the
+    /// objects that any program has just deleted (`nft_rcv_nl_event`), which takes an RCU grace period, tens
+    /// of milliseconds.
     socket: Option<Socket>,
     /// The state in the kernel; unknown at first, after a failure, and when another program may have changed
     /// it.
@@ -46,7 +47,7 @@ pub struct HostPorts {
 }
 
 impl HostPorts {
-    /// The host ports of the calling thread's namespace. No host port answers on `reserved` addresses.
+    /// Manages the host ports of the calling thread's namespace. `reserved` addresses serve no host ports.
     pub fn new(reserved: &[IpAddr]) -> Self {
         Self {
             reserved: reserved.to_vec(),
@@ -142,12 +143,12 @@ impl HostPorts {
             }
         }
         socket.commit(batch)?;
-        forget_datagrams(socket, plan)
+        delete_udp_flows(socket, plan)
     }
 }
 
-/// The addresses of this host's links without the reserved ones and without those of Services on [`IPVS_LINK`]. Userspace
-/// mode makes the latter local by routes, not on a link.
+/// The addresses of this host's links, excluding reserved ones and the Service addresses on [`IPVS_LINK`].
+/// Userspace mode makes Service addresses local with routes, not on a link.
 fn host_addresses(reserved: &[IpAddr]) -> Result<BTreeSet<IpAddr>, Error> {
     let mut rt = Rtnl::open()?;
     let ipvs = rt.link(IPVS_LINK)?.map(|link| link.index);
@@ -303,7 +304,7 @@ fn prepare_loopback(family: Family) -> Result<(), Error> {
 
 /// Deletes the UDP flows to changed ports from conntrack, as the reference plugin does: datagrams of an existing flow would
 /// keep going to the old target.
-fn forget_datagrams(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
+fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
     for family in [Family::Ip, Family::Ip6] {
         let ops = plan.0.iter().filter(|(of, _)| *of == family);
         let changed = ops.filter_map(|(_, op)| match op {

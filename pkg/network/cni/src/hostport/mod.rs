@@ -28,7 +28,7 @@ use crate::protocol::{HostIp, PortMapping};
 /// A port of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Frontend {
-    /// None stands for all of the host's addresses of the table's family.
+    /// The address; `None` means all of the host's addresses in the table's family.
     pub address: Option<IpAddr>,
     pub protocol: Protocol,
     pub port: u16,
@@ -104,8 +104,8 @@ pub fn conflict<'a>(
     })
 }
 
-/// Whether both would be open on the same address. A port with a hostIP takes precedence over one without, so these do
-/// not conflict.
+/// Whether both mappings would be open on the same address. A port with a hostIP takes precedence over one
+/// without, so these do not conflict.
 fn overlap(a: &PortMapping, b: &PortMapping) -> bool {
     let same_place = match (a.host_ip, b.host_ip) {
         (Some(HostIp::One(a)), Some(HostIp::One(b))) => a == b,

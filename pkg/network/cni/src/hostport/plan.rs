@@ -8,13 +8,13 @@ use svcnet_netlink::nft::{Change, Contents, Family};
 
 use super::{Frontend, Target, table};
 
-/// Our tables by family: without contents where a table exists but differs from its declaration.
+/// Our tables by family. A table that exists but differs from its declaration has no contents.
 pub type Observed = BTreeMap<Family, Option<Contents>>;
 
 /// What to do with tables that hold no ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EmptyTables {
-    /// Creating a table takes longer than the rest of ADD, and the next port is often added soon.
+    /// Keep them: creating a table takes longer than the rest of ADD, and another port is often added soon.
     Keep,
     Remove,
 }

@@ -50,7 +50,7 @@ pub(super) const fn table(family: Family) -> Table {
     Table::new(family, TABLE)
 }
 
-/// The declaration of a family's table. `reserved` are addresses of this host on which no host port answers.
+/// The declaration of a family's table. `reserved` are addresses of this host that serve no host ports.
 pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
     let port_key = &[Field::L4Proto, Field::Dport];
     let address_key = &[Field::Daddr, Field::L4Proto, Field::Dport];
@@ -175,7 +175,7 @@ pub(super) fn contents(family: Family, ports: &Ports, addresses: &BTreeSet<IpAdd
 }
 
 impl Frontend {
-    /// The map that holds it.
+    /// The map that holds the element.
     pub(super) fn map(&self) -> &'static str {
         if self.address.is_some() {
             ADDRESS_PORTS

@@ -202,7 +202,7 @@ fn some_leases() -> impl Strategy<Value = Vec<Lease>> {
 }
 
 proptest! {
-    /// Incremental plans and a plan from scratch lead to the same state, after which the plan is empty.
+    /// Incremental plans and a plan from scratch produce the same state, after which the plan is empty.
     #[test]
     fn every_sequence_of_plans_converges(
         states in prop::collection::vec((some_leases(), any::<bool>()), 1..5),

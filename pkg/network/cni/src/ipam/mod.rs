@@ -1,30 +1,31 @@
 //! Address leases of pods, on disk.
 //!
 //! # Layout
-//! `DIR/lock` is locked by the process that uses the leases: the daemon, or the plugin while the daemon is down. `DIR/leases/` has
-//! a JSON file for each attachment, and `last`, the lease released last.
+//! `DIR/lock` is locked by the process that uses the leases: the daemon, or the plugin while the daemon is
+//! down. `DIR/leases/` has a JSON file for each attachment, and `last`, the most recently released lease.
 //!
 //! # Update protocol
-//! A lease is written to a file with a leading dot and renamed before its address is used, and synced before the address is
-//! reported ([`Unsynced`]). The sync runs outside the lock, in parallel to the creation of the link, so that concurrent syncs share
-//! one commit of the file system. A release is one rename to `last`, or one unlink if a younger lease was released before. Serial
-//! numbers increase. The search for a free address continues after the youngest lease, `last` included, so an address is reused
-//! only after all others. Once all free addresses have been used since the start, the one that has been free for longest comes
-//! first.
+//! A lease is written to a file with a leading dot and renamed before its address is used, and synced before
+//! the address is reported ([`Unsynced`]). The sync runs outside the lock, in parallel with the creation of
+//! the link, so that concurrent syncs share one file system commit. A release is one rename to `last`, or one
+//! unlink if a newer lease was released before. Serial numbers increase. The search for a free address
+//! continues after the newest lease, `last` included, so an address is reused only after all others. Once all
+//! free addresses have been used since startup, the least recently released one comes first.
 //!
 //! # Crash recovery
-//! Each step is atomic: a killed process leaves the state before or after it, and at most a dot file, which the next start deletes.
-//! A power failure ends all containers, so a lost lease does no harm. A lease that was not synced may become an empty file, which
-//! the next start deletes too, like any damaged one. The directory is not synced. If the container of a deleted or missing file still
-//! runs, the daemon rebuilds its lease from the kernel before it assigns an address.
+//! Each step is atomic: a killed process leaves the state before or after it, and at most a dot file, which
+//! the next start deletes. A power failure terminates all containers, so a lost lease does no harm. A lease
+//! that was not synced may become an empty file, which the next start also deletes, like any damaged one. The
+//! directory is not synced. If the container of a deleted or missing file is still running, the daemon
+//! rebuilds its lease from the kernel before it assigns any address.
 //!
 //! # What will not scale
-//! All files are read at start: a node has hundreds of pods, not millions.
+//! All files are read at startup: a node has hundreds of pods, not millions.
 //!
 //! # Leases are the only record of containers
-//! They include the runtime's settings: host ports, Pod objects and the desired state for CHECK are computed from leases alone. ADD
-//! writes the lease first and DEL removes it last. Names of links follow from the attachment, so that leftovers of either can be
-//! found from the other.
+//! They include the runtime's settings: host ports, Pod objects and the desired state for CHECK are computed
+//! from leases alone. ADD writes the lease first and DEL removes it last. Link names are derived from the
+//! attachment, so that leftovers of either can be found from the other.
 
 mod ring;
 mod used_up;
@@ -46,28 +47,29 @@ pub use used_up::is_used_up;
 
 /// How many released addresses are remembered.
 const RELEASED_MAX: usize = 4096;
-/// The file of the lease released last.
+/// The file of the most recently released lease.
 const LAST: &str = "last";
 /// The serial number of leases that were rebuilt from the kernel.
 pub(crate) const RECOVERED: u64 = 0;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Greater than that of every earlier lease.
+    /// A serial number greater than that of every earlier lease.
     pub serial: u64,
     pub attachment: Attachment,
-    /// One of each range set.
+    /// One address from each range set.
     pub addresses: Vec<IpAddr>,
     pub netns: PathBuf,
-    /// The pod, if the runtime named it.
+    /// The pod, if the runtime specified it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodRef>,
-    /// Missing in leases of old versions.
+    /// The network's name. Missing in leases written by old versions.
     #[serde(default = "default_network")]
     pub network: String,
     #[serde(default)]
     pub runtime: RuntimeConfig,
-    /// Whether the container may use other Ethernet addresses: [`crate::protocol::NetConf::macspoofchk`] is off.
+    /// Whether the container may use other MAC addresses, because [`crate::protocol::NetConf::macspoofchk`]
+    /// is off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unpinned: bool,
 }
@@ -129,14 +131,14 @@ pub struct Ipam {
     taken: BTreeSet<IpAddr>,
     /// The agent's own addresses, which have no lease.
     held: BTreeSet<IpAddr>,
-    /// The youngest lease, after which the search for addresses continues.
+    /// The newest lease, after which the search for addresses continues.
     last: Option<Lease>,
     /// The serial number in the file [`LAST`].
     last_in_file: u64,
-    /// Addresses released since the start, with the number of the release.
+    /// Addresses released since startup, with the sequence number of the release.
     released: BTreeMap<IpAddr, u64>,
     releases: u64,
-    /// The attachments whose files were damaged at the start.
+    /// The attachments whose files were damaged at startup.
     damaged: Vec<Attachment>,
 }
 
@@ -155,7 +157,8 @@ impl Unsynced {
     }
 }
 
-/// The leases of a node whose daemon may run, from its data directory. None before it has run.
+/// Reads the leases from a node's data directory, even while its daemon is running. Empty if the daemon has
+/// never run.
 pub fn leases_of(data_dir: &Path) -> Vec<Lease> {
     let files = fs::read_dir(crate::leases_dir(data_dir).join("leases"))
         .into_iter()
@@ -243,7 +246,7 @@ impl Ipam {
         self.damaged.iter()
     }
 
-    /// Adds or replaces a rebuilt lease. Its addresses are taken even if it cannot be written.
+    /// Adds or replaces a rebuilt lease. Its addresses are reserved even if it cannot be written.
     pub(crate) fn adopt(&mut self, lease: Lease) -> Result<(), Error> {
         let written = self.write(&lease);
         self.taken.extend(&lease.addresses);
@@ -372,8 +375,8 @@ impl Ipam {
         }
     }
 
-    /// Holds an address of a set for this process until [`Self::unhold`], `wanted` if it is free. None if the set has no
-    /// free address.
+    /// Reserves an address of a set for this process until [`Self::unhold`], preferring `wanted`. Returns
+    /// `None` if the set has no free address.
     pub fn hold(&mut self, set: &RangeSet, wanted: IpAddr) -> Option<IpAddr> {
         let address = if self.is_taken(wanted) {
             self.next_free(set)?
@@ -395,7 +398,7 @@ impl Ipam {
             .map(|l| &l.attachment)
     }
 
-    /// For a lease that a killed process may not have synced.
+    /// Returns a sync handle for a lease that a killed process may not have synced.
     fn unsynced(&self, attachment: &Attachment) -> Result<Unsynced, Error> {
         let path = self.path(attachment);
         let file = File::open(&path).map_err(at("open", &path))?;
@@ -457,14 +460,14 @@ fn read_lease(path: &Path, name: &str) -> Result<Lease, Error> {
         if name == LAST || name == file_name(&lease.attachment) {
             Ok(lease)
         } else {
-            Err(serde::de::Error::custom("it names another container"))
+            Err(serde::de::Error::custom("it belongs to another container"))
         }
     });
     let path = path.to_path_buf();
     lease.map_err(|source| Error::NotALease { path, source })
 }
 
-/// Container IDs contain no `@`, and neither part contains a slash.
+/// The file name of a lease. Container IDs contain no `@`, and neither part contains a slash.
 fn file_name(attachment: &Attachment) -> String {
     format!("{}@{}", attachment.container(), attachment.ifname())
 }

@@ -67,8 +67,9 @@ impl RangeSet {
         self.0.iter().any(|range| range.contains(address))
     }
 
-    /// The first free address after `after`, which wraps around. It is never the network's own address (the VXLAN link's), the
-    /// gateway's, or the last one (the relays', and for IPv4 broadcast). Checks one address more than are taken.
+    /// The first free address after `after`, wrapping around. It is never the network address (the VXLAN
+    /// link's), the gateway, or the last address (the relays', and the IPv4 broadcast address). Checks at
+    /// most one address more than are taken.
     pub(super) fn next_free(&self, after: Option<IpAddr>, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
         let after =
             after.and_then(|after| Some((self.0.iter().position(|range| range.contains(after))?, after)));
@@ -85,7 +86,7 @@ impl RangeSet {
     }
 }
 
-/// The format of host-local.
+/// Formats the set as host-local does.
 impl fmt::Display for RangeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |range: &Range| format!("{}-{}", range.shown_first, address(range.cidr, range.last));

@@ -182,7 +182,7 @@ fn leases_are_locked_and_unreadable_ones_are_reported() {
     assert_eq!(ipam.leases().count(), 0);
 }
 
-/// A power failure may empty a lease that was not synced, and ends its container.
+/// A power failure may empty a lease that was not synced, and terminates its container.
 #[test]
 fn empty_leases_are_deleted() {
     let dir = TempDir::new().unwrap();

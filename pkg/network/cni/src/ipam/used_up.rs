@@ -6,7 +6,7 @@ use svcnet_api::types::PodCidr;
 
 use super::RangeSet;
 
-/// Whether pods have all addresses of a node's network.
+/// Whether a node's pod CIDR is exhausted.
 pub fn is_used_up(network: PodCidr, is_taken: impl Fn(IpAddr) -> bool) -> bool {
     RangeSet::whole(network).next_free(None, is_taken).is_none()
 }

@@ -12,7 +12,7 @@ use super::{Attachment, CniError, Context, Version, code};
 /// The parts of a configuration that svcnet reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetConf {
-    /// Also the version of the answer.
+    /// The CNI version, which the response uses too.
     pub version: Version,
     pub name: String,
     /// The result of ADD, or that of the previous plugin.
@@ -21,8 +21,8 @@ pub struct NetConf {
     pub valid_attachments: Vec<Attachment>,
     /// `ipam.ranges`: containers get an address from each set. By default each of the node's pod networks is a set.
     pub range_sets: Vec<Vec<RangeConf>>,
-    /// Whether containers may send only from their own addresses. As in the reference plugin bridge, but true by default. Must be
-    /// false if a later plugin changes the Ethernet address.
+    /// Whether containers may send only from their own addresses. As in the reference plugin bridge, but true
+    /// by default. Must be false if a later plugin changes the MAC address.
     pub macspoofchk: bool,
 }
 

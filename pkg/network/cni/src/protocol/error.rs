@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Error codes. Those below 100 are from the specification.
+/// Error codes. Codes below 100 are from the specification.
 pub mod code {
     /// The version of the configuration is not supported.
     pub const VERSION: u32 = 1;
@@ -23,7 +23,7 @@ pub mod code {
     pub const UNAVAILABLE: u32 = 50;
     /// STATUS: ADD would fail, and attached containers may have no network.
     pub const CUT_OFF: u32 = 51;
-    /// The kernel refused. This and the following codes are svcnet's own.
+    /// The kernel rejected an operation. This and the following codes are svcnet's own.
     pub const KERNEL: u32 = 100;
     /// No address is free.
     pub const EXHAUSTED: u32 = 101;
@@ -39,7 +39,7 @@ pub mod code {
     pub const ISOLATION: u32 = 106;
 }
 
-/// An error, of which runtimes print `msg` and `details`.
+/// A CNI error. Runtimes print `msg` and `details`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{msg}{}{details}", if .details.is_empty() { "" } else { ": " })]
 pub struct CniError {
@@ -79,7 +79,7 @@ impl CniError {
     }
 }
 
-/// Turns the error of a step into one for runtimes.
+/// Converts the error of a step into a CNI error.
 pub trait Context<T> {
     /// `message` says what failed; the error becomes the cause.
     fn context(self, code: u32, message: &str) -> Result<T, CniError>;

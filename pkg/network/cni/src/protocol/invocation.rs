@@ -10,7 +10,7 @@ use super::args::Args;
 use super::config::is_name;
 use super::{CniError, Context, NetConf, RuntimeConfig, Version, code};
 
-/// Longer container IDs do not fit the file name of a lease.
+/// Maximum length of a container ID. Longer ones do not fit in the file name of a lease.
 const CONTAINER_LENGTH_MAX: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +158,7 @@ pub struct Attachment {
 
 #[derive(Serialize, Deserialize)]
 struct RawAttachment {
-    /// In a configuration, `containerID`.
+    /// The container ID, called `containerID` in a configuration.
     #[serde(alias = "containerID")]
     container: String,
     ifname: String,
@@ -228,11 +228,11 @@ pub struct PodRef {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub command: Command,
-    /// For ADD, DEL and CHECK.
+    /// The attachment, for ADD, DEL and CHECK.
     pub attachment: Option<Attachment>,
-    /// The container's network namespace, which DEL may leave out.
+    /// The container's network namespace, which DEL may omit.
     pub netns: Option<PathBuf>,
-    /// The pod, if the runtime named it.
+    /// The pod, if the runtime specified it.
     pub pod: Option<PodRef>,
     pub config: NetConf,
     pub runtime: RuntimeConfig,

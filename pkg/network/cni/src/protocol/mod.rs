@@ -1,4 +1,5 @@
-//! Calls and answers of the Container Network Interface (<https://www.cni.dev/docs/spec/>, versions 0.3.1 to 1.1.0).
+//! Requests and responses of the Container Network Interface (<https://www.cni.dev/docs/spec/>, versions
+//! 0.3.1 to 1.1.0).
 
 mod args;
 mod config;

@@ -18,7 +18,7 @@ pub struct AddResult {
     pub ips: Vec<IpConfig>,
     #[serde(default)]
     pub routes: Vec<Route>,
-    /// For the container's `resolv.conf`.
+    /// The settings for the container's `resolv.conf`.
     #[serde(default)]
     pub dns: Dns,
 }
@@ -31,7 +31,7 @@ pub struct Interface {
     /// Reported since version 1.1.0.
     #[serde(default)]
     pub mtu: Option<u32>,
-    /// Its network namespace; none for that of the node.
+    /// The interface's network namespace; `None` for the host's.
     #[serde(default)]
     pub sandbox: Option<String>,
 }

@@ -40,7 +40,7 @@ pub struct RuntimeConfig {
     pub ips: Vec<IpAddr>,
     #[serde(skip_serializing_if = "Option::is_none", with = "mac_text")]
     pub mac: Option<MacAddr>,
-    /// Ports of the host that lead to the container.
+    /// Host ports that are forwarded to the container.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub port_mappings: Vec<PortMapping>,
     #[serde(skip_serializing_if = "Bandwidth::is_unlimited")]
@@ -54,19 +54,19 @@ pub struct RuntimeConfig {
     /// The pod's labels, if the runtime passes them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// A kubelet has started the pod. It creates the Pod object itself if the API has none.
+    /// Whether a kubelet started the pod. The kubelet then creates the Pod object itself if the API has none.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub by_kubelet: bool,
 }
 
-/// A port of the host that is mapped to one of the container.
+/// A host port that is mapped to a container port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PortMapping {
     pub host_port: NonZeroU16,
     pub container_port: NonZeroU16,
     pub protocol: Protocol,
-    /// None for all addresses of the host.
+    /// The host address; `None` for all addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_ip: Option<HostIp>,
 }
@@ -130,9 +130,9 @@ impl Bandwidth {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rate {
-    /// Bits per second, above zero.
+    /// The rate in bits per second, above zero.
     pub rate_bits: u64,
-    /// Bits, above zero.
+    /// The burst in bits, above zero.
     pub burst_bits: u64,
 }
 
@@ -145,18 +145,18 @@ struct RawRuntimeConfig {
     portmappings: Vec<RawPort>,
     bandwidth: RawBandwidth,
     dns: RawDns,
-    /// By network.
+    /// Aliases by network.
     aliases: BTreeMap<String, Vec<String>>,
     #[serde(rename = "io.kubernetes.cri.pod-annotations")]
     annotations: BTreeMap<String, String>,
-    /// Only in `args`.
+    /// Labels, which only `args` has.
     labels: Vec<RawLabel>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RawPort {
-    /// Zero for a port of the container only.
+    /// The host port; zero for a container port that is not mapped.
     hostport: u16,
     containerport: u16,
     protocol: String,
@@ -247,7 +247,7 @@ fn invalid(what: &str, why: impl ToString) -> CniError {
     CniError::new(code::CONFIG, format!("invalid {what}")).because(why)
 }
 
-/// The prefix length is ignored: a pod has a single address.
+/// Parses an address. The prefix length is ignored: a pod has a single address.
 fn address(text: &str) -> Result<IpAddr, CniError> {
     let net = text.trim().parse::<IpNet>().map(|net| net.addr());
     net.or_else(|_| text.trim().parse())
@@ -258,7 +258,7 @@ fn host_mac(text: &str) -> Result<MacAddr, CniError> {
     let mac = text.parse::<MacAddr>().ok();
     mac.filter(|mac| mac.octets()[0] & 1 == 0 && mac.octets() != [0; 6])
         .ok_or_else(|| {
-            let wanted = "is not the Ethernet address of one host, like 02:00:00:00:00:01";
+            let wanted = "is not a unicast MAC address such as 02:00:00:00:00:01";
             invalid("MAC address", format_args!("{text:?} {wanted}"))
         })
 }
@@ -280,7 +280,7 @@ fn port_mapping(given: &RawPort) -> Result<PortMapping, CniError> {
     })
 }
 
-/// The messages are those of the reference plugin.
+/// Validates a rate limit, with the error messages of the reference plugin.
 fn rate(rate_bits: u64, burst_bits: u64) -> Result<Option<Rate>, CniError> {
     let missing = |message| Err(CniError::new(code::CONFIG, message));
     match (rate_bits, burst_bits) {
@@ -311,7 +311,7 @@ mod mac_text {
     use serde::{Deserialize, Deserializer, Serializer};
     use svcnet_api::types::MacAddr;
 
-    #[expect(clippy::ref_option, reason = "the shape that serde calls")]
+    #[expect(clippy::ref_option, reason = "serde requires this signature")]
     pub(super) fn serialize<S: Serializer>(mac: &Option<MacAddr>, to: S) -> Result<S::Ok, S::Error> {
         match mac {
             Some(mac) => to.collect_str(mac),

@@ -111,7 +111,7 @@ fn what_is_wrong_is_named() {
         ),
         (
             json!({ "mac": "01:00:5e:00:00:01" }),
-            "invalid MAC address: \"01:00:5e:00:00:01\" is not the Ethernet address of one host, like 02:00:00:00:00:01",
+            "invalid MAC address: \"01:00:5e:00:00:01\" is not a unicast MAC address such as 02:00:00:00:00:01",
         ),
     ] {
         let error = parse(json!({ "runtimeConfig": runtime })).unwrap_err();
