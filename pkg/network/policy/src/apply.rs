@@ -112,7 +112,8 @@ struct Contents<'a> {
     chains: BTreeMap<&'a str, Vec<Option<String>>>,
     /// Sets and maps, with verdicts of maps.
     sets: BTreeMap<&'a str, BTreeMap<Element, Option<Verdict>>>,
-    /// Sets whose elements are not compared: their names are derived from them, or the kernel adds them.
+    /// Sets whose elements are not compared, because the set's name is derived from them, or the kernel adds
+    /// them.
     uncompared_sets: BTreeSet<&'a str>,
     hooked: BTreeSet<Direction>,
 }
@@ -215,7 +216,7 @@ impl<'a> Contents<'a> {
             return Ok(false);
         }
         let names: BTreeSet<String> = socket.sets(&table)?.into_iter().collect();
-        // The elements of `selves` follow from those of `pods`.
+        // The elements of `selves` are derived from the elements of `pods`.
         let selves = Direction::BOTH.map(selves);
         let desired: BTreeSet<&str> = self
             .sets

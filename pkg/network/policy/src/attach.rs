@@ -17,17 +17,17 @@ pub struct Attachment {
     /// change the MAC address.
     pub mac: Option<MacAddr>,
     pub addresses: Vec<IpAddr>,
-    /// `None` if the runtime does not pass it.
+    /// The pod; `None` if the runtime does not pass it.
     pub pod: Option<PodId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodId {
     pub key: ObjectKey,
-    /// `None` for pods that may have no object in the API.
+    /// The pod's uid; `None` for pods that may have no object in the API.
     pub uid: Option<String>,
-    /// The Pod object is created only after the pod starts. The pod starts at once, but has no network access
-    /// until then.
+    /// Whether the Pod object is created only after the pod starts. Such a pod starts immediately, but has no
+    /// network access until then.
     pub late: bool,
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum Request {
 /// Reports the pods on this node to the role. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Attacher {
-    /// Unbounded, but limited by the number of pods that start and stop.
+    /// The request queue. It is unbounded, but limited by the number of pods that start and stop.
     requests: mpsc::UnboundedSender<Request>,
     view: SharedView,
 }
@@ -65,8 +65,8 @@ impl Attacher {
         (Self { requests, view }, receiver)
     }
 
-    /// Whether the API has the pod with this uid. Then its policies apply as soon as it is attached, even if it
-    /// is [late](PodId::late).
+    /// Whether the API has the pod with this uid. If so, its policies apply as soon as it is attached, even
+    /// if it is [late](PodId::late).
     pub fn knows(&self, key: &ObjectKey, uid: &str) -> bool {
         let view = self.view.read();
         view.pods
@@ -74,10 +74,10 @@ impl Attacher {
             .is_some_and(|pod| pod.uids.iter().any(|known| known == uid))
     }
 
-    /// Blocks until the pod is isolated and its source addresses are checked, for ten seconds at most. After an error,
-    /// the pod is detached again.
+    /// Blocks until the pod is isolated and its source addresses are checked, for at most ten seconds. On
+    /// error, the pod is detached again.
     ///
-    /// Not for threads of an async runtime.
+    /// Must not be called from an async runtime thread.
     pub fn attach(&self, attachment: Attachment) -> Result<(), AttachError> {
         let (sender, result) = oneshot::channel();
         let link = attachment.link.clone();
@@ -90,7 +90,7 @@ impl Attacher {
         result
     }
 
-    /// Reports that a pod has ended, without waiting.
+    /// Reports that a pod has terminated, without waiting.
     pub fn detach(&self, link: &str) {
         // Fails if the role has stopped.
         _ = self.requests.send(Request::Detach(link.to_string()));

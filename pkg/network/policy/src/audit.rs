@@ -1,4 +1,4 @@
-//! Which connections new policies would deny: open ones, and all that pods could open.
+//! Finds the connections that new policies would deny: open ones, and all that pods could open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +25,7 @@ pub struct Flow {
 pub struct Finding {
     pub direction: Direction,
     pub to: String,
-    /// As in `tcp 80`.
+    /// Protocol and port, such as `tcp 80`.
     pub port: String,
     pub policies: Vec<ObjectKey>,
     pub from: BTreeSet<String>,

@@ -21,7 +21,7 @@ use crate::view::{PodFacts, View};
 /// The name of a set or chain. Names are derived from the content, so that they are the same after a restart.
 pub type Name = Arc<str>;
 
-/// Longer names of chains are hashed. The kernel accepts 255 bytes.
+/// Maximum length of a chain name; longer names are hashed. The kernel accepts 255 bytes.
 const NAME_LENGTH_MAX: usize = 160;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -44,7 +44,7 @@ pub enum Content {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Element {
     pub address: IpAddr,
-    /// In sets of named ports.
+    /// The port, in sets of named ports.
     pub port: Option<u16>,
 }
 
@@ -62,7 +62,7 @@ pub enum RuleSpec {
         direction: Direction,
         peer: PeerMatch,
         port: PortsMatch,
-        /// The rule in the terms of the policy.
+        /// The rule, described in the terms of the policy.
         comment: String,
     },
 }
@@ -78,10 +78,10 @@ pub enum PeerMatch {
 pub enum PortsMatch {
     Any,
     Protocol(Protocol),
-    /// First and last.
+    /// An inclusive port range.
     Range(Protocol, u16, u16),
     In(Protocol, Name),
-    /// In a set of addresses and ports.
+    /// A named port, looked up in a set of addresses and ports.
     Named(Protocol, Name),
 }
 
@@ -96,7 +96,7 @@ pub enum Entry {
 }
 
 impl Entry {
-    /// The address whose family decides about the table; other entries are in all tables.
+    /// The address whose family selects the table. Entries without one are in all tables.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         match self {
             Self::Element(_, Element { address, .. }) | Self::Isolated(_, address, _) => Some(*address),
@@ -122,13 +122,13 @@ pub enum Members {
 #[derive(Debug, Clone, Default)]
 pub struct PodSets {
     counts: RefCounts<Name>,
-    /// By the namespace whose pods they select; `None` for selectors of namespaces.
+    /// Selectors by the namespace whose pods they select; `None` for selectors with a namespace selector.
     selectors: BTreeMap<Option<String>, BTreeMap<Name, Arc<PodSelector>>>,
     ports: BTreeMap<(Protocol, String), Name>,
 }
 
 impl PodSets {
-    /// Whether the set is new.
+    /// Adds a reference to the set, and returns whether the set is new.
     pub fn add(&mut self, set: &PodSet) -> bool {
         let is_new = self.counts.add(set.name.clone());
         if is_new {
@@ -145,7 +145,7 @@ impl PodSets {
         is_new
     }
 
-    /// Whether no policy uses the set any more.
+    /// Removes a reference to the set, and returns whether no policy uses it any more.
     pub fn remove(&mut self, set: &PodSet) -> bool {
         let is_unused = self.counts.remove(&set.name);
         if is_unused {

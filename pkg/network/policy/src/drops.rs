@@ -24,7 +24,7 @@ pub const DROPS: &str = "/inspect/policy-drops";
 #[serde(rename_all = "camelCase", default)]
 pub struct RecentDrops {
     pub drops: Vec<DroppedFlow>,
-    /// A limit was reached, so there may be more.
+    /// Whether a limit was reached, so that there may be more drops.
     pub is_truncated: bool,
 }
 
@@ -33,9 +33,9 @@ pub struct RecentDrops {
 #[serde(rename_all = "camelCase")]
 pub struct DroppedFlow {
     pub client: IpAddr,
-    /// The client is the ingress, which uses the node's address.
+    /// Whether the client is the ingress, which uses the node's address.
     pub is_from_ingress: bool,
-    /// After the translation of a Service's address.
+    /// The destination after DNAT.
     pub server: SocketAddr,
     pub protocol: Protocol,
     /// Whether the client's egress denied it, rather than the server's ingress.
@@ -66,7 +66,7 @@ struct Denials {
 }
 
 impl DenialLog {
-    /// Never blocks the data plane: of simultaneous denials, one is recorded.
+    /// Records a denial without ever blocking the data plane: among concurrent denials, only one is recorded.
     pub(crate) fn record(&self, denial: Denial, now: Instant) {
         let Ok(mut denials) = self.0.try_lock() else {
             return;
@@ -83,7 +83,7 @@ impl DenialLog {
         }
     }
 
-    /// Each with its age.
+    /// The recent denials, each with its age.
     pub(crate) fn recent(&self, now: Instant) -> Vec<(Denial, Duration)> {
         let denials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let aged = denials

@@ -91,7 +91,7 @@ impl Engine {
         addresses.len()
     }
 
-    /// All entries but those that isolate.
+    /// All entries except isolation entries.
     fn shared_entries(&self) -> impl Iterator<Item = &Entry> {
         let entries = self.entries.0.keys();
         entries.filter(|entry| !matches!(entry, Entry::Isolated(..)))
@@ -104,7 +104,8 @@ impl Engine {
             .collect()
     }
 
-    /// The changes since the last call. If the kernel refuses them, [`take_all`](Self::take_all) has to follow.
+    /// Takes the changes since the last call. If the kernel rejects them, call [`take_all`](Self::take_all)
+    /// next.
     pub fn take_plan(&mut self) -> Plan {
         let mut delta = Delta::default();
         for (entry, existed) in mem::take(&mut self.touched) {
@@ -216,7 +217,7 @@ impl Engine {
         previous.into_iter().for_each(|entry| self.remove(entry));
     }
 
-    /// `None` removes the namespace.
+    /// Sets a namespace; `None` removes it.
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         if self.view().namespaces.get(name) == labels.as_ref() {
             return;
@@ -242,7 +243,7 @@ impl Engine {
         }
     }
 
-    /// `None` removes the pod.
+    /// Sets a pod; `None` removes it.
     pub fn set_pod(&mut self, key: &ObjectKey, pod: Option<PodFacts>) {
         if self.view().pods.get(key) == pod.as_ref() {
             return;
@@ -251,7 +252,7 @@ impl Engine {
         self.refresh(key);
     }
 
-    /// `None` removes the policy.
+    /// Sets a policy; `None` removes it.
     pub fn set_policy(&mut self, key: &ObjectKey, policy: Option<Policy>) {
         if self.view().policies.get(key) == policy.as_ref() {
             return;
@@ -348,7 +349,8 @@ impl Engine {
         }
     }
 
-    /// Accepts connections from relays of another node with these pod networks; none if the node is gone.
+    /// Accepts connections from the relays of another node with these pod networks, which are empty if the
+    /// node is gone.
     pub fn set_relays(&mut self, node: &str, networks: &[PodCidr]) {
         let addresses = networks.iter().filter_map(|network| network.relay());
         let element = |address| Entry::Element(RELAYS.into(), Element { address, port: None });

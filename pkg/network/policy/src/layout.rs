@@ -58,8 +58,8 @@ pub(crate) const RELAYS: &str = "relays";
 
 /// How long a connection is remembered after its last dropped packet.
 pub(crate) const RETENTION: Duration = Duration::from_secs(60);
-/// Remembered connections for each direction and address family, and for user space.
-/// A port scan fills a set, and does no other harm.
+/// Maximum number of recorded connections for each direction and address family, and for user space. A port
+/// scan fills a set, but does no other harm.
 pub(crate) const DROPS_MAX: u32 = 1024;
 
 pub fn table(family: Family) -> Table {

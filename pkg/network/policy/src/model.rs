@@ -9,7 +9,7 @@ use svcnet_api::selector::{LabelSelector, SelectorError};
 use svcnet_api::types::legacy;
 pub use svcnet_api::types::{ObjectKey, Protocol};
 
-/// As seen from the pods that a policy selects.
+/// The direction of traffic, as seen from the pods that a policy selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
     Ingress,
@@ -31,19 +31,19 @@ impl fmt::Display for Direction {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// The pods of its namespace that it isolates.
+    /// The pods in the policy's namespace that it isolates.
     pub selects: LabelSelector,
-    /// `None` if it does not isolate them for ingress.
+    /// The ingress rules; `None` if the policy does not isolate pods for ingress.
     pub ingress: Option<Vec<Rule>>,
-    /// `None` if it does not isolate them for egress.
+    /// The egress rules; `None` if the policy does not isolate pods for egress.
     pub egress: Option<Vec<Rule>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// `None` allows all.
+    /// The allowed peers; `None` allows all.
     pub peers: Option<Vec<Peer>>,
-    /// `None` allows all ports and protocols.
+    /// The allowed ports; `None` allows all ports and protocols.
     pub ports: Option<Vec<Port>>,
 }
 
@@ -82,18 +82,18 @@ pub struct Port {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum PortMatch {
     Any,
-    /// First and last.
+    /// An inclusive port range.
     Range(u16, u16),
     /// The port with this name, as the destination pod declares it.
     Named(String),
 }
 
-/// svcnet's API server refuses invalid policies; others may not.
+/// An error in a policy. svcnet's API server rejects invalid policies, but others may not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     #[error("{0}")]
     Selector(#[from] SelectorError),
-    #[error("{0:?} is not a network, as in 10.0.0.0/8")]
+    #[error("{0:?} is not a CIDR such as 10.0.0.0/8")]
     Network(String),
     #[error("{0:?} is not a protocol: TCP, UDP or SCTP")]
     Protocol(String),
@@ -102,7 +102,7 @@ pub enum ParseError {
 }
 
 impl Policy {
-    /// `None` if it does not isolate pods in this direction.
+    /// The rules for a direction; `None` if the policy does not isolate pods in it.
     pub fn rules(&self, direction: Direction) -> Option<&[Rule]> {
         match direction {
             Direction::Ingress => self.ingress.as_deref(),

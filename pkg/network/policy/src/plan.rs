@@ -1,5 +1,5 @@
-//! The operations that lead from one state to another, in the order of one transaction: objects are created before
-//! others refer to them, and deleted afterwards.
+//! The operations that transform one state into another, in the order of one transaction: objects are created
+//! before others refer to them, and deleted afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,13 +29,13 @@ pub struct Delta {
     pub unhooked: BTreeSet<BaseChain>,
 }
 
-/// Operations are sorted into this order for a transaction.
+/// An operation. The order of the variants is the order within a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     AddSet(Arc<SetSpec>),
     AddElement(Name, Element),
     AddChain(Name),
-    /// Before the chain is deleted or gets other rules.
+    /// Flushes a chain before it is deleted or gets other rules.
     FlushChain(Name),
     SetRules(Arc<ChainSpec>),
     /// Creates a base chain, because the first address is isolated.

@@ -1,4 +1,5 @@
-//! Lets `svcnet policy audit` evaluate a chart before its namespace exists: each workload stands for one pod.
+//! Lets `svcnet policy audit` evaluate a chart before its namespace exists: each workload is represented by
+//! one pod.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -99,7 +100,7 @@ fn pod_of(kind: &str, object: &Value, default: &str) -> Option<Pod> {
         "labels": template["metadata"]["labels"],
     });
 
-    // From text, as everywhere else: another source would add a second decoder to the binary.
+    // Decode from text, as everywhere else: another source would add a second decoder to the binary.
     let text = json!({"metadata": metadata, "spec": template.get("spec")?}).to_string();
     serde_json::from_str(&text)
         .ok()

@@ -1,5 +1,6 @@
-//! Combines the pods of this node as the API and the CNI daemon see them. The API provides labels. The CNI daemon
-//! knows addresses earlier, and when a pod ends. A pod is isolated from before its start until its end.
+//! Merges the API's and the CNI daemon's views of this node's pods. The API provides labels. The CNI daemon
+//! knows addresses earlier, and knows when a pod terminates. A pod is isolated from before it starts until it
+//! terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,13 @@ use crate::view::PodFacts;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pods {
-    /// The pods of the API.
+    /// The pods in the API.
     pub(crate) index: Index<PodFacts>,
-    /// Pods that were deleted from the API and still run.
+    /// Pods that were deleted from the API but are still running.
     deleted: BTreeMap<ObjectKey, PodFacts>,
-    /// By link.
+    /// The attachments, by link name.
     pub(crate) attached: BTreeMap<String, Attachment>,
-    /// Links of pods whose labels are unknown. They may not communicate.
+    /// Links of pods whose labels are unknown. All their traffic is denied.
     held: BTreeSet<String>,
 }
 
@@ -30,7 +31,7 @@ impl Pods {
         (self.held.contains(link) && !pod.late).then_some(&pod.key)
     }
 
-    /// Takes a change of Pods, as seen from the node `node`.
+    /// Handles a Pod change, as seen from the node `node`.
     pub(crate) fn take(&mut self, engine: &mut Engine, change: Change<Pod>, node: &str) {
         for Update { key, old } in self.index.take(change, |pod| Some(PodFacts::of(pod, node))) {
             match old.filter(|_| self.index.get(&key).is_none()) {

@@ -10,7 +10,7 @@ use crate::model::Block;
 /// First and last address, as numbers for both families.
 pub type Range = (u128, u128);
 
-/// All addresses of the blocks as sorted ranges that neither overlap nor touch.
+/// All addresses of the blocks as sorted ranges that neither overlap nor are adjacent.
 pub fn union(family: Family, blocks: &[&Block]) -> Vec<Range> {
     let mut all: Vec<Range> = blocks
         .iter()
@@ -21,7 +21,7 @@ pub fn union(family: Family, blocks: &[&Block]) -> Vec<Range> {
     all
 }
 
-/// Sorts ranges and joins those that overlap or touch.
+/// Sorts ranges and merges overlapping or adjacent ones.
 pub fn merge<T: Copy + Ord + Into<u128>>(ranges: &mut Vec<(T, T)>) {
     ranges.sort_unstable();
     ranges.dedup_by(|next, kept| {

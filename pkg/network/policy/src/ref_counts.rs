@@ -13,14 +13,14 @@ impl<K> Default for RefCounts<K> {
 }
 
 impl<K: Eq + Hash> RefCounts<K> {
-    /// Whether this is the first reference.
+    /// Adds a reference, and returns whether it is the first.
     pub(crate) fn add(&mut self, key: K) -> bool {
         let count = self.0.entry(key).or_default();
         *count += 1;
         *count == 1
     }
 
-    /// Whether this was the last reference.
+    /// Removes a reference, and returns whether it was the last.
     pub(crate) fn remove(&mut self, key: &K) -> bool {
         match self.0.get_mut(key) {
             Some(count) if *count > 1 => {

@@ -5,8 +5,8 @@ use svcnet_api::read::node::pod_cidrs;
 use svcnet_api::types::{CidrList, PodCidr};
 use svcnet_api::{ingress_node, proxy_mode};
 
-/// The networks of another node whose relays are accepted. None if it has neither relays nor an ingress, or if they are
-/// outside of a verified cluster CIDR.
+/// The networks of another node whose relays are accepted. Empty if the node has neither relays nor an
+/// ingress, or if the networks are outside a verified cluster CIDR.
 pub(crate) fn accepted(node: &Node, range: Option<&CidrList>) -> Vec<PodCidr> {
     let mut networks = if proxy_mode::relays(node) || ingress_node::serves(node) {
         pod_cidrs(node)

@@ -38,7 +38,7 @@ pub struct PolicyRole {
     namespace_changes: mpsc::Receiver<Change<Namespace>>,
     pod_changes: mpsc::Receiver<Change<Pod>>,
     policy_changes: mpsc::Receiver<Change<NetworkPolicy>>,
-    /// Only if relays of other nodes are accepted.
+    /// Node events, present only if relays of other nodes are accepted.
     node_changes: Option<mpsc::Receiver<Change<Node>>>,
     requests: mpsc::UnboundedReceiver<Request>,
     attacher: Attacher,
@@ -90,7 +90,7 @@ impl PolicyRole {
         Ok(role)
     }
 
-    /// Accepts relays of other nodes only from this range, which all pods have addresses of.
+    /// Accepts relays of other nodes only from this range, which contains all pod addresses.
     #[must_use]
     pub fn with_known_range(mut self, pods: CidrList) -> Self {
         self.range = Some(pods);
@@ -136,12 +136,12 @@ impl PolicyRole {
         })
     }
 
-    /// For the CNI daemon.
+    /// A handle for the CNI daemon.
     pub fn attacher(&self) -> Attacher {
         self.attacher.clone()
     }
 
-    /// For the proxy's relays.
+    /// A handle for the proxy's relays.
     pub fn evaluator(&self) -> Evaluator {
         self.evaluator.clone()
     }
@@ -162,7 +162,7 @@ impl PolicyRole {
         thread.context("start the policy thread")?;
         has_ended
             .await
-            .map_err(|_| anyhow!("the policy thread ended unexpectedly"))
+            .map_err(|_| anyhow!("the policy thread exited unexpectedly"))
     }
 }
 
@@ -216,7 +216,7 @@ impl Reconciler for PolicyRole {
         if self.is_restored {
             let ready = |pod: &mut PendingAttach| self.pods.missing(&pod.link).is_none();
             for pod in self.starting.extract_if(.., ready) {
-                // Fails if the CNI daemon has given up.
+                // Sending fails if the CNI daemon has stopped waiting.
                 _ = pod.result.send(Ok(()));
             }
         }
@@ -315,7 +315,7 @@ impl PolicyRole {
         }
     }
 
-    /// Returns the number of changed elements.
+    /// Syncs the anti-spoofing table, and returns the number of changed elements.
     fn sync_antispoofing(&mut self) -> Result<usize, nft::Error> {
         if !self.attachments_changed || !self.is_restored {
             return Ok(0);
@@ -326,7 +326,7 @@ impl PolicyRole {
         {
             Err(error) if error.is_unsupported() => {
                 if !std::mem::replace(&mut self.reported_no_bridge_tables, true) {
-                    tracing::warn!(%error, "pods can send from any address: the kernel has no nf_tables for bridges");
+                    tracing::warn!(%error, "anti-spoofing is disabled: the kernel lacks nf_tables support for bridges");
                 }
                 0
             }

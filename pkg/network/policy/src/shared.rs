@@ -10,15 +10,15 @@ use crate::ref_counts::RefCounts;
 use crate::verdict::ConnectionEnd;
 use crate::view::{Labels, PodFacts, View};
 
-/// A view that finds pods by address, for the evaluation of each connection.
+/// A view that indexes pods by address, for evaluating individual connections.
 #[derive(Debug, Default)]
 pub struct IndexedView {
     view: View,
-    /// Two pods may briefly have the same address, when one replaces the other.
+    /// The pods at each address. Two pods may briefly share an address when one replaces the other.
     pods_at: HashMap<IpAddr, BTreeSet<ObjectKey>>,
     /// Addresses of pods that the API does not know yet.
     pub(crate) held: RefCounts<IpAddr>,
-    /// Changes with the view.
+    /// A version number that changes whenever the view does.
     pub(crate) version: u64,
 }
 
@@ -39,7 +39,7 @@ impl IndexedView {
         }
     }
 
-    /// `None` removes the namespace.
+    /// Sets a namespace; `None` removes it.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         match labels {
             Some(labels) => _ = self.view.namespaces.insert(name.to_string(), labels),
@@ -47,7 +47,7 @@ impl IndexedView {
         }
     }
 
-    /// `None` removes the pod.
+    /// Sets a pod; `None` removes it.
     pub(crate) fn set_pod(&mut self, key: &ObjectKey, pod: Option<PodFacts>) {
         for address in self.view.pods.remove(key).iter().flat_map(|pod| &pod.addresses) {
             if let Some(keys) = self.pods_at.get_mut(address) {
@@ -65,7 +65,7 @@ impl IndexedView {
         }
     }
 
-    /// `None` removes the policy. Returns the previous one.
+    /// Sets a policy, and returns the previous one. `None` removes it.
     pub(crate) fn set_policy(&mut self, key: &ObjectKey, policy: Option<Policy>) -> Option<Policy> {
         match policy {
             Some(policy) => self.view.policies.insert(key.clone(), policy),
@@ -74,7 +74,7 @@ impl IndexedView {
     }
 }
 
-/// Only the engine writes.
+/// The shared view. Only the engine writes to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedView(Arc<RwLock<IndexedView>>);
 

@@ -8,16 +8,17 @@ use crate::engine::Engine;
 use crate::layout::{map, pods, table};
 use crate::model::Direction;
 
-/// When another program changes nftables, larger tables are compared completely …
+/// When another program changes nftables, tables with more entries than this are compared in full only every
+/// [`COMPARE_EVERY`] checks.
 const COMPARED_ENTRIES_MAX: usize = 5_000;
-/// … only at every so many checks.
+/// Number of checks between full comparisons of large tables.
 const COMPARE_EVERY: u32 = 60;
 
 #[derive(Debug)]
 pub(crate) struct Tables {
     pub(crate) families: Vec<Family>,
     state: State,
-    /// The generation of nf_tables in which they were last found intact.
+    /// The nf_tables generation at which the tables were last found intact.
     generation: Option<u32>,
     checks: u32,
 }
@@ -40,7 +41,7 @@ impl Tables {
         }
     }
 
-    /// Returns the number of operations.
+    /// Syncs the tables, and returns the number of operations.
     pub(crate) fn sync(&mut self, socket: &mut Socket, engine: &mut Engine) -> Result<usize, Error> {
         if self.state == State::Unknown && apply::holds(socket, &self.families, &engine.entries())? {
             engine.take_plan();

@@ -23,7 +23,7 @@ use crate::shared::{IndexedView, SharedView};
 use crate::verdict::{ConnectionEnd, Target, Verdict};
 use crate::view::PodFacts;
 
-/// Cheap to clone.
+/// Evaluates policies for individual connections. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Evaluator(Arc<Inner>);
 
@@ -49,7 +49,8 @@ impl Evaluator {
         }))
     }
 
-    /// What was denied recently, here or by the tables in the network namespace of the calling thread. Blocks.
+    /// The recent denials, by this evaluator or by the tables in the calling thread's network namespace.
+    /// Blocks.
     pub fn recent_drops(&self) -> Result<RecentDrops, Error> {
         let mut socket = Socket::open()?;
         let mut sources = vec![self.0.denials.recent(Instant::now())];
@@ -107,10 +108,10 @@ impl Evaluator {
         *self.0.sources.lock().unwrap_or_else(PoisonError::into_inner) = sources;
     }
 
-    /// Announces changes of the view, once all lists have arrived.
+    /// Notifies subscribers of changes to the view, once all lists have arrived.
     pub(crate) fn publish(&self) {
         self.0.is_listed.store(true, Ordering::Release);
-        // Not 0, which stands for incomplete lists.
+        // Avoid 0, which means that the lists are incomplete.
         let version = self.0.view.read().version + 1;
         self.0
             .changes

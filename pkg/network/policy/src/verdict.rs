@@ -16,7 +16,7 @@ pub struct ConnectionEnd<'a> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
-    /// `None` for protocols that policies do not know, such as ICMP.
+    /// The protocol; `None` for protocols that policies do not cover, such as ICMP.
     pub protocol: Option<Protocol>,
     pub port: u16,
 }
@@ -25,7 +25,7 @@ pub struct Target {
 pub enum Verdict {
     /// No policy isolates either end.
     Open,
-    /// A policy of each isolated end allows it, that of the egress first.
+    /// A policy of each isolated end allows the connection. The egress policy is listed first.
     Allowed(Vec<ObjectKey>),
     Denied(Denied),
 }
@@ -65,8 +65,8 @@ impl View {
         }
     }
 
-    /// Evaluates the policies of both ends, on whatever nodes they are. Not for connections from a pod's own node,
-    /// which are always allowed.
+    /// Evaluates the policies of both ends, whichever nodes they are on. Does not apply to connections from a
+    /// pod's own node, which are always allowed.
     pub fn evaluate(&self, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>, target: Target) -> Verdict {
         // "A Pod cannot block access to itself."
         if from.address == to.address {

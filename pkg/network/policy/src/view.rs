@@ -20,9 +20,10 @@ pub struct PodFacts {
     /// knows.
     pub uids: Vec<String>,
     pub labels: Labels,
-    /// Empty before one is assigned, for host-network pods, and after the pod has ended.
+    /// The pod's addresses. Empty before one is assigned, for host-network pods, and after the pod has
+    /// terminated.
     pub addresses: Vec<IpAddr>,
-    /// Whether it runs on this node.
+    /// Whether the pod runs on this node.
     pub local: bool,
     pub ports: Vec<NamedPort>,
 }

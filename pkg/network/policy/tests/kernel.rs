@@ -483,7 +483,7 @@ fn a_pod_is_isolated_before_it_starts() {
         .unwrap();
     assert!(!list("set ip svcnet-policy ingress-pods").contains("10.0.0.20"));
 
-    // A pod stays isolated when its object is deleted before it has ended.
+    // A pod stays isolated when its object is deleted before it has terminated.
     pending["metadata"]["deletionTimestamp"] = json!("2026-11-26T12:00:00Z");
     let [object] = objects(&[pending]).try_into().ok().unwrap();
     running.pods.blocking_send(Change::Delete(object)).unwrap();
