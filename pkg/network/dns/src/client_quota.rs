@@ -11,8 +11,8 @@ const CLIENT_MIN: usize = 16;
 
 /// A fixed number of permits. Cheap to clone.
 ///
-/// A client gets another permit while it holds fewer than are free. So a single greedy client gets half of them, and each of N greedy
-/// clients 1/(N + 1): a further client always finds a free one.
+/// A client gets another permit as long as it holds fewer than are free. So a single greedy client gets half
+/// of them, and each of N greedy clients 1/(N + 1), which always leaves one for a new client.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientQuota(Arc<Inner>);
 
@@ -23,7 +23,7 @@ struct Inner {
     held: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// Freed on drop.
+/// A permit, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     quota: ClientQuota,
@@ -40,7 +40,7 @@ impl ClientQuota {
         }))
     }
 
-    /// `None` when the client has its share, or when all permits are taken.
+    /// Acquires a permit; `None` if the client has used its share, or if all permits are taken.
     pub(crate) fn take(&self, client: IpAddr) -> Option<Permit> {
         let mut held = self.held();
         let count = held.get(&client).copied().unwrap_or_default();

@@ -1,11 +1,13 @@
-//! Access control: the server answers pods, nodes, this host, its containers, and configured networks.
+//! Access control: the server serves pods, nodes, this host, its containers, and configured networks.
 //!
-//! Each node has the cluster DNS address, so any host that routes to it through a node can reach the server. Without access
-//! control, hosts outside the cluster could list Services and use the node as an open resolver.
+//! Each node has the cluster DNS address, so any host that routes to it through a node can reach the server.
+//! Without access control, hosts outside the cluster could list Services and use the node as an open
+//! resolver.
 //!
-//! Most clients are pods, whose network is configured: one comparison. Nodes come from the API. For other addresses the kernel
-//! knows whether they belong to this host or to one of its containers outside svcnet's network, behind a veth pair or a bridge
-//! without other hosts. So no client on this node depends on the API.
+//! Most clients are pods, whose network is configured, so they cost one comparison. Nodes come from the API.
+//! For other addresses, the kernel knows whether they belong to this host or to one of its containers outside
+//! svcnet's network, behind a veth pair or a bridge without other hosts. So no client on this node depends on
+//! the API.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -28,15 +30,15 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 
 /// Lifetime of cached decisions about addresses.
-const VERDICT_AGE: Duration = Duration::from_secs(1);
+const VERDICT_TTL: Duration = Duration::from_secs(1);
 /// Lifetime of cached decisions about links.
-const LINKS_AGE: Duration = Duration::from_secs(10);
-/// The maximum number of kernel lookups per [`VERDICT_AGE`], because outside hosts can spoof any number of
+const LINKS_TTL: Duration = Duration::from_secs(10);
+/// The maximum number of kernel lookups per [`VERDICT_TTL`], because outside hosts can spoof any number of
 /// source addresses.
 const VERDICTS_MAX: usize = 1000;
 
 pub(crate) struct Clients {
-    /// `None` allows every client.
+    /// The allowed networks; `None` allows every client.
     networks: Option<Vec<IpNet>>,
     nodes: ArcSwap<Nodes>,
     kernel: Mutex<Kernel>,
@@ -81,7 +83,7 @@ impl Clients {
         kernel.is_on_this_host(client, &nodes)
     }
 
-    /// Counts a refusal and logs the first one, because earlier versions answered all hosts.
+    /// Counts a refusal and logs the first one, because earlier versions served all hosts.
     pub(crate) fn refused(&self, client: IpAddr) {
         metrics::counter!("svcnet_dns_strangers_refused_total").increment(1);
         if !self.reported.swap(true, Ordering::Relaxed) {
@@ -92,7 +94,7 @@ impl Clients {
         }
     }
 
-    /// Follows the cluster's nodes until shutdown.
+    /// Watches the cluster's nodes until shutdown.
     pub(crate) async fn follow(&self, mut changes: Receiver<Change<Node>>, shutdown: CancellationToken) {
         let mut index: Index<(Vec<IpAddr>, Vec<PodCidr>)> = Index::default();
         while let Some(Some(change)) = shutdown.run_until_cancelled(changes.recv()).await {
@@ -111,13 +113,13 @@ impl Clients {
     }
 }
 
-/// Decides from the kernel's routes and links.
+/// Classifies clients by the kernel's routes and links.
 #[derive(Default)]
 struct Kernel {
     rtnl: Option<Rtnl>,
     verdicts: HashMap<IpAddr, bool>,
     verdicts_since: Option<Instant>,
-    /// Whether a link leads only to containers of this host.
+    /// Whether a link connects only to containers on this host.
     links: HashMap<u32, bool>,
     links_since: Option<Instant>,
 }
@@ -125,7 +127,7 @@ struct Kernel {
 impl Kernel {
     fn is_on_this_host(&mut self, client: IpAddr, nodes: &Nodes) -> bool {
         let is_old = |since: Option<Instant>, age| since.is_none_or(|since| since.elapsed() > age);
-        if is_old(self.verdicts_since, VERDICT_AGE) {
+        if is_old(self.verdicts_since, VERDICT_TTL) {
             self.verdicts.clear();
             self.verdicts_since = Some(Instant::now());
         }
@@ -135,7 +137,7 @@ impl Kernel {
         if self.verdicts.len() >= VERDICTS_MAX {
             return false;
         }
-        if is_old(self.links_since, LINKS_AGE) {
+        if is_old(self.links_since, LINKS_TTL) {
             self.links.clear();
         }
         let verdict = self.look_up(client, nodes).unwrap_or_else(|error| {
@@ -164,7 +166,7 @@ impl Kernel {
     }
 }
 
-/// Whether each link leads only to containers of this host.
+/// Whether each link connects only to containers on this host.
 fn inner_links(rtnl: &mut Rtnl, nodes: &Nodes) -> Result<HashMap<u32, bool>, rt::Error> {
     let links = rtnl.links()?;
     let defaults = rtnl.routes(RouteFilter::default())?.into_iter();
@@ -175,11 +177,11 @@ fn inner_links(rtnl: &mut Rtnl, nodes: &Nodes) -> Result<HashMap<u32, bool>, rt:
         .map(|route| route.link)
         .chain(of_nodes.map(|address| address.link))
         .collect();
-    let is_inner = |link: &Link| !outer.contains(&link.index) && leads_to_containers(link, &links);
+    let is_inner = |link: &Link| !outer.contains(&link.index) && is_container_link(link, &links);
     Ok(links.iter().map(|link| (link.index, is_inner(link))).collect())
 }
 
-fn leads_to_containers(link: &Link, all: &[Link]) -> bool {
+fn is_container_link(link: &Link, all: &[Link]) -> bool {
     match &link.kind {
         Kind::Veth => true,
         Kind::Bridge => link.is_inner_bridge(all),

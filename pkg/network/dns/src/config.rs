@@ -17,24 +17,24 @@ pub struct Config {
     pub addresses: Vec<IpAddr>,
     /// Port on [`Config::addresses`].
     pub port: u16,
-    /// Further addresses to listen on, which the host must already have.
+    /// Additional addresses to listen on, which the host must already have.
     pub extra_listen: Vec<SocketAddr>,
-    /// Resolvers for names outside the cluster; `None`: those in [`Config::resolv_conf`].
+    /// Resolvers for names outside the cluster; `None` uses the ones in [`Config::resolv_conf`].
     pub upstreams: Option<Vec<SocketAddr>>,
     pub resolv_conf: PathBuf,
     /// TTL of the cluster's records, in seconds.
     pub ttl: u32,
-    /// The link for the cluster DNS addresses; `None`: something else adds them to the host.
+    /// The link for the cluster DNS addresses; `None` if something else adds them to the host.
     pub bind_interface: Option<IfName>,
     pub pods: PodRecords,
-    /// UDP threads per address; `None`: one per core, at most four.
+    /// UDP threads per address; `None` means one per core, at most four.
     pub threads: Option<usize>,
     /// Networks whose hosts may send queries, in addition to this host, its containers and the cluster's nodes.
     /// `None` allows all.
     pub clients: Option<Vec<IpNet>>,
     /// The maximum number of queries that wait for upstreams. Further ones are refused.
     pub concurrent_max: usize,
-    /// Passes the sockets to the next process; `None`: they close on shutdown.
+    /// Passes the sockets to the next process. If `None`, they are closed on shutdown.
     pub handover: Option<Handover>,
 }
 
@@ -42,9 +42,9 @@ pub struct Config {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PodRecords {
     Disabled,
-    /// If the namespace has a pod with that address.
+    /// The name exists if the namespace has a pod with that address.
     Verified,
-    /// For any address, as in kubeadm's CoreDNS (`pods insecure`).
+    /// The name exists for any address, as in kubeadm's CoreDNS (`pods insecure`).
     Insecure,
 }
 
@@ -69,7 +69,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reports all errors together.
+    /// Validates the configuration, and reports all errors together.
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut errors = Vec::new();
         if self.cluster_domain == Name::root() {

@@ -83,7 +83,7 @@ impl Feed {
         shutdown.cancelled().await;
     }
 
-    /// Applies the next event to the view. Returns `false` if all watches have ended.
+    /// Applies the next event to the view. Returns `false` if all watches are closed.
     async fn apply_next(&mut self, view: &mut View) -> bool {
         let pods = async {
             match &mut self.pods {
@@ -162,7 +162,7 @@ fn publish(
     tracing::debug!(plan.ops = operations, elapsed_ms, "zone changed");
 }
 
-/// The serial number of a zone is its time, as in CoreDNS.
+/// The zone's serial number, which is the current time, as in CoreDNS.
 fn serial() -> u32 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)

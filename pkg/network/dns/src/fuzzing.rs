@@ -1,5 +1,5 @@
-//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`: no message of a client or an upstream stops the
-//! server, and others can parse its replies.
+//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`. No message from a client or
+//! an upstream may crash the server, and its replies must be parseable by other implementations.
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "panics are findings")]
 
 use std::sync::OnceLock;
@@ -17,7 +17,7 @@ use crate::forward::{External, Response, Source};
 use crate::wire::{Query, Rcode, Refusal, Reply, TCP_MAX, encode, encode_header_only};
 use crate::zone::{Question, Settings, Verdict, View, Zone};
 
-/// Services of every kind.
+/// A zone with Services of every kind.
 fn zone() -> &'static Zone {
     static ZONE: OnceLock<Zone> = OnceLock::new();
     ZONE.get_or_init(|| {

@@ -17,7 +17,7 @@ use svcnet_netlink::descriptors;
 
 use crate::sockets::Sockets;
 
-/// For a process without a [`Keeper`]. Resolvers give up after two attempts of 5 s.
+/// Timeouts for a process without a [`Keeper`]. Resolvers give up after two attempts of 5 s.
 const HOLD: Timeouts = Timeouts {
     grace: Duration::from_secs(5),
     drain: Duration::ZERO,
@@ -34,7 +34,7 @@ pub struct Handover {
 }
 
 impl From<svcnet_handover::Handover> for Handover {
-    /// The server continues to answer in the keeper.
+    /// With this handover, the server keeps serving in the keeper.
     fn from(part: svcnet_handover::Handover) -> Self {
         Self {
             part,
@@ -44,8 +44,9 @@ impl From<svcnet_handover::Handover> for Handover {
 }
 
 impl Handover {
-    /// For a program without a keeper. At shutdown it is started again with `args`, and must then call [`keep`]. Queries wait in
-    /// the sockets for the next process with the same run directory.
+    /// Creates a handover for a program without a keeper. At shutdown, the program is started again with
+    /// `args`, and must then call [`keep`]. Queries wait in the sockets for the next process with the same
+    /// run directory.
     pub fn new(run_dir: &Path, args: impl IntoIterator<Item = OsString>) -> Self {
         Self {
             part: Keeper::new(run_dir, HOLD).handover(Part::Dns),
@@ -53,7 +54,7 @@ impl Handover {
         }
     }
 
-    /// Offers the sockets, and returns whether the server should answer until they are released.
+    /// Offers the sockets, and returns whether the server should keep serving until they are released.
     pub(crate) fn offer(&self, sockets: &[BorrowedFd<'_>]) -> bool {
         let Some(args) = &self.holder_args else {
             self.part.offer(sockets);

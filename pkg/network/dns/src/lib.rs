@@ -1,8 +1,9 @@
-//! The cluster's DNS server: answers names of Services and pods itself, and forwards all others to upstream resolvers.
+//! The cluster DNS server: it answers for Service and pod names itself, and forwards all other queries to
+//! upstream resolvers.
 //!
-//! Watch events update the [`zone::View`]; [`zone::View::plan`] computes what they change, and the resulting [`zone::Zone`] replaces
-//! the previous one. The threads of the [`server`] answer from the current zone without locks. [`wire`] parses and encodes messages,
-//! and `forward` asks the upstreams.
+//! Watch events update the [`zone::View`]; [`zone::View::plan`] computes what they change, and the resulting
+//! [`zone::Zone`] replaces the previous one. The threads of the [`server`] answer from the current zone
+//! without locks. [`wire`] parses and encodes messages, and `forward` queries the upstreams.
 
 mod client_quota;
 mod clients;

@@ -96,7 +96,7 @@ impl<'a> Iterator for Labels<'a> {
 impl FromStr for Name {
     type Err = NameError;
 
-    /// The trailing dot is optional. Escapes are not supported: no name of Kubernetes needs them.
+    /// Parses a name. The trailing dot is optional. Escapes are not supported: no Kubernetes name needs them.
     fn from_str(text: &str) -> Result<Self, NameError> {
         let wrong = |why| NameError {
             text: text.to_string(),

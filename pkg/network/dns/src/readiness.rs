@@ -25,7 +25,7 @@ impl Readiness {
         self.update(|missing| _ = missing.insert(step, "pending".to_string()));
     }
 
-    /// A step failed and is being retried.
+    /// Records that a step failed and is being retried.
     pub(crate) fn failed(&self, step: &str, reason: String) {
         self.update(|missing| _ = missing.insert(step.to_string(), reason));
     }

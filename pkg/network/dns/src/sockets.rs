@@ -7,7 +7,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 
-/// In bytes. Enough for a burst from all pods of a node at once.
+/// The socket receive buffer in bytes, enough for a simultaneous burst from all pods of a node.
 const RECEIVE_BUFFER: usize = 2 << 20;
 const BACKLOG: i32 = 1024;
 
@@ -68,7 +68,7 @@ fn tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
         Type::STREAM.nonblocking(),
         Some(Protocol::TCP),
     )?;
-    // Despite connections of an earlier process in TIME_WAIT.
+    // Allow binding while connections of an earlier process are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;

@@ -20,11 +20,11 @@ pub(crate) enum Domain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cached {
     Success,
-    /// Without records.
+    /// A negative response.
     Denial,
 }
 
-/// Record types with a label of their own. The others share one.
+/// Record types with their own label value. All others share one.
 const TYPES: [RecordType; 11] = [
     RecordType::A,
     RecordType::AAAA,
@@ -68,9 +68,9 @@ pub(crate) struct Counters {
     requests: [[Line; TYPES.len() + 1]; 2],
     responses: [[Line; RCODES.len()]; 2],
     dropped: Line,
-    /// By [`Cached`], then misses.
+    /// Cache hits by [`Cached`], followed by misses.
     cache: [Line; 3],
-    /// Of the last response.
+    /// The zone of the last response.
     last: Domain,
     /// Responses whose duration is not recorded yet.
     untimed: [u32; 2],
@@ -128,7 +128,7 @@ impl Counters {
         self.last = domain;
     }
 
-    /// Records the lengths of the last question and its response.
+    /// Records the lengths of the last query and its response.
     pub(crate) fn sizes(&mut self, request: usize, response: usize) {
         let domain = self.last as usize;
         self.request_sizes[domain].record(request as f64, 1);
@@ -136,7 +136,7 @@ impl Counters {
     }
 
     /// Records the duration of all responses since the last call: the responses of a batch are sent together.
-    pub(crate) fn took(&mut self, time: Duration) {
+    pub(crate) fn record_duration(&mut self, time: Duration) {
         for (times, count) in self.times.iter_mut().zip(&mut self.untimed) {
             times.record(time.as_secs_f64(), std::mem::take(count));
         }
@@ -152,7 +152,7 @@ impl Counters {
     ) {
         self.response(domain, rcode);
         self.sizes(request, response);
-        self.took(time);
+        self.record_duration(time);
         self.flush();
     }
 
@@ -225,7 +225,7 @@ fn zone(domain: usize, cluster: &str) -> String {
     }
 }
 
-/// Records a question to an upstream. `rcode` is the response code or the reason for a failure.
+/// Records a query to an upstream. `rcode` is the response code or the reason for a failure.
 pub(crate) fn forwarded(to: SocketAddr, rcode: &'static str, time: Duration) {
     let to = to.to_string();
     let labels = [("proxy_name", PROXY_NAME), ("to", &*to), ("rcode", rcode)];
@@ -247,7 +247,7 @@ pub(crate) fn cache_entries(positive: usize, negative: usize) {
     }
 }
 
-/// Records a question over the limit on pending ones.
+/// Records a query that exceeded the limit on pending queries.
 pub(crate) fn rejected() {
     counter!("coredns_forward_max_concurrent_rejects_total").increment(1);
 }

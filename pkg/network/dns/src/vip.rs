@@ -1,5 +1,5 @@
-//! Maintains the cluster DNS addresses on the node. Every node has them on `lo`, so that queries neither leave the node nor
-//! pass address translation.
+//! Maintains the cluster DNS addresses on the node. Every node has them on `lo`, so that queries neither
+//! leave the node nor pass through NAT.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::readiness::Readiness;
 
-/// Between checks without a notification from the kernel.
+/// Interval between checks in the absence of kernel notifications.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Cheap to clone.
+/// The cluster DNS addresses of this node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Vip {
-    /// `None`: something else manages the addresses.
+    /// The link for the addresses; `None` if something else manages them.
     link: Option<String>,
     addresses: Vec<IpAddr>,
     placed: watch::Sender<bool>,

@@ -1,4 +1,4 @@
-//! Upstreams' answers, cached for as long as their TTLs allow, in bounded memory.
+//! A bounded cache of upstream responses, which are kept for as long as their TTLs allow.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,9 +7,9 @@ use std::time::Instant;
 use super::lookup::Lookup;
 use super::response::Response;
 
-/// As in CoreDNS.
+/// Cache capacity, as in CoreDNS.
 const ENTRIES_MAX: usize = 9984;
-/// Longer answers are not cached.
+/// Maximum size of a cached response.
 const BYTES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Cache(Mutex<Entries>);
 #[derive(Debug, Default)]
 struct Entries {
     by_lookup: HashMap<Lookup, Entry>,
-    /// Every key of `by_lookup` once, the next to evict first.
+    /// The keys of `by_lookup` in eviction order, each once.
     order: VecDeque<Lookup>,
 }
 
@@ -56,7 +56,7 @@ impl Cache {
         }
     }
 
-    /// The number of answers with records, and of those without. Includes expired ones.
+    /// The number of positive and of negative responses, including expired ones.
     pub(crate) fn count(&self) -> (usize, usize) {
         let entries = self.entries();
         let negative = entries
@@ -73,8 +73,8 @@ impl Cache {
 }
 
 impl Entries {
-    /// Evicts the oldest entries that have not been used since their last turn (second chance): a scan of random names does not
-    /// displace the names in use.
+    /// Evicts the oldest entries that have not been used since the last pass (second chance), so that a scan
+    /// of random names does not displace the names in use.
     fn evict(&mut self, now: Instant) {
         while self.by_lookup.len() > ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()

@@ -1,4 +1,4 @@
-//! One question to one upstream: over UDP, then over TCP if the answer was truncated.
+//! One query to one upstream: over UDP, then over TCP if the response was truncated.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,23 +12,23 @@ use super::lookup::Lookup;
 use crate::stats;
 use crate::wire::{HEADER, TC, u16_at};
 
-/// For one try over one transport.
+/// The timeout of one attempt over one transport.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than the payload size we announce, for upstreams that ignore it.
+/// The receive buffer size. It exceeds the advertised payload size, for upstreams that ignore that.
 const DATAGRAM_MAX: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExchangeError {
-    #[error("no answer within {} s", TRY_TIMEOUT.as_secs())]
+    #[error("no response within {} s", TRY_TIMEOUT.as_secs())]
     Timeout,
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("the answer is malformed")]
+    #[error("the response is malformed")]
     Malformed,
 }
 
 impl ExchangeError {
-    /// As a metric label.
+    /// The value for metric labels.
     pub(crate) fn as_str(&self) -> &'static str {
         match self {
             Self::Timeout => "timeout",
@@ -38,7 +38,7 @@ impl ExchangeError {
     }
 }
 
-/// Asks an upstream and returns its message.
+/// Queries an upstream and returns its response.
 pub(crate) async fn exchange(upstream: SocketAddr, lookup: &Lookup) -> Result<Vec<u8>, ExchangeError> {
     let answer = ask(upstream, lookup, true).await?;
     // A server that predates EDNS answers FORMERR or NOTIMP without an OPT record (RFC 6891, 7).
@@ -49,27 +49,27 @@ pub(crate) async fn exchange(upstream: SocketAddr, lookup: &Lookup) -> Result<Ve
 }
 
 async fn ask(upstream: SocketAddr, lookup: &Lookup, edns: bool) -> Result<Vec<u8>, ExchangeError> {
-    // A random ID and source port make forged answers hard.
+    // A random ID and source port make responses hard to forge.
     let message = lookup.message(rand::random(), edns);
     let question = HEADER + lookup.question().len();
-    let answer = in_time(over_udp(upstream, &message, question)).await?;
+    let answer = with_timeout(over_udp(upstream, &message, question)).await?;
     if answer[2] & TC == 0 {
         return Ok(answer);
     }
-    // Where TCP is filtered, the client gets the truncated answer.
-    Ok(in_time(over_tcp(upstream, &message, question))
+    // If TCP is filtered, the client gets the truncated response.
+    Ok(with_timeout(over_tcp(upstream, &message, question))
         .await
         .unwrap_or(answer))
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, ExchangeError>>) -> Result<T, ExchangeError> {
+async fn with_timeout<T>(work: impl Future<Output = Result<T, ExchangeError>>) -> Result<T, ExchangeError> {
     tokio::time::timeout(TRY_TIMEOUT, work)
         .await
         .unwrap_or(Err(ExchangeError::Timeout))
 }
 
-/// Each question has a socket of its own, hence a random port. It is connected: the kernel drops datagrams from other hosts, and
-/// reports a closed port at once.
+/// Sends a query over UDP. Each query has its own socket, and so a random port. The socket is connected, so
+/// the kernel drops datagrams from other hosts, and reports a closed port immediately.
 async fn over_udp(upstream: SocketAddr, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
     let any: IpAddr = match upstream {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -82,7 +82,7 @@ async fn over_udp(upstream: SocketAddr, message: &[u8], question: usize) -> Resu
     let mut answer = vec![0; DATAGRAM_MAX];
     loop {
         let length = socket.recv(&mut answer).await?;
-        // Late, forged or confused datagrams are skipped: the right one may follow.
+        // Skip late, forged or mismatched datagrams: the right one may follow.
         if answers(&answer[..length], message, question) {
             answer.truncate(length);
             return Ok(answer);

@@ -1,4 +1,4 @@
-//! Keeps the list of upstreams current, and probes them: do they answer, and do they forward to this server?
+//! Keeps the list of upstreams current, and probes them for health and for forwarding loops.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,15 @@ use crate::wire::RecordType;
 
 /// Delay of the first probe after a failure.
 const PROBE_MIN: Duration = Duration::from_millis(500);
-/// Upper bound between probes of a failed upstream. While all upstreams are down, clients' questions try them too.
+/// Maximum interval between probes of a failed upstream. While all upstreams are down, client queries try
+/// them too.
 const PROBE_MAX: Duration = Duration::from_secs(4);
-/// Between checks of `resolv.conf` for changes.
+/// Interval for checking `resolv.conf` for changes.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
-/// Between probes of upstreams that forward to this server.
+/// Interval between probes of upstreams that forward to this server.
 const LOOP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What came of reading the list of upstreams.
+/// The result of reading the list of upstreams.
 #[derive(Default)]
 pub(crate) struct UpstreamListStatus {
     once: bool,
@@ -32,14 +33,14 @@ pub(crate) struct UpstreamListStatus {
 }
 
 impl Forwarder {
-    /// Reads the list of upstreams, after which questions can be forwarded.
+    /// Reads the list of upstreams, after which queries can be forwarded.
     pub(crate) fn start(&self) -> UpstreamListStatus {
         let mut loaded = UpstreamListStatus::default();
         self.load(&mut loaded);
         loaded
     }
 
-    /// Follows the list and the state of the upstreams until shutdown.
+    /// Monitors the list and the health of the upstreams until shutdown.
     pub(crate) async fn monitor(&self, mut loaded: UpstreamListStatus, shutdown: CancellationToken) {
         let mut reread = tokio::time::interval(REREAD_INTERVAL);
         let mut loops = tokio::time::interval(LOOP_INTERVAL);
@@ -124,7 +125,7 @@ impl Forwarder {
         }
     }
 
-    /// Any answer shows that the upstream is back.
+    /// Probes an upstream. Any response shows that it has recovered.
     async fn probe_health(self, upstream: Arc<Upstream>) {
         match exchange(upstream.address, &Lookup::plain(&[0], RecordType::NS)).await {
             Ok(_) => upstream.answered(),
@@ -132,7 +133,7 @@ impl Forwarder {
         }
     }
 
-    /// Asks for a random name. If the question arrives here, [`Forwarder::is_loop_probe`] marks the upstream.
+    /// Queries a random name. If the query arrives here, [`Forwarder::is_loop_probe`] marks the upstream.
     async fn probe_loop(self, upstream: Arc<Upstream>) {
         let was_looping = upstream.forget_loop();
         let lookup = Lookup::plain(upstream.probe_name().wire(), RecordType::HINFO);
@@ -143,13 +144,13 @@ impl Forwarder {
         if answer.is_ok() {
             tracing::info!(dst.addr = %upstream.address, "upstream resolver no longer forwards to this server");
         } else {
-            // Silence does not prove that the loop is gone.
+            // A timeout does not prove that the loop is gone.
             upstream.found_looping();
         }
     }
 }
 
-/// `None` for a link that does not exist yet; the file is read again soon.
+/// Returns `None` for a link that does not exist yet; the file is read again soon.
 fn link_index(name: &str) -> Option<u32> {
     nix::net::if_::if_nametoindex(name).ok()
 }

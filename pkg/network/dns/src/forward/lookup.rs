@@ -1,4 +1,4 @@
-//! A question for the upstreams, which is also the cache key of its answer.
+//! A query for the upstreams, which is also the cache key of its response.
 
 use crate::wire::{CLASS_IN, Query, RecordType, UDP_MAX};
 
@@ -10,7 +10,7 @@ const CHECKING_DISABLED: u8 = 2;
 pub(crate) struct Lookup(Box<[u8]>);
 
 impl Lookup {
-    /// A client's question about `name`: the queried one, or the target of an alias.
+    /// A client's query for `name`: the queried name, or the target of an alias.
     pub(crate) fn new(query: &Query<'_>, name: &[u8]) -> Self {
         let dnssec_ok = query.edns.is_some_and(|edns| edns.dnssec_ok);
         let flags =
@@ -18,7 +18,7 @@ impl Lookup {
         Self::from_parts(name, query.record_type, query.class, flags)
     }
 
-    /// A question of this server itself.
+    /// A query that originates from this server.
     pub(crate) fn plain(name: &[u8], record_type: RecordType) -> Self {
         Self::from_parts(name, record_type, CLASS_IN, 0)
     }

@@ -1,9 +1,9 @@
-//! Names outside the cluster: forwarded to upstream resolvers, with a cache.
+//! Forwards names outside the cluster to upstream resolvers, with a cache.
 //!
-//! Upstreams are tried in their configured order, as the node's own resolver does; one that fails is skipped until it answers
-//! again. Clients that ask the same question at the same time share one upstream query. That spares the upstreams, and makes a
-//! forwarding loop harmless until it is detected: the question that comes back waits for itself, fails after two seconds, and is
-//! not repeated for five.
+//! Upstreams are tried in their configured order, as the node's own resolver does; a failed one is skipped
+//! until it recovers. Concurrent identical queries share one upstream query. That reduces the load on
+//! upstreams, and makes a forwarding loop harmless until it is detected: the query that comes back waits for
+//! itself, fails after two seconds, and is not repeated for five.
 
 mod cache;
 mod exchange;
@@ -35,7 +35,7 @@ pub(crate) use request_handler::{External, Source};
 pub(crate) use response::Response;
 use upstream::Upstream;
 
-/// Why a question has no answer from an upstream.
+/// Why a query got no response from an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
     NoUpstream,
@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     Loop,
     AllDown,
     NoAnswer,
-    /// The limit on pending questions is reached, for this client or for all.
+    /// The limit on pending queries is reached, for this client or for all.
     Busy,
 }
 
@@ -54,8 +54,8 @@ impl Failure {
             Self::NoUpstream => (22, "no upstream resolver is configured"),
             Self::Loop => (22, "the upstream resolvers forward to this server"),
             Self::AllDown => (22, "all upstream resolvers are down"),
-            Self::NoAnswer => (22, "no upstream resolver answered"),
-            Self::Busy => (0, "too many questions are waiting for upstream resolvers"),
+            Self::NoAnswer => (22, "no upstream resolver responded"),
+            Self::Busy => (0, "too many queries are waiting for upstream resolvers"),
         };
 
         EdnsOption::Unknown(
@@ -67,12 +67,12 @@ impl Failure {
 
 /// Code of the EDNS option.
 const EXTENDED_ERROR: u16 = 15;
-/// No further upstream is tried after this: clients give up after five seconds.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// No further upstream is tried after this timeout: clients give up after five seconds.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) type Outcome = Result<Arc<Response>, Failure>;
 
-/// Cheap to clone.
+/// The forwarder, with its cache and upstreams. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Forwarder(Arc<Inner>);
 
@@ -80,10 +80,10 @@ struct Inner {
     upstreams: ArcSwap<Vec<Arc<Upstream>>>,
     cache: Cache,
     pending: ClientQuota,
-    /// Questions that the upstreams have not answered yet.
+    /// Queries that are waiting for an upstream response.
     in_flight: Mutex<HashMap<Lookup, watch::Receiver<Option<Outcome>>>>,
     upstream_failed: Notify,
-    /// Upstreams from the configuration; `None`: those in `resolv_conf`.
+    /// Upstreams from the configuration; `None` uses the ones in `resolv_conf`.
     configured: Option<Vec<SocketAddr>>,
     resolv_conf: PathBuf,
     own_addresses: Vec<SocketAddr>,
@@ -113,7 +113,7 @@ impl Forwarder {
         self.0.cache.get(lookup, Instant::now())
     }
 
-    /// Reserves a place among the pending questions, unless no upstream could answer anyway.
+    /// Acquires a permit for a pending query, unless no upstream could respond anyway.
     pub(crate) fn admit(&self, client: IpAddr) -> Result<Permit, Failure> {
         let upstreams = self.0.upstreams.load();
         if upstreams.is_empty() {
@@ -128,13 +128,13 @@ impl Forwarder {
         })
     }
 
-    /// Waits until no question is pending.
+    /// Waits until no query is pending.
     pub(crate) async fn idle(&self) {
         self.0.pending.all_free().await;
     }
 
-    /// Whether a question is a loop probe, of this server or of another; such questions are never forwarded. Marks the upstream
-    /// that a probe of this server was sent to.
+    /// Whether a query is a loop probe from this or another server; such queries are never forwarded. If this
+    /// server sent the probe, marks the upstream that it was sent to.
     pub(crate) fn is_loop_probe(&self, query: &Query<'_>) -> bool {
         if !upstream::is_loop_probe(query.name()) {
             return false;
@@ -150,7 +150,7 @@ impl Forwarder {
         true
     }
 
-    /// Asks the upstreams, unless the answer is cached or another client has just asked the same.
+    /// Queries the upstreams, unless the response is cached or an identical query is in flight.
     async fn resolve(&self, lookup: Lookup) -> Outcome {
         if let Some(response) = self.cached(&lookup) {
             return Ok(response);
@@ -163,8 +163,8 @@ impl Forwarder {
             .unwrap_or(Err(Failure::NoAnswer))
     }
 
-    /// Joins the query in flight, or starts one. It runs as a task of its own: a client that disconnects does not cancel it for
-    /// the others.
+    /// Joins the query in flight, or starts one. It runs in its own task, so that a client that disconnects
+    /// does not cancel it for the others.
     fn share(&self, lookup: Lookup) -> watch::Receiver<Option<Outcome>> {
         let mut in_flight = self.0.in_flight();
         if let Some(receiver) = in_flight.get(&lookup) {
@@ -174,7 +174,7 @@ impl Forwarder {
         in_flight.insert(lookup.clone(), receiver.clone());
         let this = self.clone();
         tokio::spawn(async move {
-            let outcome = this.ask_upstreams(&lookup).await;
+            let outcome = this.query_upstreams(&lookup).await;
             if let Ok(response) = &outcome {
                 this.0.cache.put(lookup.clone(), response.clone(), Instant::now());
             }
@@ -184,8 +184,8 @@ impl Forwarder {
         receiver
     }
 
-    /// Asks one upstream after the other until one knows whether the name exists.
-    async fn ask_upstreams(&self, lookup: &Lookup) -> Outcome {
+    /// Queries the upstreams in turn until one gives a conclusive response.
+    async fn query_upstreams(&self, lookup: &Lookup) -> Outcome {
         let upstreams = self.0.upstreams.load_full();
         let all_down = upstreams
             .iter()
@@ -197,7 +197,7 @@ impl Forwarder {
         });
         let started = Instant::now();
         for upstream in upstreams.iter() {
-            if started.elapsed() >= QUESTION_TIMEOUT {
+            if started.elapsed() >= QUERY_TIMEOUT {
                 break;
             }
             if !upstream.begin_try(all_down) {
@@ -233,11 +233,11 @@ impl Forwarder {
             }
             Err(error) => {
                 stats::forwarded(upstream.address, error.as_str(), elapsed);
-                tracing::debug!(dst.addr = %upstream.address, %error, "no answer from an upstream resolver");
+                tracing::debug!(dst.addr = %upstream.address, %error, "no response from an upstream resolver");
                 if upstream.failed() {
                     tracing::warn!(
                         dst.addr = %upstream.address, %error,
-                        "upstream resolver does not answer and is not used until it does"
+                        "upstream resolver does not respond and is skipped until it recovers"
                     );
                     self.0.upstream_failed.notify_one();
                 }

@@ -19,11 +19,11 @@ use super::{Failure, Forwarder, Outcome};
 use crate::client_quota::Permit;
 use crate::wire::{self, Answer, HEADER, Query, Rcode, Reply, TCP_MAX};
 
-/// Where the answer to a question comes from.
+/// The source of the answer to a query.
 pub(crate) enum Source {
-    /// The cache, or a failure that is certain already.
+    /// The cache, or a failure that is already certain.
     Known(Outcome),
-    /// The upstreams, with a place among the pending questions.
+    /// The upstreams, with a permit for a pending query.
     Upstreams(
         Forwarder,
         Lookup,
@@ -31,10 +31,10 @@ pub(crate) enum Source {
     ),
 }
 
-/// One question about a name outside the cluster.
+/// One query for a name outside the cluster.
 pub(crate) struct External {
     request: Request,
-    /// What this server adds to the answer: EDNS, and the ExternalName Services that lead to the name.
+    /// What this server adds to the answer: EDNS, and the ExternalName Services that point to the name.
     reply: Message,
     limit: usize,
     source: Source,
@@ -47,7 +47,8 @@ impl External {
         aliases: Option<Answer>,
         source: Source,
     ) -> Result<Self, ProtoError> {
-        // Without further records: hickory refuses a message with one that it cannot parse, such as an EDNS option.
+        // Omit all other records: hickory rejects a message with a record that it cannot parse, such as an
+        // EDNS option.
         let mut question = [&query.bytes()[..HEADER], query.raw_question()].concat();
         question[6..HEADER].fill(0);
         let (answer, extended) = (
@@ -93,7 +94,7 @@ impl RequestHandler for External {
         match outcome {
             Ok(response) => response.add_to(&mut reply),
             Err(failure) => {
-                // With NOERROR the client would take the aliases for the whole answer.
+                // With NOERROR, the client would treat the aliases as the complete answer.
                 reply.metadata.response_code = match failure {
                     Failure::Busy if reply.answers.is_empty() => ResponseCode::Refused,
                     _ => ResponseCode::ServFail,
@@ -132,7 +133,7 @@ fn fit(request: &Request, reply: &mut Message, limit: usize) {
 
 type Records<'a> = std::slice::Iter<'a, Record>;
 
-/// `reply` for hickory-server, with the client's own question.
+/// Converts `reply` for hickory-server, with the client's original question.
 fn response<'a>(
     request: &'a Request,
     reply: &'a Message,

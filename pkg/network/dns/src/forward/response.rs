@@ -1,4 +1,4 @@
-//! An upstream's answer.
+//! An upstream's response.
 
 use std::time::{Duration, Instant};
 
@@ -7,29 +7,30 @@ use hickory_proto::rr::{RData, Record};
 
 use crate::wire::Rcode;
 
-/// Upper bound on caching an answer with records, in seconds.
+/// Maximum cache lifetime of a positive response, in seconds.
 const POSITIVE_MAX: u32 = 3600;
-/// The same for an answer without records.
+/// Maximum cache lifetime of a negative response, in seconds.
 const NEGATIVE_MAX: u32 = 1800;
-/// For a negative answer without a SOA record, which would say how long to cache it.
+/// Cache lifetime of a negative response that has no SOA record to specify one.
 const NEGATIVE_DEFAULT: u32 = 5;
-/// Failures are cached long enough to spare a broken upstream, and briefly enough that clients notice the repair.
+/// Cache lifetime of failures: long enough to protect a broken upstream, and short enough for clients to
+/// notice its recovery.
 const FAILURE: u32 = 5;
 
-/// An upstream's answer. Stays in wire format: parsed records take many times the memory.
+/// An upstream's response. It stays in wire format, because parsed records take many times the memory.
 #[derive(Debug)]
 pub(crate) struct Response {
     bytes: Vec<u8>,
     received: Instant,
     pub(crate) rcode: Rcode,
-    /// Whether it holds no answer records.
+    /// Whether the response has no answer records.
     pub(crate) is_negative: bool,
-    /// How long to cache it; zero: not at all.
+    /// How long to cache the response; zero disables caching.
     pub(crate) lifetime: Duration,
 }
 
 impl Response {
-    /// `None` when the message does not parse.
+    /// Returns `None` if the message does not parse.
     pub(crate) fn parse(bytes: Vec<u8>, received: Instant) -> Option<Self> {
         let message = Message::from_vec(&bytes).ok()?;
         let rcode = Rcode::from(message.metadata.response_code);
@@ -42,7 +43,7 @@ impl Response {
         })
     }
 
-    /// Whether it settles the question, so that no other upstream has to be asked.
+    /// Whether the response is conclusive, so that no other upstream needs to be queried.
     pub(crate) fn is_conclusive(&self) -> bool {
         matches!(self.rcode, Rcode::NoError | Rcode::NxDomain)
     }
@@ -51,10 +52,10 @@ impl Response {
         self.bytes.len()
     }
 
-    /// Adds the upstream's records, response code, and AD and TC flags to the reply to a question for the same name in any case,
-    /// or for an alias of the cluster zone that leads to it.
+    /// Adds the upstream's records, response code, and AD and TC flags to a reply. The query may be for the
+    /// same name in any letter case, or for an alias in the cluster zone that points to it.
     pub(crate) fn add_to(&self, reply: &mut Message) {
-        // It did parse before.
+        // This cannot fail: the message was parsed before.
         let Ok(answer) = Message::from_vec(&self.bytes) else {
             return;
         };
@@ -62,7 +63,7 @@ impl Response {
         let question = reply.queries.first().map(Question::name);
         let for_client = |mut record: Record| {
             record.decrement_ttl(age);
-            // In the client's case.
+            // Preserve the client's letter case.
             if let Some(name) = question.filter(|name| **name == record.name) {
                 record.name = name.clone();
             }
@@ -114,7 +115,7 @@ fn lifetime(message: &Message) -> u32 {
     match (message.metadata.response_code, positive) {
         _ if message.metadata.truncation => 0,
         (ResponseCode::NoError, Some(ttl)) => ttl.min(POSITIVE_MAX),
-        // An alias whose target does not exist: both have to be current.
+        // An alias whose target does not exist: neither part may outlive its TTL.
         (ResponseCode::NXDomain, Some(ttl)) => ttl.min(negative),
         (ResponseCode::NoError | ResponseCode::NXDomain, None) => negative,
         (ResponseCode::ServFail, _) => FAILURE,

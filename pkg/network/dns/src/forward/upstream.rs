@@ -1,18 +1,20 @@
 //! The state of one upstream.
 //!
-//! Two failures in a row take an upstream out of use. From then on it is probed, and the first answer brings it back.
+//! Two consecutive failures mark an upstream as down. It is then probed, and the first response marks it as
+//! up again.
 //!
-//! An upstream may forward to this server: a node's resolver that was pointed at the cluster's DNS, say. A probe for a random name
-//! reveals that by arriving here. Such an upstream stays unused until its probes no longer arrive here.
+//! An upstream may forward to this server, for example a node's resolver that was pointed at the cluster DNS.
+//! A probe for a random name reveals that by arriving here. Such an upstream is not used until its probes
+//! stop arriving.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use crate::name::Name;
 
-/// Failures in a row that take an upstream out of use.
+/// Consecutive failures that mark an upstream as down.
 const FAILURES_MAX: u32 = 2;
-/// Parent of the names that loop probes ask for. It does not exist.
+/// The parent of the names that loop probes query. It does not exist.
 const LOOP_PROBE: &[u8] = b"\x11svcnet-loop-probe\x00";
 
 #[derive(Debug)]
@@ -21,7 +23,7 @@ pub(crate) struct Upstream {
     failures: AtomicU32,
     looping: AtomicBool,
     trying: AtomicBool,
-    /// First label of its loop probes.
+    /// The first label of this upstream's loop probes.
     nonce: [u8; 16],
 }
 
@@ -45,8 +47,8 @@ impl Upstream {
         self.looping.load(Relaxed)
     }
 
-    /// Whether to send it a question, after which [`end_try`](Self::end_try) is due. While all upstreams are down, one question
-    /// at a time tries each of them.
+    /// Whether to send a query to this upstream. If so, call [`end_try`](Self::end_try) afterwards. While all
+    /// upstreams are down, each is tried by one query at a time.
     pub(crate) fn begin_try(&self, all_down: bool) -> bool {
         !self.is_looping() && (!self.is_down() || all_down && !self.trying.swap(true, Relaxed))
     }
@@ -57,38 +59,38 @@ impl Upstream {
 
     pub(crate) fn answered(&self) {
         if self.failures.swap(0, Relaxed) >= FAILURES_MAX {
-            tracing::info!(dst.addr = %self.address, "upstream resolver answers again");
+            tracing::info!(dst.addr = %self.address, "upstream resolver recovered");
         }
     }
 
-    /// Records a failure. Returns whether it took the upstream out of use.
+    /// Records a failure. Returns whether it marked the upstream as down.
     pub(crate) fn failed(&self) -> bool {
         self.failures.fetch_add(1, Relaxed) + 1 == FAILURES_MAX
     }
 
-    /// Records that a loop probe arrived here. Returns whether that is news.
+    /// Records that a loop probe arrived here. Returns whether the loop is newly detected.
     pub(crate) fn found_looping(&self) -> bool {
         !self.looping.swap(true, Relaxed)
     }
 
-    /// Assumes that the loop is gone until the next probe arrives. Returns the state before.
+    /// Assumes that the loop is gone until the next probe arrives. Returns the previous state.
     pub(crate) fn forget_loop(&self) -> bool {
         self.looping.swap(false, Relaxed)
     }
 
-    /// The name that its loop probes ask for.
+    /// The name that this upstream's loop probes query.
     pub(crate) fn probe_name(&self) -> Name {
         Name::from_lower_wire([&[16], &self.nonce[..], LOOP_PROBE].concat())
     }
 
-    /// Whether a question is a loop probe of this upstream.
+    /// Whether a name is that of this upstream's loop probe.
     pub(crate) fn is_probe(&self, name: &[u8]) -> bool {
         name.strip_suffix(LOOP_PROBE)
             .is_some_and(|label| label.get(1..) == Some(&self.nonce))
     }
 }
 
-/// Whether a question is a loop probe of any svcnet server.
+/// Whether a name is that of a loop probe from any svcnet server.
 pub(crate) fn is_loop_probe(name: &[u8]) -> bool {
     name.ends_with(LOOP_PROBE)
 }

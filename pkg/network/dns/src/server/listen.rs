@@ -22,12 +22,12 @@ pub(super) struct Binder {
 }
 
 impl Binder {
-    /// Retries until it succeeds. `None` on shutdown.
+    /// Opens the sockets, retrying until it succeeds. Returns `None` on shutdown.
     pub(super) async fn listen(self: &Arc<Self>, address: SocketAddr) -> Option<Sockets> {
         let mut backoff = Backoff::default();
         loop {
             let this = self.clone();
-            // Blocks while the previous process's keeper answers.
+            // This blocks while the previous process's keeper responds.
             let tried = tokio::task::spawn_blocking(move || this.try_listen(address)).await;
             let reason = match tried {
                 Ok(Ok(sockets)) => {
@@ -46,7 +46,8 @@ impl Binder {
         }
     }
 
-    /// Maintains the redirect until shutdown, if the sockets have another port than the address.
+    /// Maintains the redirect until shutdown, if the sockets are bound to a different port than the address
+    /// has.
     fn keep_redirect(&self, address: SocketAddr, sockets: &Sockets) {
         let port = sockets
             .tcp
@@ -69,8 +70,8 @@ impl Binder {
         let error = match bind(address, self.threads) {
             Ok(sockets) => {
                 if is_cluster {
-                    end_redirect(address.ip());
-                    forget_others(address, address.port());
+                    remove_redirect(address.ip());
+                    clear_stale_connections(address, address.port());
                 }
                 return Ok(sockets);
             }
@@ -108,27 +109,28 @@ impl Binder {
         let bound = sockets.tcp.local_addr();
         let port = bound.map_err(|error| error.to_string())?.port();
         redirect::install(address, port).map_err(|error| error.to_string())?;
-        forget_others(address, port);
+        clear_stale_connections(address, port);
         Ok((sockets, port))
     }
 }
 
-/// Clients that kept their socket while this server was away reach it again.
-fn forget_others(address: SocketAddr, port: u16) {
+/// Deletes stale conntrack entries, so that clients that kept their socket while this server was down reach
+/// it again.
+fn clear_stale_connections(address: SocketAddr, port: u16) {
     match redirect::forget(address, port) {
         Ok(0) => {}
         Ok(count) => {
-            tracing::info!(src.addr = %address, count, "ended connections that led to another program or port")
+            tracing::info!(src.addr = %address, count, "deleted conntrack entries that pointed to another program or port")
         }
-        // A kernel without connection tracking has none.
+        // A kernel without connection tracking has no entries.
         Err(error) => {
-            tracing::debug!(src.addr = %address, %error, "cannot end connections that lead elsewhere")
+            tracing::debug!(src.addr = %address, %error, "cannot delete stale conntrack entries")
         }
     }
 }
 
 /// Removes the redirect, now that this server holds the port itself.
-fn end_redirect(address: IpAddr) {
+fn remove_redirect(address: IpAddr) {
     match redirect::remove(address) {
         Ok(true) => tracing::info!(%address, "port 53 is free again and no longer redirected"),
         Ok(false) => {}

@@ -1,14 +1,16 @@
 //! The server, over UDP and TCP.
 //!
-//! Each address has a few UDP threads with a socket each (`SO_REUSEPORT`: the kernel spreads clients over them). They receive
-//! questions in batches and answer cluster names and cached ones at once. A question that needs an upstream becomes a task of the
-//! async runtime and delays no other. TCP connections are tasks from the start. hickory-server reads and writes them, and composes the
-//! replies about names outside the cluster.
+//! Each address has a few UDP threads with one socket each (`SO_REUSEPORT`: the kernel spreads clients over
+//! them). They receive queries in batches, and answer cluster names and cached names immediately. A query
+//! that needs an upstream becomes a task on the async runtime and delays no other query. TCP connections are
+//! tasks from the start. hickory-server reads and writes them, and composes the replies for names outside the
+//! cluster.
 //!
-//! DNS is local to each node: the cluster DNS address is on `lo`, the server binds it, and the proxy leaves it alone. So a question
-//! passes neither address translation nor connection tracking, unless another program holds port 53 ([`redirect`]).
+//! DNS is local to each node: the cluster DNS address is on `lo`, the server binds it, and the proxy ignores
+//! it. So a query passes through neither NAT nor connection tracking, unless another program holds port 53
+//! ([`redirect`]).
 //!
-//! A process that stops answers until the next one takes its sockets (`stopped`).
+//! A stopping process keeps serving until the next one takes its sockets (`stopped`).
 
 mod listen;
 mod redirect;
@@ -40,7 +42,8 @@ pub use redirect::TABLE as NFT_TABLE;
 pub(crate) use respond::Handler;
 use stopped::ReleasedSockets;
 
-/// Default number of threads per address, at most. Two already answer far more than the pods of a node ask.
+/// Maximum default number of threads per address. Two already handle far more queries than a node's pods
+/// send.
 const THREADS_MAX: usize = 4;
 
 /// A DNS server without watches: its zones come from a [`Publisher`].
@@ -114,7 +117,8 @@ impl Server {
                     () = vip.placed(address.ip()) => {}
                 }
                 if binder.inherited.is_offered() {
-                    // Until then the previous process answers, where this one would return SERVFAIL.
+                    // Until the zone is complete, the previous process keeps serving; this one would return
+                    // SERVFAIL.
                     binder.shutdown.run_until_cancelled(handler.complete()).await?;
                 }
                 let sockets = binder.listen(address).await?;
@@ -163,7 +167,7 @@ async fn serve(
     let tcp = match tcp::serve(handler, sockets.tcp, address, shutdown).await {
         Ok(tcp) => Some(tcp),
         Err(error) => {
-            tracing::error!(src.addr = %address, %error, "cannot answer over TCP");
+            tracing::error!(src.addr = %address, %error, "cannot serve DNS over TCP");
             shutdown.cancelled().await;
             None
         }

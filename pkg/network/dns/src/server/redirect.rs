@@ -1,12 +1,13 @@
 //! Shares port 53 with another DNS server on the host.
 //!
-//! dnsmasq, Pi-hole or BIND may hold port 53 on all addresses. This server then listens on another port of the cluster DNS address,
-//! and the kernel redirects port 53 of that address to it. The other program keeps the remaining addresses.
+//! dnsmasq, Pi-hole or BIND may hold port 53 on all addresses. This server then listens on another port of
+//! the cluster DNS address, and the kernel redirects port 53 of that address to it. The other program keeps
+//! the remaining addresses.
 //!
-//! The kernel only translates the first packet of a connection. Clients that keep their socket would therefore be sent to where
-//! port 53 led before, for as long as they use it: [`forget`] ends that.
+//! The kernel evaluates NAT rules only for the first packet of a connection. Clients that keep their socket
+//! would therefore keep reaching the previous target of port 53; [`forget`] deletes their conntrack entries.
 //!
-//! The chains of `svcnet-dns` run before the proxy's, so theirs is the first translation of a connection.
+//! The chains of `svcnet-dns` run before the proxy's, so they translate a connection first.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -97,8 +98,9 @@ pub(super) fn remove(address: IpAddr) -> Result<bool, Error> {
     Socket::open()?.remove(&table(address))
 }
 
-/// Makes the kernel forget connections to `from` that lead anywhere but to the port `to` of the same address. UDP clients reach
-/// this server with their next packet, and TCP clients connect again. Returns the number of connections.
+/// Deletes the conntrack entries of connections to `from` that point anywhere but to the port `to` of the
+/// same address. UDP clients reach this server with their next packet, and TCP clients reconnect. Returns the
+/// number of entries.
 pub(super) fn forget(from: SocketAddr, to: u16) -> Result<usize, Error> {
     let mut socket = Socket::open()?;
     let right = SocketAddr::new(from.ip(), to);

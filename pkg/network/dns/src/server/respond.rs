@@ -1,4 +1,4 @@
-//! Turns a message into its reply, or into a question for the upstreams.
+//! Turns a message into its reply, or into a query for the upstreams.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::wire::{
 };
 use crate::zone::{Question, Reason, Verdict, Zone};
 
-/// Shared by all threads and connections.
+/// The request handler, shared by all threads and connections.
 pub(crate) struct Handler {
     pub(crate) zone: ArcSwap<Zone>,
     /// Whether the zone is complete.
@@ -40,12 +40,12 @@ pub(super) enum Outcome {
     Pending(Box<Pending>),
 }
 
-/// A question that waits for an upstream.
+/// A query that is waiting for an upstream.
 pub(super) struct Pending {
     external: External,
     protocol: Protocol,
     domain: Domain,
-    /// Length of the question.
+    /// Length of the query.
     length: usize,
     since: Instant,
 }
@@ -102,7 +102,7 @@ impl Handler {
         let question = Question {
             name: query.name(),
             record_type: query.record_type,
-            // Varies from question to question, and costs no random number.
+            // The ID varies between queries, and is cheaper than a random number.
             rotation: u32::from(query.id()),
         };
         match zone.answer(question) {
@@ -128,7 +128,7 @@ impl Handler {
         }
     }
 
-    /// Why a question is not answered, whatever its name.
+    /// Why a query is refused regardless of its name, if it is.
     fn refusal(&self, query: &Query<'_>, client: IpAddr) -> Option<(Rcode, Extended)> {
         let is_loop_probe = self.forwarder.is_loop_probe(query);
         let (rcode, code, text) = match query.record_type {
@@ -137,7 +137,7 @@ impl Handler {
                 (
                     Rcode::Refused,
                     PROHIBITED,
-                    "only hosts of the cluster are answered here",
+                    "only clients in the cluster are served",
                 )
             }
             _ if query.edns.is_some_and(|edns| edns.version != 0) => {
@@ -146,13 +146,16 @@ impl Handler {
             _ if query.class != CLASS_IN => (Rcode::Refused, NOT_SUPPORTED, "only class IN is served"),
             _ if is_loop_probe => (Rcode::Refused, PROHIBITED, "a probe for forwarding loops"),
             RecordType::AXFR | RecordType::IXFR => (Rcode::Refused, PROHIBITED, "no zone transfer"),
-            RecordType::OPT | RecordType::TSIG => (Rcode::FormErr, OTHER, "not a type to query"),
+            RecordType::OPT | RecordType::TSIG => {
+                (Rcode::FormErr, OTHER, "OPT and TSIG are not valid query types")
+            }
             _ => return None,
         };
         Some((rcode, Extended { code, text }))
     }
 
-    /// Answers from the cache, or makes the question wait for an upstream. `name` is the queried one or the target of `aliases`.
+    /// Answers from the cache, or makes the query wait for an upstream. `name` is the queried name or the
+    /// target of `aliases`.
     fn forward(
         &self,
         query: &Query<'_>,
@@ -217,7 +220,7 @@ fn limit(query: &Query<'_>, protocol: Protocol) -> usize {
 fn extended(reason: Reason) -> Option<Extended> {
     let (code, text) = match reason {
         Reason::NotSynced => (NOT_READY, "the cluster's Services are not known yet"),
-        Reason::AliasLoop => (OTHER, "ExternalName Services point at each other"),
+        Reason::AliasLoop => (OTHER, "ExternalName Services form a loop"),
         Reason::Found | Reason::NoSuchType | Reason::Missing(_) => return None,
     };
     Some(Extended { code, text })

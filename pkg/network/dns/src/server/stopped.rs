@@ -14,7 +14,7 @@ use super::{Handler, tcp, udp};
 use crate::config::Config;
 use crate::forward::Forwarder;
 
-/// Upper bound on the wait for upstreams and for TCP clients. Resolvers send a query again after this time.
+/// Maximum time to wait for upstreams and for TCP clients. Resolvers retry a query after this time.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sockets of an address after shutdown.

@@ -1,7 +1,8 @@
-//! TCP (RFC 7766): a connection takes many questions and answers each as soon as it can, in any order.
+//! TCP (RFC 7766): a connection carries many queries, and each is answered as soon as possible, in any order.
 //!
-//! hickory-server reads and writes the connections. Its own loop would accept them without a limit for a client, spin when the
-//! process has no descriptors left, answer one question after the other, and drop clients that wait for an answer when it stops.
+//! hickory-server reads and writes the connections. Its own loop would accept them without a per-client
+//! limit, spin when the process runs out of file descriptors, answer queries sequentially, and drop waiting
+//! clients at shutdown.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,14 +24,15 @@ use super::respond::{Client, Handler, Outcome};
 use crate::client_quota::ClientQuota;
 use crate::stats::Counters;
 
-/// A connection without a question for this long is closed, also if the client does not read its answers.
-const IDLE_MAX: Duration = Duration::from_secs(10);
-/// The same during shutdown: a client that has just connected can still send its question.
-const STOPPING_IDLE_MAX: Duration = Duration::from_secs(1);
-/// Connections per address.
+/// The idle timeout. A connection without a query for this long is closed, even if the client does not read
+/// its responses.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The idle timeout during shutdown, which still lets a client that has just connected send its query.
+const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of connections per address.
 const CONNECTIONS_MAX: usize = 1000;
-/// Connections per address from hosts outside the cluster, which only learn that they are refused.
-const STRANGERS_MAX: usize = 16;
+/// Maximum number of connections per address from hosts outside the cluster, which only receive REFUSED.
+const REFUSED_CONNECTIONS_MAX: usize = 16;
 
 /// The connections of an address.
 pub(super) struct Connections(ClientQuota);
@@ -52,7 +54,7 @@ pub(super) async fn serve(
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
     let connections = ClientQuota::new(CONNECTIONS_MAX);
-    let strangers = ClientQuota::new(STRANGERS_MAX);
+    let refused_quota = ClientQuota::new(REFUSED_CONNECTIONS_MAX);
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => return Ok((listener.into_std()?, Connections(connections))),
@@ -66,9 +68,9 @@ pub(super) async fn serve(
         let quota = if handler.clients.allows(peer.ip()) {
             &connections
         } else {
-            &strangers
+            &refused_quota
         };
-        // At the limit, a new client is disconnected. Idle connections end within seconds.
+        // At the limit, disconnect new clients. Idle connections are closed within seconds.
         let Some(permit) = quota.take(peer.ip()) else {
             continue;
         };
@@ -80,7 +82,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Returns once the client is done, idle for too long, or sends something other than a question, and has all its answers.
+/// Serves a connection. Returns once the client has all its responses and has closed, timed out, or sent
+/// something other than a query.
 async fn serve_connection(
     handler: Arc<Handler>,
     stream: TcpStream,
@@ -89,18 +92,18 @@ async fn serve_connection(
     shutdown: &CancellationToken,
 ) {
     _ = stream.set_nodelay(true);
-    // Buffered, because hickory reads the length of a message by itself.
+    // Buffer the stream, because hickory reads the length of a message separately.
     let stream = AsyncIoTokioAsStd(BufReader::new(stream));
     let (stream, answers) = DnsStream::from_stream(stream, client);
-    let mut messages = TimeoutStream::new(stream, IDLE_MAX);
-    // A handle of its own for each answer: the queue has room for one from each.
+    let mut messages = TimeoutStream::new(stream, IDLE_TIMEOUT);
+    // Use a separate handle for each response: the queue has room for one message per handle.
     let send = move |answer| _ = answers.clone().send(SerialMessage::new(answer, client));
     let mut counters = Counters::new(address, handler.zone_name(), Protocol::Tcp);
     let mut pending = JoinSet::new();
     loop {
         let stopping = async {
             shutdown.cancelled().await;
-            tokio::time::sleep(STOPPING_IDLE_MAX).await;
+            tokio::time::sleep(SHUTDOWN_IDLE_TIMEOUT).await;
         };
         let received = tokio::select! {
             biased;
@@ -121,7 +124,7 @@ async fn serve_connection(
         if let Outcome::Reply = outcome {
             counters.sizes(message.len(), answer.len());
         }
-        counters.took(started.elapsed());
+        counters.record_duration(started.elapsed());
         counters.flush();
         match outcome {
             Outcome::Silence => break,

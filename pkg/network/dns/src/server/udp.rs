@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::respond::{Client, Handler, Outcome, Pending, too_long};
 use crate::stats::Counters;
 
-/// Receive buffer for one question. Real ones are far shorter.
+/// Receive buffer size for one query. Real queries are far shorter.
 const DATAGRAM_MAX: usize = 2048;
 
 pub(super) struct Threads {
@@ -46,7 +46,7 @@ pub(super) fn spawn(
     Threads { threads, sockets }
 }
 
-/// Answers in a task instead of a thread, which would not survive the fork of the keeper.
+/// Serves in a task instead of a thread, which would not survive the fork of the keeper.
 pub(super) async fn serve_in_task(
     handler: Arc<Handler>,
     socket: Arc<UdpSocket>,
@@ -72,7 +72,7 @@ pub(super) async fn serve_in_task(
 }
 
 impl Threads {
-    /// Stops the threads after their current batch. Returns the sockets, whose buffers may hold further questions.
+    /// Stops the threads after their current batch. Returns the sockets, whose buffers may hold more queries.
     pub(super) async fn stop(self) -> Vec<Arc<UdpSocket>> {
         while let Some(thread) = self.threads.iter().find(|thread| !thread.is_finished()) {
             signal::interrupt(thread);
@@ -108,10 +108,11 @@ impl Listener {
         }
     }
 
-    /// After a panic, which costs one batch, the thread continues: the kernel would go on sending clients to an unread socket.
+    /// Runs the loop, and resumes it after a panic, which loses one batch. Otherwise the kernel would keep
+    /// sending clients to an unread socket.
     fn keep_running(mut self) {
         while std::panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {
-            tracing::error!("panic while answering DNS: some questions are lost");
+            tracing::error!("panic while answering DNS queries: some queries were dropped");
             metrics::counter!("coredns_panics_total").increment(1);
         }
     }
@@ -153,11 +154,11 @@ impl Listener {
             }
         }
         batch.reply(self.socket.as_fd());
-        self.counters.took(started.elapsed());
+        self.counters.record_duration(started.elapsed());
         self.counters.flush();
     }
 
-    /// Replies in a task, once an upstream has answered.
+    /// Replies in a task, once an upstream has responded.
     fn finish(&self, peer: SocketAddr, pending: Box<Pending>) {
         let socket = self.socket.clone();
         // With a full send buffer the reply is lost. The task does not wait.

@@ -140,7 +140,7 @@ impl Writer<'_> {
                 for word in [0, *weight, *port] {
                     self.out.extend_from_slice(&word.to_be_bytes());
                 }
-                // Never compressed itself (RFC 2782), but later names may point here.
+                // The SRV target is never compressed (RFC 2782), but later names may point to it.
                 self.remember(target.wire(), self.out.len());
                 self.out.extend_from_slice(target.wire());
             }
@@ -164,7 +164,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a name. A suffix that the message holds already becomes a pointer.
+    /// Writes a name. A suffix that is already in the message becomes a compression pointer.
     fn name(&mut self, name: &Name) {
         let start = self.out.len();
         let new = self.name_once(name);

@@ -1,7 +1,8 @@
-//! The wire format of DNS: parses questions and encodes answers.
+//! The DNS wire format: parses queries and encodes responses.
 //!
-//! Written by hand for the few record types of the cluster zone, at an eighth of the CPU time that `hickory-proto` takes. Answers
-//! of upstreams, which may hold anything, go through `hickory-proto` and `hickory-server`.
+//! Written by hand for the few record types of the cluster zone, at an eighth of the CPU time that
+//! `hickory-proto` takes. Upstream responses, which may contain anything, go through `hickory-proto` and
+//! `hickory-server`.
 
 mod encode;
 mod query;

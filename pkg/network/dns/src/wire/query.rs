@@ -1,4 +1,4 @@
-//! Parses questions.
+//! Parses queries.
 
 use std::fmt;
 
@@ -25,12 +25,13 @@ pub struct Edns {
     pub version: u8,
 }
 
-/// Why a message is not a valid question.
+/// Why a message is not a valid query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Shorter than a header, or a response: a reply could start a loop between two servers.
+    /// The message is shorter than a header, or is a response: a reply could start a loop between two
+    /// servers.
     Ignore,
-    /// Does not parse: FORMERR.
+    /// The message does not parse: FORMERR.
     Malformed,
     /// NOTIFY, UPDATE and other opcodes: NOTIMP.
     Opcode,
@@ -95,7 +96,7 @@ impl<'a> Query<'a> {
         &self.lower[..self.name_length]
     }
 
-    /// The question section in the client's own case, which the reply repeats.
+    /// The question section in the client's letter case, which the reply echoes.
     pub(crate) fn raw_question(&self) -> &'a [u8] {
         &self.bytes[HEADER..HEADER + self.name_length + 4]
     }
@@ -111,7 +112,8 @@ impl<'a> Query<'a> {
         self.bytes
     }
 
-    /// The name is not compressed: no name precedes it that a pointer could refer to.
+    /// Reads the question's name. It cannot be compressed, since no earlier name exists for a pointer to
+    /// refer to.
     fn read_name(&mut self) -> Result<(), Refusal> {
         let mut at = 0;
         loop {

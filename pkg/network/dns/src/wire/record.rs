@@ -14,7 +14,7 @@ macro_rules! types {
         impl RecordType {
             $(#[doc = stringify!($name)] pub const $name: Self = Self($number);)*
 
-            /// `None` for types that this server does not name.
+            /// The type's mnemonic; `None` for types that this server does not know.
             pub fn mnemonic(self) -> Option<&'static str> {
                 match self {
                     $(Self::$name => Some(stringify!($name)),)*
@@ -111,7 +111,7 @@ impl Soa {
 /// The name that a record belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Owner {
-    /// The queried name, in the client's case.
+    /// The queried name, in the client's letter case.
     Question,
     Name(Name),
 }
@@ -124,12 +124,12 @@ pub enum Data {
     Ptr(Name),
     Ns(Name),
     Srv {
-        /// Relative to the other records; all have priority 0.
+        /// The weight relative to the other records, which all have priority 0.
         weight: u16,
         port: u16,
         target: Name,
     },
-    /// At most 255 bytes.
+    /// A text of at most 255 bytes.
     Txt(&'static str),
     Soa(Arc<Soa>),
 }
@@ -180,7 +180,7 @@ impl fmt::Display for Data {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub owner: Owner,
-    /// In seconds.
+    /// The TTL in seconds.
     pub ttl: u32,
     pub data: Data,
 }
@@ -193,7 +193,7 @@ pub struct Answer {
     pub records: Vec<Record>,
     /// The SOA of a negative answer.
     pub authority: Vec<Record>,
-    /// Addresses that the client would ask for next.
+    /// Addresses that the client would query next.
     pub additional: Vec<Record>,
 }
 
@@ -210,7 +210,7 @@ impl Answer {
 }
 
 impl fmt::Display for Answer {
-    /// One line for each record, as in a golden file; `@` stands for the name in the question.
+    /// Formats one line for each record, as in a golden file; `@` represents the queried name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.rcode.as_str())?;
         let sections = [

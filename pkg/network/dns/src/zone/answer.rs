@@ -19,10 +19,10 @@ const ALIASES_MAX: usize = 8;
 /// A question of class IN.
 #[derive(Debug, Clone, Copy)]
 pub struct Question<'a> {
-    /// In wire format and lower case, with the root label.
+    /// The name in wire format and lower case, with the root label.
     pub name: &'a [u8],
     pub record_type: RecordType,
-    /// Selects which of several addresses comes first. Should vary from question to question.
+    /// Selects which of several addresses comes first. Should vary between queries.
     pub rotation: u32,
 }
 
@@ -46,7 +46,7 @@ pub enum Reason {
     Missing(Missing),
     /// The name may exist: the zone is incomplete.
     NotSynced,
-    /// ExternalName Services point at each other.
+    /// ExternalName Services form a loop.
     AliasLoop,
 }
 

@@ -16,7 +16,7 @@ use crate::name::{Name, push_label};
 pub struct Key(Arc<[u8]>);
 
 impl Key {
-    /// `None` for invalid DNS labels, which the API rejects.
+    /// Returns `None` for invalid DNS labels, which the API rejects.
     pub fn service(namespace: &str, name: &str) -> Option<Self> {
         Self::of([name, namespace])
     }
@@ -57,7 +57,7 @@ pub(crate) fn protocol_of_label(label: &[u8]) -> Option<Protocol> {
 /// A port of a Service or of an EndpointSlice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
-    /// In lower case. Empty if the port has no name.
+    /// The name in lower case, or empty if the port has none.
     pub name: Box<str>,
     pub protocol: Protocol,
     pub number: u16,
@@ -113,9 +113,9 @@ impl ServiceFacts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     pub address: IpAddr,
-    /// In lower case.
+    /// The hostname in lower case.
     pub hostname: Option<Box<str>>,
-    /// An unknown state counts as ready.
+    /// Whether the endpoint is ready. An unknown state counts as ready.
     pub ready: bool,
 }
 
@@ -126,7 +126,8 @@ pub struct SliceFacts {
 }
 
 impl SliceFacts {
-    /// Returns the key of the Service too. `None` for a slice without a Service, or with domain names instead of addresses.
+    /// Reads a slice and the key of its Service. Returns `None` for a slice without a Service, or with domain
+    /// names instead of addresses.
     pub fn read(slice: &EndpointSlice) -> Option<(Key, Self)> {
         let key = Key::service(
             slice.metadata.namespace.as_deref()?,

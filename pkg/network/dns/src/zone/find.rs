@@ -20,12 +20,12 @@ pub(super) enum Node<'z> {
     Server,
     /// `dns-version`
     Version,
-    /// A name without records that has names below it.
+    /// An empty non-terminal: a name without records that has names below it.
     Between,
     Service(&'z ServiceEntry),
     /// The target of an ExternalName Service.
     Alias(&'z Name),
-    /// Of the endpoints with a hostname, or of a pod.
+    /// The addresses of the endpoints with a hostname, or of a pod.
     Addresses(Vec<IpAddr>),
     /// A named port of a Service.
     Port(&'z ServiceEntry, &'z str, Protocol),
@@ -46,14 +46,14 @@ pub enum Missing {
     Port,
     /// No pod of the namespace has that address.
     Pod,
-    /// Below an ExternalName Service there is nothing.
+    /// No names exist below an ExternalName Service.
     BelowAlias,
     /// A Service with an invalid `externalName`.
     BrokenAlias,
 }
 
 impl Zone {
-    /// `None` for names outside the zone.
+    /// Looks up a name; `None` for names outside the zone.
     pub(super) fn find(&self, name: &[u8]) -> Option<Result<Node<'_>, Missing>> {
         let apex = self.apex().wire();
         let below = name
@@ -227,7 +227,8 @@ impl ServiceEntry {
         }
     }
 
-    /// The ports with SRV records: the Service's own, or for a headless Service those of its ready endpoints.
+    /// The ports with SRV records: the Service's own, or for a headless Service the ports of its ready
+    /// endpoints.
     fn ports(&self) -> impl Iterator<Item = &super::Port> {
         let headless = matches!(self.facts.kind, Kind::Headless);
         let own = if headless { &[] } else { &*self.facts.ports };

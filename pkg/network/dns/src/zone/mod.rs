@@ -60,9 +60,9 @@ pub struct Zone {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceEntry {
     key: Key,
-    /// For A records.
+    /// The addresses for A records.
     v4: Box<[Ipv4Addr]>,
-    /// For AAAA records.
+    /// The addresses for AAAA records.
     v6: Box<[Ipv6Addr]>,
     facts: Arc<ServiceFacts>,
     slices: Box<[Arc<SliceFacts>]>,

@@ -14,11 +14,12 @@ use super::{ServiceEntry, Zone, wide};
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AddressEntry {
     address: [u8; 16],
-    /// Sorted; never empty.
+    /// The names, sorted and never empty.
     names: Box<[AddressName]>,
 }
 
-/// In the order of precedence: like its forward records, the name of an endpoint is its hostname if it has one.
+/// A name of an address, in order of precedence. As in its forward records, an endpoint is named by its
+/// hostname if it has one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AddressName {
     /// The ClusterIP of a Service.

@@ -66,7 +66,7 @@ impl<V: Entry> Table<V> {
         shard.get(at)
     }
 
-    /// In no particular order.
+    /// Iterates over the values in no particular order.
     #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<V>> {
         self.shards.iter().flat_map(|shard| shard.iter())
@@ -103,7 +103,8 @@ impl<V: Entry> Table<V> {
     }
 }
 
-/// FNV-1a, folded. Chosen names can fill one shard, but lookups in it stay logarithmic.
+/// The shard of a key, by folded FNV-1a. Crafted names can fill one shard, but lookups in it stay
+/// logarithmic.
 fn shard_of(key: &[u8]) -> usize {
     let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

@@ -68,7 +68,7 @@ fn track_connections() {
 fn is_answered(client: &UdpSocket) {
     let mut buffer = [0; 512];
     until(&format!("{client:?} gets an answer"), || {
-        // Fails after an ICMP error for the question before.
+        // Fails after an ICMP error for the previous query.
         _ = client.send(&question(7, WEB, RecordType::A));
         let length = client.recv(&mut buffer).ok()?;
         let message = Message::from_vec(&buffer[..length]).unwrap();
@@ -107,7 +107,7 @@ fn clients_that_keep_their_socket_are_answered_again() {
         let other = OtherProgram::start();
         let mut connections: Vec<TcpStream> = Vec::new();
         for (client, server) in clients.iter().zip(&servers) {
-            // Late answers to repeated questions.
+            // Late responses to repeated queries.
             while client.recv(&mut [0; 512]).is_ok() {}
             _ = client.send(&question(7, WEB, RecordType::A));
             assert!(client.recv(&mut [0; 512]).is_err());

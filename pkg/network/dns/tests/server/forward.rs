@@ -56,7 +56,7 @@ fn dnssec_records_are_forwarded_on_request() {
         let upstream = Upstream::start(FIRST, Behaviour::Answer);
         let _server = Running::start(config(&[&upstream]));
         ready();
-        // The cache answers the second question.
+        // The cache answers the second query.
         for _ in 0..2 {
             let output = dig(&["+dnssec", "www.example.com"]);
             assert!(
@@ -318,7 +318,7 @@ fn a_connection_gets_all_its_answers_in_any_order() {
         send(&mut client, 1, "slow.example.com.");
         send(&mut client, 2, WEB);
         assert_eq!(next_answer(&mut client).metadata.id, 2);
-        // It has no further questions, but still waits for an answer.
+        // The client has no further queries, but still waits for a response.
         client.shutdown(Shutdown::Write).unwrap();
         let slow = next_answer(&mut client).metadata;
         assert_eq!((slow.id, slow.response_code), (1, ResponseCode::ServFail));

@@ -102,7 +102,7 @@ fn invalid_messages_do_not_stop_the_server() {
             socket.send(&bytes).unwrap();
             state = state.wrapping_add(1);
         }
-        // Longer than the buffer for a question.
+        // Longer than the buffer for a query.
         socket.send(&[0; 9000]).unwrap();
         let good = question(99, WEB, RecordType::A);
         let mut buffer = [0; 4096];
@@ -196,13 +196,13 @@ fn the_server_waits_for_a_busy_port() {
         let holder = UdpSocket::bind("0.0.0.0:53").unwrap();
         let mut server = Running::start(config(&[]));
         holder.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
-        // The other program receives the question: the server has no socket for a more specific address.
+        // The other program receives the query: the server has no socket for a more specific address.
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.send_to(&question(1, WEB, RecordType::A), SERVER).unwrap();
         assert!(holder.recv(&mut [0; 512]).is_ok());
         drop(holder);
         assert_eq!(answers_soon(), ["10.96.0.20"]);
-        // A second server waits until the first one ends.
+        // A second server waits until the first one exits.
         let mut second = Running::start(config(&[]));
         std::thread::sleep(Duration::from_millis(300));
         server.stop();
@@ -212,7 +212,7 @@ fn the_server_waits_for_a_busy_port() {
     });
 }
 
-/// Like [`answers`], but repeats the question, which is lost before the server listens.
+/// Like [`answers`], but repeats the query, which is lost before the server listens.
 fn answers_soon() -> Vec<String> {
     until("an answer", || {
         let output = dig(&["+short", "+time=1", WEB]);
