@@ -13,17 +13,18 @@ use svcnet_netlink::packet::{BROADCAST, LinkSocket, Mac, Protocol};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::core::{Heard, Said};
+use crate::core::{FrameKind, ReceivedFrame};
 use crate::links::AnnouncingLink;
 use crate::metrics;
 use crate::plan::{Operation, Slot};
 
-/// Frames waiting for the announcer. More are dropped.
+/// Capacity of the frame queue. Further frames are dropped.
 const QUEUE_LENGTH: usize = 512;
-/// Enough for any ARP frame, and for neighbour discovery messages with the options that matter.
+/// The frame buffer size, enough for any ARP frame and for neighbour discovery messages with the relevant
+/// options.
 const FRAME_LENGTH_MAX: usize = 256;
 
-/// Pause after a failed read.
+/// Delay after a failed read.
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Ports {
@@ -46,35 +47,37 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn heard(&self) -> ReceivedFrame {
         match self {
             Self::Arp(arp) => {
                 let is_request = arp.operation == arp::Operation::Request;
                 let (sender, target) = (IpAddr::V4(arp.sender), IpAddr::V4(arp.target));
-                let said = match (is_request, sender.is_unspecified(), target.is_unspecified()) {
-                    (true, true, true) => Said::Check,
-                    (true, true, false) if arp.destination == BROADCAST => Said::Probe(target),
-                    (true, true, false) => Said::Challenge(target),
-                    (true, false, _) if sender != target => Said::Request(target, Some(arp.sender)),
-                    (false, _, true) => Said::ProbeReply(sender),
-                    _ => Said::Claim(sender),
+                let kind = match (is_request, sender.is_unspecified(), target.is_unspecified()) {
+                    (true, true, true) => FrameKind::Check,
+                    (true, true, false) if arp.destination == BROADCAST => FrameKind::Probe(target),
+                    (true, true, false) => FrameKind::Challenge(target),
+                    (true, false, _) if sender != target => FrameKind::Request(target, Some(arp.sender)),
+                    (false, _, true) => FrameKind::ProbeReply(sender),
+                    _ => FrameKind::Claim(sender),
                 };
-                Heard {
+                ReceivedFrame {
                     mac: arp.sender_mac,
-                    said,
+                    kind,
                 }
             }
             Self::Ndp(ndp) => {
                 let target = IpAddr::V6(ndp.target);
                 let is_multicast = ndp.destination_mac[0] & 1 == 1;
-                let said = match ndp.message {
-                    ndp::Message::Advertisement { .. } => Said::Claim(target),
-                    ndp::Message::Solicitation if !ndp.source.is_unspecified() => Said::Request(target, None),
-                    ndp::Message::Solicitation if is_multicast => Said::Probe(target),
-                    ndp::Message::Solicitation => Said::Challenge(target),
+                let kind = match ndp.message {
+                    ndp::Message::Advertisement { .. } => FrameKind::Claim(target),
+                    ndp::Message::Solicitation if !ndp.source.is_unspecified() => {
+                        FrameKind::Request(target, None)
+                    }
+                    ndp::Message::Solicitation if is_multicast => FrameKind::Probe(target),
+                    ndp::Message::Solicitation => FrameKind::Challenge(target),
                 };
                 let mac = ndp.link_address.unwrap_or(ndp.source_mac);
-                Heard { mac, said }
+                ReceivedFrame { mac, kind }
             }
         }
     }
@@ -84,12 +87,12 @@ struct Port {
     link: AnnouncingLink,
     arp: Arc<LinkSocket>,
     ndp: Option<Arc<LinkSocket>>,
-    /// Stop when dropped.
+    /// The reader tasks, which are aborted on drop.
     _readers: JoinSet<()>,
 }
 
 impl Ports {
-    /// Sockets are opened in the network namespace of the calling thread.
+    /// Creates an empty set of ports. Sockets are opened in the network namespace of the calling thread.
     pub(crate) fn new() -> (Self, mpsc::Receiver<Frame>) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let ports = Self {
@@ -106,7 +109,7 @@ impl Ports {
             .retain(|index, _| links.iter().any(|link| link.index == *index));
         for link in links {
             match self.ports.get_mut(&link.index) {
-                // Only its name or address has changed.
+                // Only the link's name or address has changed.
                 Some(port) => port.link = link,
                 None => match Port::open(&link, &self.sender) {
                     Ok(port) => _ = self.ports.insert(link.index, port),
@@ -174,7 +177,8 @@ impl Ports {
         }
     }
 
-    /// Another address in the same group joins it again with its next claim.
+    /// Leaves the address's multicast group. Another address in the same group rejoins it with its next
+    /// claim.
     fn leave(&self, address: Ipv6Addr, link: u32) {
         if let Some(groups) = &self.groups {
             _ = groups.leave_multicast_v6(&ndp::solicited_node(address), link);

@@ -11,8 +11,8 @@ pub const DEFAULT_INTERVAL: Duration = Duration::from_millis(200);
 /// than a second.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Links without announcements unless the configuration names them: those of container runtimes, virtual machines and other
-/// container networks (MetalLB's default list), and svcnet's own.
+/// Links that are excluded unless the configuration lists them: links of container runtimes, virtual machines
+/// and other container networks (MetalLB's default list), and svcnet's own.
 pub const DEFAULT_EXCLUDED: [&str; 15] = [
     "svcnet*",
     "docker*",
@@ -33,7 +33,8 @@ pub const DEFAULT_EXCLUDED: [&str; 15] = [
 
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// This node's addresses. Heartbeats use the first one. Without any, those of the Node object.
+    /// This node's addresses. Heartbeats use the first one. If empty, the addresses of the Node object are
+    /// used.
     pub node_ips: Vec<IpAddr>,
     /// UDP port of the heartbeats, the same on all nodes.
     pub heartbeat_port: u16,
@@ -46,8 +47,8 @@ pub struct Config {
     pub load_balancer_class: Option<String>,
     /// Probe whether an address is in use before claiming it.
     pub probe: bool,
-    /// An operator's key to authenticate heartbeats, the same on all nodes. If empty, the API server's key is used.
-    /// Without that, a heartbeat must come from an address of the node that it names.
+    /// An operator's key to authenticate heartbeats, the same on all nodes. If empty, the API server's key is
+    /// used. Without either, a heartbeat must come from an address of its claimed sender.
     pub key: Vec<u8>,
 }
 
@@ -72,7 +73,7 @@ impl Default for Config {
 pub struct LinkPattern(String);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is neither the name of a link nor a prefix followed by '*'")]
+#[error("{0:?} is neither a link name nor a prefix followed by '*'")]
 pub struct PatternError(String);
 
 impl LinkPattern {

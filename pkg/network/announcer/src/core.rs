@@ -10,7 +10,7 @@ use std::time::Instant;
 use ipnet::IpNet;
 use svcnet_netlink::packet::Mac;
 
-pub(crate) use self::frames::{Heard, Said};
+pub(crate) use self::frames::{FrameKind, ReceivedFrame};
 use crate::desired::{Desired, Links, NotAnnounced};
 use crate::links::{AnnouncingLink, selected};
 use crate::membership::{Membership, Timing};
@@ -24,7 +24,7 @@ use crate::tenure::{INTERIM, Possession, Ranks, Tenures};
 use crate::view::NodeFault;
 
 /// The maximum number of operations in one step, so that heartbeats and replies are not delayed.
-const OPERATIONS_AT_ONCE: usize = 256;
+const OPERATIONS_PER_STEP: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Core {
@@ -44,7 +44,7 @@ pub(crate) struct Core {
     last_resort: BTreeSet<IpAddr>,
     /// When to re-evaluate standby and tenures.
     review_at: Option<Instant>,
-    /// The membership's counters of changes and arrivals at the last step.
+    /// The membership's change and arrival counters at the last step.
     seen: (u64, u64),
     is_stale: bool,
 }
@@ -65,7 +65,7 @@ impl Core {
             announced: AnnouncedAddresses::new(probe),
             standby: Standby::default(),
             tenures: Tenures::default(),
-            // An outage that is too short to move an address permanently is also too short to lose a link.
+            // An outage that is too short to move an address permanently must not mark a link as lost either.
             segments: Segments::new(timing.timeout + INTERIM),
             roles: Roles::default(),
             probe,
@@ -136,7 +136,7 @@ impl Core {
         self.is_stale = true;
     }
 
-    /// Completes no claim before this time.
+    /// Delays all claims until this time.
     pub(crate) fn delay_claims(&mut self, until: Option<Instant>) {
         self.announced.delay_claims(until);
     }
@@ -161,16 +161,16 @@ impl Core {
         self.membership.receive(now, message)
     }
 
-    /// Notes that a client has contacted an address through the link with this name.
-    pub(crate) fn note_use(&mut self, now: Instant, address: IpAddr, link: &str) {
+    /// Records that a client has contacted an address through the link with this name.
+    pub(crate) fn record_use(&mut self, now: Instant, address: IpAddr, link: &str) {
         if let Some(link) = self.links.iter().find(|l| l.name == link).map(|l| l.index)
             && self.has_clients(Slot { address, link })
         {
-            self.is_stale |= self.tenures.note_use(now, address);
+            self.is_stale |= self.tenures.record_use(now, address);
         }
     }
 
-    /// Whether [`note_use`](Self::note_use) may decide a conflict soon: a silent peer may hold the same addresses.
+    /// Whether [`record_use`](Self::record_use) may decide a conflict soon: a silent peer may hold the same addresses.
     pub(crate) fn awaits_use(&self) -> bool {
         let (peers, alive) = self.membership.counts();
         alive < peers && self.tenures.has_unused()
@@ -181,14 +181,14 @@ impl Core {
         self.announced.owns(slot) && !self.membership.is_settling()
     }
 
-    /// After a stall, as by SIGSTOP, peers may hold this node's addresses.
+    /// Detects a stall, such as one caused by SIGSTOP, after which peers may hold this node's addresses.
     fn detect_stall(&mut self, now: Instant) {
         if self.membership.settle_after_stall(now) {
             self.segments.restart_checks(now);
         }
     }
 
-    /// Sends a last heartbeat, so that peers wait for the whole timeout for this node to come back.
+    /// Sends a last heartbeat, so that peers wait the full timeout for this node to return.
     pub(crate) fn last_heartbeat(&mut self) {
         self.membership.send_now();
     }
@@ -217,13 +217,13 @@ impl Core {
             is_changed = true;
         }
         if self.seen.1 != self.membership.arrivals() {
-            // The peer may have announced the address while it received no heartbeats from this node. This follows the
-            // election, so that the loser of a conflict does not attract clients once more.
+            // The peer may have announced the address while it received no heartbeats from this node. Do this
+            // after the election, so that the loser of a conflict does not attract clients again.
             self.announced.announce_again(now);
             self.seen.1 = self.membership.arrivals();
         }
 
-        operations.extend(self.announced.operations(now, OPERATIONS_AT_ONCE));
+        operations.extend(self.announced.operations(now, OPERATIONS_PER_STEP));
         // A node that answers on a network without clients does no harm.
         operations.retain(
             |o| !matches!(o, Operation::Report(slot, by) if by.node.is_some() && !self.has_clients(*slot)),
@@ -243,7 +243,8 @@ impl Core {
             self.update_tenures(now);
         }
 
-        // If a partition has just healed, the real holder must learn at once that clients were redirected.
+        // If a partition has just healed, the real holder must learn immediately that clients were
+        // redirected.
         let (peers, alive) = self.membership.counts();
         if alive < peers && operations.iter().any(|o| matches!(o, Operation::Announce(_))) {
             self.membership.send_now();
@@ -447,7 +448,7 @@ impl Core {
             };
         }
         let desired = self.desired.addresses.get(&address);
-        // Until it has heard its peers, this node leaves them any addresses that they may have. Without
+        // Until it has heard from its peers, this node leaves them any addresses that they may hold. Without
         // probes, it could not detect whether another node answers.
         if self.membership.is_settling() && !self.desired.peers.is_empty() {
             BestAlternative::Ready
@@ -504,7 +505,8 @@ impl Core {
         self.segments.networks().any(|network| network.contains(&address))
     }
 
-    /// For heartbeats: the addresses of the links, and those of their networks that have LoadBalancer addresses.
+    /// The link addresses for heartbeats: the links' MAC addresses, and their encoded networks that contain
+    /// LoadBalancer addresses.
     fn macs(&self) -> Vec<Mac> {
         let is_used = |net: &IpNet| {
             let mut inside = self.desired.addresses.range(net.network()..=net.broadcast());
@@ -523,7 +525,7 @@ impl Core {
             return owner == self.membership.me();
         }
 
-        // No node competes. One that is impaired steps in, unless another one has done so.
+        // No node competes. An impaired node takes the address, unless another one already has.
         let is_free = self.membership.holder(address).is_none_or(|(node, rank)| {
             let own = self.membership.own_rank(address);
             own.is_some_and(|own| (own, node) > (rank, self.membership.me()))

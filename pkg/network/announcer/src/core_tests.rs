@@ -159,7 +159,7 @@ fn a_preference_of_the_advertisement_outweighs_the_network() {
 
 #[test]
 fn a_restart_within_the_timeout_moves_nothing() {
-    // While another node is down, the restarted one cannot hear all of its peers.
+    // While another node is down, the restarted one does not get heartbeats from all of its peers.
     for down in [None, Some(0)] {
         let all = addresses(20);
         let mut segment = Segment::new(3, &all);

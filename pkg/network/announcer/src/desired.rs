@@ -27,15 +27,15 @@ pub(crate) struct Desired {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) services: Vec<Target>,
-    /// The links that this node may announce it on, or why it may not.
+    /// The links on which this node may announce the address, or why it may not.
     pub(crate) verdict: Result<Links, NotAnnounced>,
     /// The preference of the advertisements for each node.
     pub(crate) scores: Scores,
-    /// While this node is not ready: whether the API names a ready one that may announce it.
+    /// While this node is not ready: whether the API lists a ready node that may announce the address.
     pub(crate) has_alternative: bool,
-    /// Whether the ingress serves one of its Services.
+    /// Whether the ingress serves one of the address's Services.
     pub(crate) is_ingress: bool,
-    /// Whether this node forwards its traffic to other nodes.
+    /// Whether this node forwards the address's traffic to other nodes.
     pub(crate) needs_peers: bool,
 }
 
@@ -65,9 +65,9 @@ pub enum NotAnnounced {
     OtherClass,
     /// No Service has the address.
     NoService,
-    /// No pool holds the address.
+    /// No pool contains the address.
     NoPool,
-    /// No L2Advertisement selects its pool.
+    /// No L2Advertisement selects the address's pool.
     NoAdvertisement,
     /// The `serviceSelectors` of the advertisements do not select the Service.
     ServiceSelector,
@@ -79,23 +79,23 @@ pub enum NotAnnounced {
     LocalPolicyNoLocalEndpoint,
     /// All links that the advertisements select are down, excluded or unsuitable.
     NoLink,
-    /// This node has just started, or its links have just come up, and it listens for its peers first.
+    /// This node has just started, or its links have just come up, and it is still listening for its peers.
     Settling,
     LostElection {
         owner: String,
     },
-    /// This node asks whether another host has the address.
+    /// This node is probing whether another host has the address.
     Probing,
-    /// Another host answers for it.
+    /// Another host answers for the address.
     AddressInUse {
         mac: Mac,
-        /// Its node, if it belongs to the cluster.
+        /// The host's node name, if it belongs to the cluster.
         node: Option<String>,
     },
 }
 
 impl Desired {
-    /// `class` is the `loadBalancerClass` of the Services to announce.
+    /// Computes the desired state. `class` is the `loadBalancerClass` of the Services to announce.
     pub(crate) fn new(view: &View, class: Option<&str>) -> Self {
         let pools: Vec<&Pool> = view.pools.iter().map(|(_, pool)| pool).collect();
         let advertisements: Vec<&Advertisement> = view.advertisements.iter().map(|(_, a)| a).collect();

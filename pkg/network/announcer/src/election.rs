@@ -15,16 +15,17 @@ pub(crate) type Scores = BTreeMap<Box<str>, i64>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate<'a> {
     pub(crate) node: &'a str,
-    /// Set if it holds the address.
+    /// The candidate's rank, if it holds the address.
     pub(crate) rank: Option<Rank>,
-    /// Whether it runs a release that does not know holders.
+    /// Whether the candidate runs a release that does not track holders.
     pub(crate) is_legacy: bool,
 }
 
-/// Of the candidates with the highest score, the best holder, or else the winner of [`elect`].
+/// Chooses the owner among the candidates with the highest score: the best holder, or else the winner of
+/// [`elect`].
 ///
-/// A node of an earlier release claims an address exactly if [`elect`] chooses it. So it wins in that case, and otherwise the
-/// remaining nodes decide among themselves.
+/// A node of an earlier release claims an address if and only if [`elect`] chooses it. So it wins in that
+/// case, and otherwise the remaining nodes decide among themselves.
 pub(crate) fn owner<'a>(
     address: IpAddr,
     scores: Option<&Scores>,
@@ -44,7 +45,8 @@ pub(crate) fn owner<'a>(
     holder.map(|(_, Reverse(node))| node).or_else(by_hash)
 }
 
-/// Of the candidates with the highest score, the one with the lowest `sha256(NODE#ADDRESS)`, as in MetalLB.
+/// Elects the candidate with the highest score, breaking ties by the lowest `sha256(NODE#ADDRESS)`, as in
+/// MetalLB.
 pub(crate) fn elect<'a>(
     address: IpAddr,
     scores: Option<&Scores>,

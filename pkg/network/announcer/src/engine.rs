@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apply::{Frame, Ports};
 use crate::config::Config;
-use crate::core::{Core, Said};
+use crate::core::{Core, FrameKind};
 use crate::desired::{Desired, Target};
 use crate::heartbeats::{self, HeartbeatSocket};
 use crate::inspect::{Inspections, Request};
@@ -35,7 +35,7 @@ use crate::rules::{DesiredRules, ObservedRules};
 use crate::statuses::{self, Statuses};
 use crate::trust::{TrustedKeys, Untrusted};
 
-/// Pause before another attempt to open a socket or to list the links.
+/// Delay before retrying to open a socket or to list the links.
 const RETRY: Duration = Duration::from_millis(500);
 /// How long a takeover waits for the rule that protects the previous holder's connections. With the default timeout, a failover
 /// still takes less than a second.
@@ -44,22 +44,22 @@ const RULES_WAIT_MAX: Duration = Duration::from_millis(200);
 pub(crate) struct Engine {
     pub(crate) config: Config,
     pub(crate) node: String,
-    /// `None` until the API has answered.
+    /// The desired state; `None` until the API server has responded.
     pub(crate) desired: watch::Receiver<Option<Arc<Desired>>>,
     pub(crate) recorder: Recorder,
-    /// `None` until the first election.
+    /// The desired rules; `None` until the first election.
     pub(crate) rules: watch::Sender<Option<DesiredRules>>,
     pub(crate) observed_rules: watch::Receiver<ObservedRules>,
     pub(crate) holdings_file: HoldingsFile,
     /// The health of the process's other roles.
     pub(crate) roles: Health,
-    /// `None` until the first election.
+    /// The desired statuses; `None` until the first election.
     pub(crate) statuses: watch::Sender<Option<Statuses>>,
     pub(crate) trust: watch::Receiver<TrustedKeys>,
     pub(crate) moved: watch::Sender<MovedNodes>,
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) health: Component,
-    /// Only stops an engine that has not started. One that has runs until `handover` is released.
+    /// Stops only an engine that has not started. A started engine runs until `handover` is released.
     pub(crate) shutdown: CancellationToken,
     pub(crate) handover: Handover,
     /// Cancelled when the engine has taken over from the previous process.
@@ -78,7 +78,7 @@ struct Running {
     roles: Roles,
     /// The announced addresses and their Services, which may be deleted before an address is released.
     measured: BTreeMap<IpAddr, Vec<Target>>,
-    /// Nodes with unsigned heartbeats, each of which is logged once.
+    /// Nodes that sent unsigned heartbeats. Each is logged once.
     unsigned: BTreeSet<Box<str>>,
     inspections: Inspections,
 }
@@ -131,7 +131,7 @@ impl Engine {
         let ready = async {
             self.desired.wait_for(Option::is_some).await.map_err(drop)?;
             if !self.trust.borrow().is_accepted {
-                let why = "waiting for the API server's key for heartbeats";
+                let why = "waiting for the heartbeat key from the API server";
                 self.health.not_ready(why);
             }
             self.trust
@@ -206,7 +206,7 @@ impl Running {
             self.report(operation);
         }
         if step.is_changed {
-            // Before peers learn of the holdings, so that a process that is killed never resumes fewer.
+            // Write the holdings before peers learn of them, so that a killed process never resumes fewer.
             self.engine.holdings_file.write(self.core.tenures().ranks());
         }
         self.send(&step.messages).await;
@@ -230,8 +230,8 @@ impl Running {
         tokio::task::yield_now().await;
     }
 
-    /// Neither releases addresses nor sends a farewell: this node still forwards client traffic, and peers do not
-    /// notice a restart within the timeout.
+    /// Stops without releasing addresses or sending a leave message: this node still forwards client traffic,
+    /// and peers do not notice a restart within the timeout.
     async fn stop(&mut self) {
         self.core.last_heartbeat();
         self.step().await;
@@ -288,12 +288,14 @@ impl Running {
     fn receive_frame(&mut self, frame: &Frame) {
         let heard = frame.content.heard();
         let now = Instant::now();
-        self.inspections.hear(&self.core, now, frame.link, heard);
-        if !self.core.hear(now, frame.link, heard) {
+        self.inspections.handle_frame(&self.core, now, frame.link, heard);
+        if !self.core.handle_frame(now, frame.link, heard) {
             return;
         }
         self.ports.answer(frame.link, &frame.content);
-        if let Said::Request(address, _) | Said::Probe(address) | Said::Challenge(address) = heard.said {
+        if let FrameKind::Request(address, _) | FrameKind::Probe(address) | FrameKind::Challenge(address) =
+            heard.kind
+        {
             metrics::request(address);
             metrics::response(address);
         }
@@ -320,7 +322,7 @@ impl Running {
         }
         let now = Instant::now();
         for (address, link) in &observed.used {
-            self.core.note_use(now, *address, link);
+            self.core.record_use(now, *address, link);
         }
     }
 
@@ -441,7 +443,7 @@ impl Running {
             let services = self.services(address).to_vec();
             metrics::announced(node, address, &services, true);
             self.measured.insert(address, services);
-            // MetalLB's text.
+            // Use MetalLB's message.
             let message = format!("announcing from node {node:?} with protocol \"layer2\"");
             self.notify(address, false, "nodeAssigned", &message);
         }
@@ -475,7 +477,7 @@ impl Running {
             };
             let names: Vec<String> = desired.services.iter().map(|s| s.key.to_string()).collect();
             announced.insert(*address, names.join(", "));
-            // As in MetalLB, the links of a Service's first address.
+            // As in MetalLB, report the links of a Service's first address.
             for service in &desired.services {
                 let status = statuses.entry(service.key.clone());
                 status.or_insert_with(|| statuses::interfaces(links));
@@ -526,7 +528,8 @@ async fn links_changed(monitor: Option<&mut Monitor>, affects: impl Fn(&Event) -
     }
 }
 
-/// Increases with each restart, unless the clock is set back, which peers tolerate.
+/// The incarnation number. It increases with each restart, unless the clock is set back, which peers
+/// tolerate.
 fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |d| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX))

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 
-/// Enough for the lists of many peers at once.
+/// The receive buffer size, enough for the lists of many peers at once.
 const RECEIVE_BUFFER: usize = 1 << 20;
 /// Class 6, "internetwork control", so that full queues do not delay heartbeats.
 const TRAFFIC_CLASS: u32 = 0xc0;

@@ -135,11 +135,11 @@ fn a_process_that_was_paused_does_not_answer_with_its_old_state() {
     let during = segment.all_owners(&all);
 
     let address = all[before.iter().position(|owner| *owner == 1).unwrap()];
-    let queued = Heard {
+    let queued = ReceivedFrame {
         mac: CLIENT_MAC,
-        said: Said::Request(address, Some(CLIENT)),
+        kind: FrameKind::Request(address, Some(CLIENT)),
     };
-    assert!(!segment.hosts[1].core.hear(segment.now, ETH0, queued));
+    assert!(!segment.hosts[1].core.handle_frame(segment.now, ETH0, queued));
     segment.hosts[1].running = true;
     segment.run_in_steps(2000, &all);
     assert_eq!(segment.all_owners(&all), during);
@@ -188,11 +188,11 @@ fn an_inspection_probes_for_devices_that_have_a_held_address() {
         inspections.probes(holder, now, &question).is_empty(),
         "rate limit"
     );
-    let reply = Heard {
+    let reply = ReceivedFrame {
         mac: CLIENT_MAC,
-        said: Said::ProbeReply(address),
+        kind: FrameKind::ProbeReply(address),
     };
-    inspections.hear(holder, now, ETH0, reply);
+    inspections.handle_frame(holder, now, ETH0, reply);
     let state = inspections
         .state(holder, now, &question)
         .addresses

@@ -14,11 +14,11 @@ use svcnet_netlink::packet::Mac;
 
 /// The first two bytes of the link addresses with [`Versions`]: the bits for "group" and "locally administered", and an `h`.
 const MARK: [u8; 2] = [0x03, b'h'];
-/// Entries in one chunk. With 22 bytes each, the datagram stays below its limit.
+/// Maximum number of entries in one chunk. With 22 bytes each, the datagram stays below its limit.
 const CHUNK_ENTRIES: usize = 40;
 
-/// The evidence that clients depend on a holder, in ascending order. It only grows while a node answers for an address, so
-/// two holders never both give way, even if each has an outdated report of the other.
+/// The evidence that clients depend on a holder, in ascending order. It only grows while a node answers for
+/// an address, so two holders never both yield, even if each has a stale report from the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Standing {
@@ -26,15 +26,16 @@ pub(crate) enum Standing {
     Resuming,
     /// The node has just taken over from a silent holder, which gets the address back if it returns now.
     Interim,
-    /// The node may be the one that is cut off.
+    /// The node may be on the isolated side of a partition.
     Unconfirmed,
-    /// The node has held the address while it heard a majority of the nodes.
+    /// The node has held the address while it received heartbeats from a majority of the nodes.
     Quorate,
     /// A client has contacted the address at this node.
     Used,
 }
 
-/// Decides between several holders of an address, as after a partition. The greater one keeps it.
+/// The tiebreaker between several holders of an address, as after a partition. The greater rank keeps the
+/// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rank {
     pub(crate) standing: Standing,
@@ -65,7 +66,7 @@ pub(crate) struct Versions {
     pub(crate) known: u32,
 }
 
-/// The holdings of a peer. The previous ones stay until the chunks of the new ones are complete.
+/// The holdings of a peer. The previous ones are kept until all chunks of the new ones have arrived.
 #[derive(Debug, Default)]
 pub(crate) struct PeerHoldings {
     pub(crate) complete: Holdings,
@@ -141,7 +142,7 @@ impl Holdings {
             .unwrap_or_default()
     }
 
-    /// Empty holdings have no chunks: peers recognize their version.
+    /// Splits the holdings into chunks. Empty holdings have none: peers recognize their version.
     pub(crate) fn chunks(&self) -> Vec<HoldingsChunk> {
         let all: Vec<(IpAddr, Rank)> = self
             .ranks
@@ -188,7 +189,7 @@ impl Versions {
 }
 
 impl PeerHoldings {
-    /// Takes the version from a heartbeat. Returns whether that changed the holdings.
+    /// Records the version from a heartbeat. Returns whether that changed the holdings.
     pub(crate) fn expect(&mut self, version: Option<u32>) -> bool {
         if version == Some(self.complete.version) {
             return false;

@@ -1,7 +1,7 @@
 //! The announcer's actual state, for `svcnet status` and `svcnet why`.
 //!
-//! A device that has one of the addresses may answer only the client that asks, which the holder never sees. So each inspection
-//! first probes the addresses that this node answers for.
+//! A device that has one of the addresses may reply only to the requesting client, which the holder never
+//! sees. So each inspection first probes the addresses that this node answers for.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use svcnet_api::types::MacAddr;
 use svcnet_netlink::packet::Mac;
 use tokio::sync::mpsc;
 
-use crate::core::{Core, Heard, Said};
+use crate::core::{Core, FrameKind, ReceivedFrame};
 use crate::desired::NotAnnounced;
 use crate::plan::{Host, Operation, Slot};
 
@@ -28,14 +28,14 @@ const REPLY_WAIT: Duration = Duration::from_millis(150);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A device is reported for this long after its last claim: longer than the age of the last probe.
 const CLAIM_LIFETIME: Duration = Duration::from_millis(2500);
-/// Probes for one inspection, so that heartbeats are not delayed.
+/// Maximum number of probes per inspection, so that heartbeats are not delayed.
 const PROBES_MAX: usize = 1024;
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUE_LENGTH: usize = 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
-    /// Empty for all addresses.
+    /// The addresses to inspect; empty for all.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -53,11 +53,13 @@ pub struct State {
 pub struct AddressState {
     /// The links on which this node answers for the address. Empty if it does not.
     pub links: Vec<String>,
-    /// Why it does not.
+    /// Why this node does not answer for the address.
     pub not_announced: Option<Cause>,
-    /// A device outside the cluster that answers for it. Only the elected node detects that reliably.
+    /// A device outside the cluster that answers for the address. Only the elected node detects that
+    /// reliably.
     pub foreign: Option<ForeignDevice>,
-    /// Whether a host outside the cluster has sent an ARP request or a neighbour solicitation for it since the agent started.
+    /// Whether a host outside the cluster has sent an ARP request or a neighbour solicitation for the address
+    /// since the agent started.
     pub is_requested: bool,
 }
 
@@ -80,7 +82,7 @@ pub(crate) enum Request {
     Read(Question, SyncSender<State>),
 }
 
-/// Asks a running announcer. Cheap to clone.
+/// Queries a running announcer. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Inspector(mpsc::Sender<Request>);
 
@@ -103,7 +105,7 @@ impl Inspector {
     }
 }
 
-/// What the engine remembers for inspections.
+/// The engine's state for inspections.
 #[derive(Debug, Default)]
 pub(crate) struct Inspections {
     probed: BTreeMap<Slot, Instant>,
@@ -111,10 +113,16 @@ pub(crate) struct Inspections {
 }
 
 impl Inspections {
-    pub(crate) fn hear(&mut self, core: &Core, now: Instant, link: u32, Heard { mac, said }: Heard) {
-        let address = match said {
-            Said::Claim(address) | Said::ProbeReply(address) => address,
-            Said::Request(_, Some(sender)) => sender.into(),
+    pub(crate) fn handle_frame(
+        &mut self,
+        core: &Core,
+        now: Instant,
+        link: u32,
+        ReceivedFrame { mac, kind }: ReceivedFrame,
+    ) {
+        let address = match kind {
+            FrameKind::Claim(address) | FrameKind::ProbeReply(address) => address,
+            FrameKind::Request(_, Some(sender)) => sender.into(),
             _ => return,
         };
         if core.desired().addresses.contains_key(&address)

@@ -77,14 +77,14 @@ use crate::trust::TrustedKeys;
 use crate::view::{Event, View};
 
 /// How long to wait for MetalLB's kinds, which a cluster may not have.
-const CONFIGURATION_WITHIN: Duration = Duration::from_secs(3);
+const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The announcer of a node.
 pub struct Announcer {
     config: Config,
     context: Context,
     events: SelectAll<BoxStream<'static, Event>>,
-    /// For `trust`, which follows the Nodes independently.
+    /// Node events for `trust`, which watches the Nodes independently.
     nodes: mpsc::Receiver<Change<Node>>,
     moved: watch::Sender<MovedNodes>,
     handover: Handover,
@@ -140,7 +140,8 @@ impl Announcer {
         Self { handover, ..self }
     }
 
-    /// Nodes whose signed heartbeats come from another address than the API says. The API server may be one of them.
+    /// Nodes whose signed heartbeats come from a different address than the API lists. The API server may be
+    /// one of them.
     pub fn moved_nodes(&self) -> watch::Receiver<MovedNodes> {
         self.moved.subscribe()
     }
@@ -187,7 +188,7 @@ impl Announcer {
             started: CancellationToken::new(),
         };
         let thread = EngineThread::start(engine).context("announcer: cannot start a thread")?;
-        // Separate tasks, so that a slow server delays nothing else.
+        // Use separate tasks, so that a slow server delays nothing else.
         let node = Some(context.node_name.clone());
         let event_writer = tokio::spawn(notices.write(context.client.clone(), node));
         let status_writer = tokio::spawn(statuses::follow(
@@ -223,7 +224,7 @@ async fn follow(
     desired: &watch::Sender<Option<Arc<Desired>>>,
 ) {
     let mut is_dirty = true;
-    let timeout = tokio::time::sleep(CONFIGURATION_WITHIN);
+    let timeout = tokio::time::sleep(CONFIGURATION_TIMEOUT);
     tokio::pin!(timeout);
     loop {
         tokio::select! {
@@ -246,7 +247,7 @@ async fn follow(
     }
 }
 
-/// Replaces the value, and notifies receivers only of a different one.
+/// Replaces the value, and notifies receivers only if it changed.
 fn publish<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     sender.send_if_modified(|value| {
         let is_changed = *value != new;

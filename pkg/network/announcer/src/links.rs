@@ -24,7 +24,7 @@ pub(crate) enum Unusable {
     NoArp,
     /// A port of a bridge or bond, which receives its frames.
     Enslaved,
-    /// By the configuration.
+    /// Excluded by the configuration.
     Excluded,
     /// Down, or without a carrier.
     Down,

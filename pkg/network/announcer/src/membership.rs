@@ -1,21 +1,23 @@
-//! Tracks which nodes are up, and which addresses they are candidates for. This is a state machine without clock and
-//! sockets.
+//! Tracks which nodes are up, and which addresses they are candidates for. This is a state machine without
+//! clock and sockets.
 //!
-//! Every announcer sends a heartbeat to every peer in each interval. A peer without heartbeats for the timeout is down. The
-//! API provides the list of nodes, but not their liveness, so failover works while the server is down.
+//! Every announcer sends a heartbeat to every peer in each interval. A peer without heartbeats for the
+//! timeout is down. The API provides the list of nodes, but not their liveness, so failover works while the
+//! server is down.
 //!
-//! Each announcer decides by its own view of the API which addresses it is a candidate for, and tells the others: each
-//! heartbeat has a version of the list, and peers without that version get the list. So all nodes elect among the same
-//! candidates even while their views of the API differ, and a stale view never leaves an address without an owner.
+//! Each announcer decides from its own view of the API which addresses it is a candidate for, and publishes
+//! that: each heartbeat has a version of the list, and peers without that version are sent the list. So all
+//! nodes elect among the same candidates even while their views of the API differ, and a stale view never
+//! leaves an address without an owner.
 //!
 //! The addresses that an announcer holds are reported in the same way (`holdings`).
 //!
-//! An announcer that stops sends a last heartbeat and no farewell. Its node still forwards client traffic, and if it
-//! restarts within the timeout, as in an upgrade, no address moves and no connection breaks.
+//! A stopping announcer sends a last heartbeat and no leave message. Its node still forwards client traffic,
+//! and if it restarts within the timeout, as in an upgrade, no address moves and no connection breaks.
 //!
-//! An announcer that starts, or whose links come back, listens first (`Phase::Settling`): until it has heard every peer, or
-//! for two intervals. Live peers answer its first heartbeat at once. Without this phase, it would briefly claim all
-//! addresses. Peers that considered it up wait until it has settled.
+//! An announcer that starts, or whose links come back, listens first (`Phase::Settling`): until it has heard
+//! from every peer, or for two intervals. Live peers reply to its first heartbeat immediately. Without this
+//! phase, it would briefly claim all addresses. Peers that considered it up wait until it has settled.
 
 mod peer;
 
@@ -34,8 +36,8 @@ use crate::message::{Body, CandidateList, Heartbeat, Message, Phase, ReceiverHea
 use crate::networks;
 use crate::plan::Host;
 
-/// Chunks of a list that a peer gets with one heartbeat.
-const CHUNKS_AT_ONCE: usize = 64;
+/// Maximum number of list chunks sent to a peer with one heartbeat.
+const CHUNKS_PER_HEARTBEAT: usize = 64;
 
 /// Settling takes this many intervals if some peers do not respond.
 const SETTLING_INTERVALS: u32 = 2;
@@ -62,7 +64,7 @@ pub(crate) struct Membership {
     holdings: Holdings,
     macs: Vec<Mac>,
     peers: BTreeMap<Box<str>, Peer>,
-    /// Only for addresses with preferred nodes.
+    /// The scores, only for addresses with preferred nodes.
     scores: BTreeMap<IpAddr, Scores>,
     /// The health of the peers according to the API.
     health: BTreeMap<Box<str>, ReceiverHealth>,
@@ -96,12 +98,12 @@ impl Membership {
         }
     }
 
-    /// Grows whenever elections may have a different result.
+    /// A counter that increases whenever elections may have a different result.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Grows whenever a peer has come up and its holdings are known.
+    /// A counter that increases whenever a peer has come up and its holdings are known.
     pub(crate) fn arrivals(&self) -> u64 {
         self.arrivals
     }
@@ -114,7 +116,7 @@ impl Membership {
         self.phase == Phase::Settling
     }
 
-    /// The numbers of all peers and of those that are up.
+    /// The number of peers, and the number that are up.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.peers.len(), self.peers.values().filter(|p| p.alive).count())
     }
@@ -217,7 +219,7 @@ impl Membership {
         })
     }
 
-    /// Whether the API reports it as ready, or does not report its state.
+    /// Whether the API reports the peer as ready, or does not report its state.
     fn is_ready(&self, peer: &str) -> bool {
         self.health.get(peer).is_none_or(|health| health.is_ready)
     }
@@ -245,7 +247,7 @@ impl Membership {
         }
     }
 
-    /// Sets the other nodes, with their addresses for heartbeats. Messages of all others are ignored.
+    /// Sets the other nodes, with their addresses for heartbeats. Messages from any other node are ignored.
     pub(crate) fn set_peers(&mut self, nodes: BTreeMap<Box<str>, Option<IpAddr>>) {
         let mut before = std::mem::take(&mut self.peers);
         for (name, address) in nodes {
@@ -321,7 +323,7 @@ impl Membership {
         self.is_urgent = true;
     }
 
-    /// False for a message that is outdated or from an unknown node.
+    /// Handles a message. Returns false if it is stale or from an unknown node.
     pub(crate) fn receive(&mut self, now: Instant, message: Message) -> bool {
         let Some(peer) = self.peers.get_mut(&message.node) else {
             return false;
@@ -480,13 +482,13 @@ impl Membership {
             // list itself.
             if peer.lacks(&self.list) && (due || chunks.len() == 1) {
                 messages.extend(
-                    self.some(&chunks)
+                    self.next_chunks(&chunks)
                         .map(|c| (address, self.message(Body::Chunk(c)))),
                 );
             }
             if peer.lacks_holdings(&self.holdings) {
                 messages.extend(
-                    self.some(&holdings)
+                    self.next_chunks(&holdings)
                         .map(|c| (address, self.message(Body::Holdings(c)))),
                 );
             }
@@ -494,14 +496,14 @@ impl Membership {
         messages
     }
 
-    /// The chunks for one heartbeat. They start with another one each time, because it is unknown which ones were lost.
-    fn some<T: Clone>(&self, chunks: &[T]) -> impl Iterator<Item = T> {
+    /// The chunks for one heartbeat. The starting chunk rotates, because it is unknown which ones were lost.
+    fn next_chunks<T: Clone>(&self, chunks: &[T]) -> impl Iterator<Item = T> {
         let from = usize::try_from(self.number)
             .unwrap_or(0)
-            .wrapping_mul(CHUNKS_AT_ONCE)
+            .wrapping_mul(CHUNKS_PER_HEARTBEAT)
             % chunks.len().max(1);
-        let some = chunks.iter().cycle().skip(from);
-        some.take(CHUNKS_AT_ONCE.min(chunks.len())).cloned()
+        let next_chunks = chunks.iter().cycle().skip(from);
+        next_chunks.take(CHUNKS_PER_HEARTBEAT.min(chunks.len())).cloned()
     }
 
     fn message(&self, body: Body) -> Message {

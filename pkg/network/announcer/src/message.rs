@@ -24,9 +24,9 @@ const KIND_HOLDINGS: u8 = 2;
 pub(crate) const TAG_LENGTH: usize = 16;
 /// The minimum MTU of IPv6 without headers, so that datagrams are never fragmented.
 pub(crate) const DATAGRAM_LENGTH_MAX: usize = 1232;
-/// Addresses in one chunk. With 17 bytes each, the datagram stays below its limit.
+/// Maximum number of addresses in one chunk. With 17 bytes each, the datagram stays below its limit.
 const PART_ADDRESSES: usize = 50;
-/// Link addresses in one heartbeat.
+/// Maximum number of link addresses in one heartbeat.
 pub(crate) const MACS_MAX: usize = 64;
 /// The first two bytes of link addresses that contain a [`ReceiverHealth`]: the bits for "group" and "locally
 /// administered", which no link has, and an `n`. Earlier releases ignore them.
@@ -48,7 +48,7 @@ pub(crate) struct Message {
 pub(crate) enum Body {
     Heartbeat(Heartbeat),
     Chunk(CandidateChunk),
-    /// Earlier releases do not decode it.
+    /// A chunk of holdings. Earlier releases do not decode it.
     Holdings(HoldingsChunk),
 }
 
@@ -61,8 +61,8 @@ pub(crate) struct Heartbeat {
     pub(crate) held: u64,
     /// Link addresses of the sender, to distinguish ARP replies of nodes from those of other hosts.
     pub(crate) macs: Vec<Mac>,
-    /// What the sender knows about the receiver's Node. A node without access to the API server does not learn
-    /// otherwise that it is considered down.
+    /// The sender's view of the receiver's Node. Without it, a node that cannot reach the API server would
+    /// not learn that it is considered down.
     pub(crate) receiver: Option<ReceiverHealth>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct CandidateChunk {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// It listens, and cannot be elected yet.
+    /// The node is listening, and cannot be elected yet.
     Settling,
     Active,
 }
@@ -138,7 +138,7 @@ impl CandidateList {
         self.addresses.contains(&address)
     }
 
-    /// At least one chunk, even of an empty list.
+    /// Splits the list into chunks; even an empty list has one.
     pub(crate) fn chunks(&self) -> Vec<CandidateChunk> {
         let all: Vec<IpAddr> = self.addresses.iter().copied().collect();
         let mut chunks: Vec<Vec<IpAddr>> = all.chunks(PART_ADDRESSES).map(<[IpAddr]>::to_vec).collect();
@@ -233,7 +233,7 @@ impl ReceiverHealth {
         [[first, second, a, b, c, d], [first, second, e, f, g, h]]
     }
 
-    /// Removes it from the link addresses.
+    /// Extracts the health from the link addresses, and removes it there.
     fn take(macs: &mut Vec<Mac>) -> Option<Self> {
         let (&[[m, n, a, b, c, d], [o, p, e, f, g, h]], _) = macs.split_first_chunk::<HEALTH_MACS>()?;
         if [[m, n], [o, p]] != [HEALTH_MARK; HEALTH_MACS] {

@@ -29,7 +29,7 @@ pub(crate) fn gratuitous(address: IpAddr) {
     counter!("metallb_layer2_gratuitous_sent", "ip" => address.to_string()).increment(1);
 }
 
-/// Another host answered for an address of this node.
+/// Counts a conflict: another host answered for an address of this node.
 pub(crate) fn conflict(address: IpAddr) {
     counter!("svcnet_announcer_contests_total", "ip" => address.to_string()).increment(1);
 }
@@ -42,7 +42,7 @@ pub(crate) fn rejected(reason: &'static str) {
     counter!("svcnet_announcer_heartbeats_rejected_total", "reason" => reason).increment(1);
 }
 
-/// The numbers of addresses and peers in each state.
+/// Records the number of addresses and peers in each state.
 pub(crate) fn states(core: &Core) {
     let mut counts: BTreeMap<&str, u32> = NotAnnounced::NAMES.iter().map(|name| (*name, 0)).collect();
     for (_, status) in core.statuses() {

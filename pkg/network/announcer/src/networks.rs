@@ -1,8 +1,9 @@
-//! Tells peers which networks of LoadBalancer addresses a node is on. A node elsewhere, as at another site, leaves such addresses to
-//! it by withdrawing from the election, so nodes of earlier releases agree on the owner too.
+//! Advertises to peers which networks of LoadBalancer addresses a node is on. A node elsewhere, as at another
+//! site, leaves such addresses to it by withdrawing from the election, so nodes of earlier releases agree on
+//! the owner too.
 //!
-//! Those releases drop heartbeats with unknown content. So each network is a further link address of the heartbeat: a mark, the length
-//! of the prefix, and four bytes of a hash of the network.
+//! Those releases drop heartbeats with unknown content. So each network is encoded as an additional link
+//! address in the heartbeat: a marker, the prefix length, and four bytes of a hash of the network.
 
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 use svcnet_netlink::packet::Mac;
 
-/// Has the bit for "group", which no link has.
+/// The marker byte. It has the group bit, which no link's address has.
 const MARK: u8 = 0x07;
 
 pub(crate) fn encode(network: IpNet) -> Mac {
@@ -18,7 +19,7 @@ pub(crate) fn encode(network: IpNet) -> Mac {
     [MARK, network.prefix_len(), a, b, c, d]
 }
 
-/// Whether the link addresses of a heartbeat name a network with this address.
+/// Whether the link addresses of a heartbeat include a network that contains this address.
 pub(crate) fn contain(macs: &[Mac], address: IpAddr) -> bool {
     macs.iter().any(|mac| {
         let [mark, length, ..] = *mac;

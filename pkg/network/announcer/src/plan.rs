@@ -21,11 +21,11 @@ const PROBE_WAIT: Duration = Duration::from_millis(40);
 /// Announcements after a claim: at once, then every 1.1 s for 5 s, as in MetalLB.
 const ANNOUNCEMENTS: u8 = 5;
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(1100);
-/// Pause before probing again while a node of the cluster still answers, which will stop soon.
+/// Delay before probing again while a node of the cluster still answers, which will stop soon.
 const RETRY_NODE: Duration = Duration::from_millis(100);
 /// Probe interval while a node without heartbeats answers. Only probes can detect its failure.
 const RETRY_SILENT: Duration = Duration::from_millis(500);
-/// The same while another host answers.
+/// Probe interval while a host outside the cluster answers.
 const RETRY_FOREIGN: Duration = Duration::from_secs(3);
 /// A node that answers for longer than this is not just handing over the address.
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
@@ -33,9 +33,9 @@ const HANDOVER_MAX: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(300);
 /// Minimum time between two defences of an address (RFC 5227, section 2.4 (c)).
 const DEFENCE_INTERVAL: Duration = Duration::from_secs(10);
-/// A node that answers for this long without heartbeats is asked to give the address up.
+/// A node that answers for this long without heartbeats is challenged to release the address.
 const CHALLENGE_AFTER: Duration = Duration::from_secs(2);
-/// How long a node that has given an address up waits before it probes again.
+/// How long a node that has yielded an address waits before it probes again.
 const YIELD: Duration = Duration::from_secs(1);
 /// Claims of a silent node that are further apart than this are separate disputes.
 const DISPUTE_GAP: Duration = Duration::from_secs(2);
@@ -54,7 +54,8 @@ pub(crate) struct Slot {
 pub(crate) enum Operation {
     /// Probe whether another host has the address.
     Probe(Slot),
-    /// Send a probe to one node. It tells that node that the sender hears a majority of the nodes, but not the receiver.
+    /// Send a probe to one node, which signals that the sender receives heartbeats from a majority of the
+    /// nodes, but not from the receiver.
     Challenge(Slot, Mac),
     /// Start to answer for the address.
     Claim(Slot),
@@ -82,7 +83,7 @@ pub(crate) enum Host {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Conflict {
     pub(crate) mac: Mac,
-    /// Its node, if it belongs to the cluster.
+    /// The host's node name, if it belongs to the cluster.
     pub(crate) node: Option<String>,
     /// Whether this node keeps announcing the address.
     pub(crate) is_defended: bool,
@@ -96,7 +97,7 @@ pub(crate) struct AnnouncedAddresses {
     /// The next step of each claim, by time.
     due: BTreeSet<(Instant, Slot)>,
     urgent: Vec<Operation>,
-    /// Whether this node hears a majority of the nodes.
+    /// Whether this node receives heartbeats from a majority of the nodes.
     has_majority: bool,
     /// No claim completes before this time.
     not_before: Option<Instant>,
@@ -199,7 +200,7 @@ impl AnnouncedAddresses {
         }
     }
 
-    /// Another host claims the address.
+    /// Records that another host claims the address.
     pub(crate) fn conflict(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
         let Some(claim) = self.claims.get_mut(&slot) else {
             return;
@@ -254,7 +255,7 @@ impl AnnouncedAddresses {
         self.schedule(slot, Some(next));
     }
 
-    /// Notes that a silent node claims an owned address, and returns for how long it has done so.
+    /// Records that a silent node claims an owned address, and returns how long it has done so.
     pub(crate) fn dispute(&mut self, now: Instant, slot: Slot) -> Duration {
         let Some(claim) = self.claims.get_mut(&slot) else {
             return Duration::ZERO;
@@ -265,8 +266,8 @@ impl AnnouncedAddresses {
         now - first
     }
 
-    /// Leaves an owned address to another host. Later probes show whether that host answers.
-    pub(crate) fn give_way(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
+    /// Yields an owned address to another host. Later probes show whether that host answers.
+    pub(crate) fn yield_address(&mut self, now: Instant, slot: Slot, mac: Mac, host: Host) {
         if let Some(claim) = self.claims.get_mut(&slot) {
             claim.stage = Stage::Blocked(Blocked {
                 since: now,

@@ -25,7 +25,8 @@ impl EngineThread {
         self.exited.cancelled().await;
     }
 
-    /// For after shutdown. An engine that has not started offers nothing: the previous process may still be announcing.
+    /// Hands over after shutdown. An engine that has not started offers nothing: the previous process may
+    /// still be announcing.
     pub(crate) async fn hand_over(self, handover: &Handover) {
         tokio::select! {
             () = self.exited.cancelled() => return,

@@ -26,7 +26,7 @@ pub(crate) struct HoldingsFile {
     path: PathBuf,
     /// Identifies the boot and the network namespace.
     boot: String,
-    /// `None` if the file's content is unknown.
+    /// The holdings last written; `None` if the file's content is unknown.
     written: Option<Ranks>,
     has_failed: bool,
 }

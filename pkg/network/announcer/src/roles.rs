@@ -1,22 +1,23 @@
 //! Decides from the other roles of this process whether the node can serve an address.
 //!
-//! The Node's conditions and the EndpointSlices say the same, but only while the API server is up. After a boot without
-//! it, they still describe the node as it was before.
+//! The Node's conditions and the EndpointSlices carry the same information, but only while the API server is
+//! up. After a boot without it, they still describe the node as it was before.
 
 use svcnet_runtime::Health;
 
-/// Whether a node may take an address. It keeps the addresses that it holds in any case: the kernel goes on forwarding while
-/// a role restarts or fails to apply a change.
+/// Whether a node may take an address. It always keeps the addresses that it holds: the kernel continues
+/// forwarding while a role restarts or fails to apply a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fitness {
     #[default]
     Fit,
-    /// Only if no other node can: an address that works for some clients is better than none.
+    /// The node may take the address only if no other node can: an address that works for some clients is
+    /// better than none.
     LastResort,
     Unfit,
 }
 
-/// The state of the roles. One that this process does not run counts as fit.
+/// The state of the roles. A role that this process does not run counts as fit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Roles {
     pub(crate) proxy: Fitness,

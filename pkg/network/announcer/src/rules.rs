@@ -31,12 +31,12 @@ const TAKEOVERS: &str = "takeovers";
 const USED: &str = "used";
 const USED_SIZE_MAX: u32 = 65_535;
 const CHAIN: &str = "prerouting";
-/// Precedes the proxy's chains, because a translation ends the hook.
+/// The chain that runs before the proxy's, because no rule runs after a translation in the same hook.
 const EARLY_CHAIN: &str = "before-services";
 
 /// Interval of checks that no other program has removed the tables, if the kernel does not report that.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval of checks while the engine waits for clients.
+/// Polling interval while the engine waits for clients.
 const USE_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -71,8 +71,8 @@ impl DesiredRules {
     }
 }
 
-/// Follows the desired rules until the engine stops. They stay, because the node may keep its addresses. For the same reason,
-/// the rules of the previous process stay while `desired` is `None`.
+/// Applies the desired rules until the engine stops. The rules are then kept, because the node may keep its
+/// addresses. For the same reason, the previous process's rules are kept while `desired` is `None`.
 pub(crate) async fn follow(
     mut desired: watch::Receiver<Option<DesiredRules>>,
     observed: watch::Sender<ObservedRules>,
@@ -80,7 +80,7 @@ pub(crate) async fn follow(
     if desired.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    // The content of the kernel. Unknown at first, because an earlier process may have left some.
+    // The kernel's state is unknown at first, because an earlier process may have left rules.
     let mut applied: Option<DesiredRules> = None;
     let mut monitor = None;
     let mut backoff = Backoff::default();
@@ -155,7 +155,7 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
 
 fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<(IpAddr, String)>, nft::Error> {
     let mut used = Vec::new();
-    // Only this task removes elements, so those of a dump that restarts stay valid.
+    // Only this task removes elements, so the elements from a restarted dump stay valid.
     socket.elements(
         &Table::new(family, TABLE),
         USED,
@@ -171,7 +171,7 @@ fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<(IpAddr, String)
     Ok(used)
 }
 
-/// `applied` is `None` if the state of the kernel is unknown.
+/// Plans the changes. `applied` is `None` if the kernel's state is unknown.
 fn plan(applied: Option<&DesiredRules>, desired: &DesiredRules) -> Vec<Operation> {
     // A node that announces nothing needs no tables.
     if desired.is_empty() {

@@ -15,30 +15,30 @@ use crate::desired::Links;
 use crate::links::AnnouncingLink;
 use crate::plan::Operation;
 
-/// After this time without a frame, one witness is asked.
+/// After this time without a frame, one witness is probed.
 const QUIET: Duration = Duration::from_secs(1);
-/// Interval at which all witnesses are asked while none answers.
+/// Interval for probing all witnesses while none replies.
 const RETRY: Duration = Duration::from_millis(400);
-/// Interval at which all witnesses are asked otherwise.
+/// Interval for probing all witnesses while the link works.
 const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(10);
-/// A host is a witness if it answered this recently before the link fell silent.
+/// A host is a witness if it replied this recently before the link fell silent.
 const WITNESS_AGE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Debug)]
 pub(crate) struct Segments {
     /// A link without frames for this time is lost.
     timeout: Duration,
-    /// By the name of the link. Links that went down stay as long as they matter for an address.
+    /// The segments by link name. Links that went down are kept as long as they matter for an address.
     segments: BTreeMap<String, Segment>,
 }
 
 #[derive(Debug, Default)]
 struct Segment {
-    /// `None` while the link is down.
+    /// The link index; `None` while the link is down.
     index: Option<u32>,
     /// The node's addresses on the link, with their prefix lengths.
     networks: BTreeSet<IpNet>,
-    /// LoadBalancer addresses that clients have asked for here.
+    /// LoadBalancer addresses that clients have requested on this link.
     requested: BTreeSet<IpAddr>,
     client: Option<(Mac, Ipv4Addr)>,
     check: Option<Check>,
@@ -47,7 +47,7 @@ struct Segment {
 #[derive(Debug)]
 struct Check {
     heard_at: Instant,
-    /// The last answer of each witness.
+    /// The time of each witness's last reply.
     witnesses: BTreeMap<Mac, Instant>,
     asked_at: Instant,
     next_roll_call: Instant,
@@ -115,7 +115,7 @@ impl Segments {
         up.peek().is_none() || up.any(|serving| serving == index)
     }
 
-    /// Whether a client has asked for the address on any link.
+    /// Whether a client has requested the address on any link.
     pub(crate) fn is_requested(&self, address: IpAddr) -> bool {
         self.segments
             .values()
@@ -128,7 +128,7 @@ impl Segments {
         !serving.is_empty() && serving.iter().all(|segment| !segment.works())
     }
 
-    /// The links on the address's network, or else those on which clients have asked for it.
+    /// The links on the address's network, or else the links on which clients have requested it.
     fn serving(&self, address: IpAddr, links: &Links) -> Vec<&Segment> {
         let selected = || {
             let selected = self.segments.iter().filter(|(name, _)| links.contains(name));
@@ -171,8 +171,8 @@ impl Segments {
         }
     }
 
-    /// Notes a frame of another host. Returns whether the link was lost until now.
-    pub(crate) fn note_frame(&mut self, now: Instant, index: u32) -> bool {
+    /// Records a frame from another host. Returns whether the link was lost until now.
+    pub(crate) fn record_frame(&mut self, now: Instant, index: u32) -> bool {
         let check = self.segment(index).and_then(|segment| segment.check.as_mut());
         check.is_some_and(|check| {
             check.heard_at = now;
@@ -180,8 +180,8 @@ impl Segments {
         })
     }
 
-    /// Notes a client's request. Returns whether it is the first one for the address on the link.
-    pub(crate) fn note_request(
+    /// Records a client's request. Returns whether it is the first one for the address on the link.
+    pub(crate) fn record_request(
         &mut self,
         now: Instant,
         index: u32,
@@ -204,8 +204,8 @@ impl Segments {
         segment.requested.insert(address)
     }
 
-    /// Notes an answer to a check.
-    pub(crate) fn note_answer(&mut self, now: Instant, index: u32, mac: Mac, is_node: bool) {
+    /// Records a reply to a check.
+    pub(crate) fn record_reply(&mut self, now: Instant, index: u32, mac: Mac, is_node: bool) {
         if let Some(segment) = self.segment(index)
             && let Some(check) = &mut segment.check
             && (is_node || segment.client.is_some_and(|(client, _)| client == mac))
@@ -246,7 +246,7 @@ impl Segments {
             if silence >= self.timeout && nodes.len() + usize::from(has_client) >= 2 && !check.is_lost {
                 tracing::warn!(
                     link = name,
-                    "no host answers on this link, leaving its addresses to other nodes"
+                    "no host responds on this link, leaving its addresses to other nodes"
                 );
                 (check.is_lost, has_lost) = (true, true);
             }

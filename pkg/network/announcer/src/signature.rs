@@ -29,7 +29,7 @@ pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
     message
 }
 
-/// Removes the signature. True if it was made with one of the keys.
+/// Removes the signature, and reports whether it was made with one of the keys.
 pub(crate) fn verify(mut message: Message, keys: &[Vec<u8>]) -> (Message, bool) {
     let found = match &mut message.body {
         Body::Heartbeat(beat) => {

@@ -10,14 +10,16 @@ use std::time::{Duration, Instant};
 
 use crate::view::NodeFault;
 
-/// A restarted kubelet reports its node as unready until its next update, within 10 s.
+/// How long an unready state is tolerated. A restarted kubelet reports its node as unready until its next
+/// update, within 10 s.
 const TOLERANCE: Duration = Duration::from_secs(10);
-/// How long a node must be ready before it competes with other ready nodes again, so that addresses do not move back and
-/// forth.
+/// How long a node must be ready before it competes with other ready nodes again, so that addresses do not
+/// flap.
 const RECOVERY: Duration = Duration::from_secs(15);
 /// How long other nodes that send no heartbeats have to claim an address. Their next probe follows within 3 s.
 const YIELD: Duration = Duration::from_secs(10);
-/// The same when this node did not have the address: ready nodes that notice the same event claim it first.
+/// The delay if this node did not hold the address, which lets ready nodes that notice the same event claim
+/// it first.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// How long a node keeps an address that it had to take back.
 const HOLD: Duration = Duration::from_secs(10);
@@ -28,7 +30,7 @@ pub(crate) enum BestAlternative {
     None,
     /// The API shows a ready node, but its heartbeats do not arrive.
     Silent,
-    /// All that compete for the address are not ready either.
+    /// All nodes that compete for the address are unready too.
     Unready,
     Ready,
 }
@@ -47,18 +49,18 @@ enum NodeReadiness {
 /// How a node treats an address that it could announce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StandbyState {
-    /// Other nodes announce it.
+    /// Other nodes announce the address.
     Left,
-    /// From this time on, the node claims it unless another host answers for it.
+    /// From this time on, the node claims the address unless another host answers for it.
     Reserve(Instant),
-    /// The node took it back at this time.
+    /// The node reclaimed the address at this time.
     Kept(Instant),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Standby {
     fitness: NodeReadiness,
-    /// Without an entry, the node competes for the address.
+    /// The state of each address. Without an entry, the node competes for the address.
     stances: BTreeMap<IpAddr, StandbyState>,
 }
 
@@ -153,7 +155,7 @@ fn stance(
         (BestAlternative::Silent, Some(StandbyState::Left)) => Some(StandbyState::Reserve(now + HEAD_START)),
         (BestAlternative::Silent, None) if !is_recovering => Some(StandbyState::Reserve(now + YIELD)),
         (BestAlternative::Silent, _) => before,
-        // It works again, and a move would reset connections.
+        // The node has recovered, and a move would reset connections.
         (BestAlternative::Ready, Some(StandbyState::Kept(_))) if is_recovering && owns => None,
         (BestAlternative::Ready, Some(StandbyState::Kept(since))) if now < since + HOLD => before,
         (BestAlternative::Ready, None) if is_recovering => None,

@@ -156,7 +156,7 @@ fn a_node_that_is_not_ready_and_hears_nobody_lets_ready_nodes_claim_first() {
     }
 }
 
-/// The ready node hears the other one, which does not hear it.
+/// The ready node receives the other one's heartbeats, but not the reverse.
 #[test]
 fn a_deaf_node_that_is_not_ready_does_not_keep_the_others_from_claiming() {
     let all = addresses(20);

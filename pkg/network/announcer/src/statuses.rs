@@ -24,14 +24,15 @@ use crate::desired::Links;
 
 const LABEL_SERVICE: &str = "metallb.io/service-name";
 const LABEL_NAMESPACE: &str = "metallb.io/service-namespace";
-/// Delay after a change, because several addresses often change together.
+/// Debounce delay, because several addresses often change together.
 const SETTLE: Duration = Duration::from_millis(200);
 /// Interval of checks for changes by other writers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while the cluster does not have the kind.
+/// The check interval while the cluster does not have the kind.
 const MISSING_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The Services that this node announces, with the links that their advertisements name. Without names, all links.
+/// The Services that this node announces, with the links that their advertisements list. An empty list means
+/// all links.
 pub(crate) type Statuses = BTreeMap<ObjectKey, Vec<String>>;
 
 pub(crate) fn interfaces(links: &Links) -> Vec<String> {
@@ -45,7 +46,7 @@ pub(crate) fn interfaces(links: &Links) -> Vec<String> {
 struct Observed {
     name: String,
     service: ObjectKey,
-    /// `None` without a status.
+    /// The interfaces in the status; `None` if the object has no status.
     interfaces: Option<Vec<String>>,
 }
 

@@ -1,7 +1,7 @@
 //! Tracks the addresses that this node holds, and the [`Standing`] of each.
 //!
-//! A tenure outlasts interruptions in which the node does not answer, such as a restart or a short loss of the carrier. It
-//! ends when another node wins the election.
+//! A tenure survives interruptions in which the node does not answer, such as a restart or a brief loss of
+//! carrier. It ends when another node wins the election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,8 +15,8 @@ use crate::holdings::{Holdings, Rank, Standing};
 pub(crate) const INTERIM: Duration = Duration::from_secs(2);
 /// How long clients may still send to a node that has yielded an address: until the holder's last announcement reaches them.
 const STALE_NEIGHBOURS: Duration = Duration::from_secs(6);
-/// Evidence counts after this delay. A node that was cut off collects some in the moments after the partition heals, before
-/// it has heard of the real holder.
+/// Evidence counts only after this delay. An isolated node collects some just after the partition heals,
+/// before it has learnt of the real holder.
 const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// The ranks that a restarted announcer resumes.
@@ -31,7 +31,7 @@ pub(crate) struct Tenures {
     yielded: BTreeMap<IpAddr, Instant>,
     /// The highest term that this node has seen.
     term: u32,
-    /// Since when this node hears a majority of the nodes.
+    /// The time since which this node has received heartbeats from a majority of the nodes.
     majority_since: Option<Instant>,
 }
 
@@ -45,11 +45,11 @@ struct Tenure {
     used_at: Option<Instant>,
 }
 
-/// The present relation of this node to an address.
+/// This node's current relation to an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Possession {
     Answering,
-    /// It does not answer, but may do so again without a move.
+    /// The node does not answer, but may resume without a move.
     Interrupted,
     /// Another node answers.
     Yielded,
@@ -86,7 +86,7 @@ impl Tenures {
         self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
     }
 
-    /// Notes that this node has won the address because its holder fell silent.
+    /// Records that this node has won the address because its holder fell silent.
     pub(crate) fn take_over(&mut self, address: IpAddr) {
         if !self.has(address) {
             self.takeovers.insert(address);
@@ -103,8 +103,8 @@ impl Tenures {
         self.takeovers.iter().chain(self.yielded.keys()).copied()
     }
 
-    /// Notes that a client has contacted the address. Returns whether it is the first one.
-    pub(crate) fn note_use(&mut self, now: Instant, address: IpAddr) -> bool {
+    /// Records that a client has contacted the address. Returns whether it is the first one.
+    pub(crate) fn record_use(&mut self, now: Instant, address: IpAddr) -> bool {
         let tenure = self.tenures.get_mut(&address).filter(|tenure| tenure.is_unused());
         tenure.map(|tenure| tenure.used_at = Some(now)).is_some()
     }
@@ -155,8 +155,8 @@ impl Tenures {
             matches!(possession, Possession::Answering | Possession::Interrupted)
         });
 
-        // Without a majority or a client, this node may be the one that is cut off. When the partition heals, some segments of the
-        // real holder's connections reach it before it yields.
+        // Without a majority or a client, this node may be the isolated one. When the partition heals, some
+        // segments of the real holder's connections reach it before it yields.
         let is_interim =
             |tenure: &Tenure| matches!(tenure.rank.standing, Standing::Interim | Standing::Unconfirmed);
         self.takeovers
@@ -173,7 +173,7 @@ impl Tenures {
         promotions.chain(self.yielded.values().copied()).min()
     }
 
-    /// What peers are told.
+    /// The holdings to report to peers.
     pub(crate) fn holdings(&self) -> Holdings {
         let ranks = self.tenures.iter().map(|(address, tenure)| {
             let standing = if tenure.is_active {
@@ -248,7 +248,7 @@ mod tests {
         assert!(is_protecting(&mut tenures, 0));
         assert!(is_protecting(&mut tenures, 60));
 
-        tenures.note_use(start + Duration::from_secs(60), address);
+        tenures.record_use(start + Duration::from_secs(60), address);
         assert!(is_protecting(&mut tenures, 60));
         assert!(!is_protecting(&mut tenures, 62));
     }

@@ -31,13 +31,14 @@ use crate::{publish, signature};
 
 const PATH: &str = "/svcnet/v1/heartbeat-key";
 const SIGNED: &str = "signed";
-/// The server publishes a new key five minutes before nodes sign with it (`svcnet_apiserver`, `auth::heartbeat_key`).
+/// The key refresh interval. The server publishes a new key five minutes before nodes sign with it
+/// (`svcnet_apiserver`, `auth::heartbeat_key`).
 const REQUEST_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while the server has no keys, as an upgrade may add them.
+/// The refresh interval while the server has no keys, which an upgrade may add.
 const REQUEST_INTERVAL_WITHOUT_KEYS: Duration = Duration::from_secs(300);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The format of the server's answer and of the file.
+/// The format of the server's response and of the file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Keys {
     sign: String,
@@ -66,9 +67,9 @@ impl std::fmt::Debug for Secret {
 /// Why a heartbeat was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Untrusted {
-    /// Its node signs heartbeats, and this one has no valid signature.
+    /// The sender's node signs heartbeats, but this one has no valid signature.
     Signature,
-    /// It does not come from an address of its node.
+    /// The heartbeat does not come from an address of its node.
     Source,
 }
 
@@ -83,7 +84,7 @@ impl Untrusted {
 }
 
 impl TrustedKeys {
-    /// For announcers with an operator's key, which authenticates whole datagrams.
+    /// The trust settings for announcers with an operator's key, which authenticates whole datagrams.
     pub(crate) fn by_operator() -> Self {
         Self {
             is_accepted: true,
@@ -138,7 +139,7 @@ enum OwnNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answer {
     Keys,
-    /// From another Kubernetes, or an earlier release.
+    /// The server is another Kubernetes, or an earlier release.
     NoKeys,
 }
 
@@ -166,7 +167,7 @@ pub(crate) async fn follow(
         is_foreign: false,
     };
     client.read();
-    // Concurrently, so that a slow server does not delay the watch.
+    // Run these concurrently, so that a slow server does not delay the watch.
     tokio::join!(follow_nodes(node, nodes, &own, trust), client.run());
 }
 
@@ -199,7 +200,7 @@ async fn follow_nodes(
         };
         publish(own, new);
     }
-    // The watches end with the process.
+    // The watches close only when the process exits.
     std::future::pending().await
 }
 
@@ -235,7 +236,7 @@ impl KeyClient<'_> {
                         Ok(Answer::Keys) => REQUEST_INTERVAL,
                         Ok(Answer::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
                         Err(reason) => {
-                            failures.not_yet("cannot get the key for heartbeats yet, retrying", &reason)
+                            failures.not_yet("cannot get the heartbeat key yet, retrying", &reason)
                         }
                     };
             }

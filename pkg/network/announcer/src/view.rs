@@ -42,7 +42,7 @@ pub(crate) struct View {
     pub(crate) nodes: Index<Node>,
     pub(crate) pools: Index<Pool>,
     pub(crate) advertisements: Index<Advertisement>,
-    /// The older ConfigMap.
+    /// The legacy MetalLB ConfigMap.
     pub(crate) legacy: Index<Legacy>,
     /// Slices of all Services, because any Service may get an address later.
     slices: Index<Slice>,
@@ -54,7 +54,7 @@ pub(crate) struct Service {
     pub(crate) addresses: Vec<IpAddr>,
     /// `externalTrafficPolicy: Local`.
     pub(crate) local: bool,
-    /// Whether its endpoints are the ingress of the nodes.
+    /// Whether the Service's endpoints are the ingress of the nodes.
     pub(crate) is_ingress: bool,
     pub(crate) class: Option<Box<str>>,
     pub(crate) labels: Labels,
@@ -63,7 +63,7 @@ pub(crate) struct Service {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// Its internal addresses, in order.
+    /// The node's internal addresses, in order.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) labels: Labels,
     pub(crate) health: NodeHealth,
@@ -72,20 +72,20 @@ pub(crate) struct Node {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct NodeHealth {
     pub(crate) fault: Option<NodeFault>,
-    /// A resource version of the Node at which this was so.
+    /// A resource version at which the Node had this state.
     pub(crate) revision: u64,
 }
 
 /// Why clients should not use a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeFault {
-    /// Its pod network does not work.
+    /// The node's pod network does not work.
     PodNetwork,
-    /// Its condition `Ready` is not true for another reason.
+    /// The node's `Ready` condition is not true for another reason.
     NotReady,
 }
 
-/// Its advertisements select only its own pools.
+/// A legacy configuration, whose advertisements select only its own pools.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Legacy {
     pub(crate) pools: Vec<Pool>,
@@ -99,7 +99,7 @@ struct Slice {
     is_ipv6: bool,
     /// Whether an endpoint is on this node.
     is_local: bool,
-    /// Whether an endpoint is not.
+    /// Whether an endpoint is on another node.
     is_remote: bool,
 }
 
@@ -124,7 +124,7 @@ impl View {
         }
     }
 
-    /// Whether all kinds of Kubernetes have been listed.
+    /// Whether all built-in Kubernetes kinds have been listed.
     pub(crate) fn is_synced(&self) -> bool {
         self.services.is_synced() && self.slices.is_synced() && self.nodes.is_synced()
     }
@@ -199,7 +199,7 @@ impl View {
 
 impl Service {
     fn read(service: &core::Service) -> Option<Self> {
-        // Also with `ipMode: Proxy`, which only tells this node's proxy not to handle the address.
+        // Include addresses with `ipMode: Proxy`, which only stops this node's proxy from handling them.
         let addresses: Vec<IpAddr> = service::load_balancer_ips(service).collect();
         (!addresses.is_empty()).then(|| Self {
             addresses,
@@ -249,7 +249,7 @@ impl Node {
             == (&other.addresses, &other.labels, other.health.fault)
     }
 
-    /// Whether a label excludes it from announcing. The label's value does not matter.
+    /// Whether a label excludes the node from announcing. The label's value does not matter.
     pub(crate) fn is_excluded(&self) -> bool {
         self.labels.contains_key(LABEL_EXCLUDE_LB)
     }
@@ -267,7 +267,8 @@ impl NodeFault {
 }
 
 impl Legacy {
-    /// The parser has checked the ranges, and this format has no selectors.
+    /// Converts the legacy configuration. The parser has checked the ranges, and this format has no
+    /// selectors.
     fn new(config: &LegacyConfig) -> Self {
         let pools = config.pools.iter().filter_map(|pool| Pool::read(pool).ok()?);
         let advertisements = config.advertisements.iter();
@@ -295,7 +296,7 @@ impl Slice {
     }
 }
 
-/// What was read from an object, or its last valid state.
+/// The value parsed from an object, or its last valid state.
 fn valid<K, V, E>(object: &K, read: Result<Option<V>, E>, last: Option<&V>) -> Option<V>
 where
     K: kube::Resource<DynamicType = ()>,

@@ -1,4 +1,4 @@
-//! Reacts to the ARP and neighbour discovery frames of other hosts.
+//! Handles ARP and neighbour discovery frames from other hosts.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
@@ -8,19 +8,19 @@ use svcnet_netlink::packet::Mac;
 use super::Core;
 use crate::plan::{Host, Slot};
 
-/// How long two nodes without each other's heartbeats both announce an address before the first one gives way. Normally
-/// heartbeats return within this time, and the election decides.
+/// How long two nodes that miss each other's heartbeats both announce an address before the first one yields.
+/// Normally heartbeats resume within this time, and the election decides.
 const DISPUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A frame of another host.
+/// A frame from another host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Heard {
+pub(crate) struct ReceivedFrame {
     pub(crate) mac: Mac,
-    pub(crate) said: Said,
+    pub(crate) kind: FrameKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum FrameKind {
     /// The sender has this address.
     Claim(IpAddr),
     /// The sender claims this address in reply to an ARP probe of this node.
@@ -37,46 +37,51 @@ pub(crate) enum Said {
 
 impl Core {
     /// Processes a frame from the link with this index, and returns whether to answer it.
-    pub(crate) fn hear(&mut self, now: Instant, link: u32, Heard { mac, said }: Heard) -> bool {
+    pub(crate) fn handle_frame(
+        &mut self,
+        now: Instant,
+        link: u32,
+        ReceivedFrame { mac, kind }: ReceivedFrame,
+    ) -> bool {
         self.detect_stall(now);
         // Several links of this node may be on one network.
         if self.links.iter().any(|own| own.mac == mac) {
-            let Said::Request(address, _) = said else {
+            let FrameKind::Request(address, _) = kind else {
                 return false;
             };
             return self.answers(Slot { address, link });
         }
-        self.is_stale |= self.segments.note_frame(now, link);
+        self.is_stale |= self.segments.record_frame(now, link);
 
         let slot = |address| Slot { address, link };
-        match said {
-            Said::Claim(address) => self.hear_claim(now, slot(address), mac),
-            Said::ProbeReply(address) => {
+        match kind {
+            FrameKind::Claim(address) => self.handle_claim(now, slot(address), mac),
+            FrameKind::ProbeReply(address) => {
                 let is_node = self.membership.host_with(mac) != Host::Foreign;
-                self.segments.note_answer(now, link, mac, is_node);
-                self.hear_claim(now, slot(address), mac);
+                self.segments.record_reply(now, link, mac, is_node);
+                self.handle_claim(now, slot(address), mac);
             }
-            Said::Request(address, sender) => {
+            FrameKind::Request(address, sender) => {
                 if let Some(sender) = sender {
-                    self.hear_claim(now, slot(sender.into()), mac);
+                    self.handle_claim(now, slot(sender.into()), mac);
                 }
-                self.hear_request(now, slot(address), mac, sender);
+                self.handle_request(now, slot(address), mac, sender);
                 return self.answers(slot(address));
             }
-            Said::Probe(address) => {
-                self.hear_probe(now, slot(address), mac);
+            FrameKind::Probe(address) => {
+                self.handle_probe(now, slot(address), mac);
                 return self.answers(slot(address));
             }
-            Said::Challenge(address) => {
-                self.hear_challenge(now, slot(address), mac);
+            FrameKind::Challenge(address) => {
+                self.handle_challenge(now, slot(address), mac);
                 return self.answers(slot(address));
             }
-            Said::Check => return self.membership.host_with(mac) != Host::Foreign,
+            FrameKind::Check => return self.membership.host_with(mac) != Host::Foreign,
         }
         false
     }
 
-    fn hear_claim(&mut self, now: Instant, slot: Slot, mac: Mac) {
+    fn handle_claim(&mut self, now: Instant, slot: Slot, mac: Mac) {
         if !self.won.contains(&slot.address) {
             return;
         }
@@ -88,27 +93,28 @@ impl Core {
             let timeout =
                 DISPUTE_TIMEOUT * (1 + 2 * u32::from(is_used) + u32::from(self.precedes(slot, mac)));
             if self.announced.dispute(now, slot) >= timeout {
-                return self.announced.give_way(now, slot, mac, host);
+                return self.announced.yield_address(now, slot, mac, host);
             }
         }
         self.announced.conflict(now, slot, mac, host);
     }
 
-    fn hear_request(&mut self, now: Instant, slot: Slot, mac: Mac, sender: Option<Ipv4Addr>) {
+    fn handle_request(&mut self, now: Instant, slot: Slot, mac: Mac, sender: Option<Ipv4Addr>) {
         if !self.desired.addresses.contains_key(&slot.address)
             || self.membership.host_with(mac) != Host::Foreign
         {
             return;
         }
         let client = sender.map(|address| (mac, address));
-        self.is_stale |= self.segments.note_request(now, slot.link, slot.address, client);
+        self.is_stale |= self.segments.record_request(now, slot.link, slot.address, client);
         if self.announced.owns(slot) && self.has_clients(slot) {
-            self.is_stale |= self.tenures.note_use(now, slot.address);
+            self.is_stale |= self.tenures.record_use(now, slot.address);
         }
     }
 
-    /// If two nodes probe at the same time, neither gets an answer. The one with the higher MAC address tries again later.
-    fn hear_probe(&mut self, now: Instant, slot: Slot, mac: Mac) {
+    /// Handles a probe. If two nodes probe at the same time, neither gets a reply, so the one with the higher
+    /// MAC address retries later.
+    fn handle_probe(&mut self, now: Instant, slot: Slot, mac: Mac) {
         if !self.announced.is_probing(slot) || self.tenures.has(slot.address) || self.precedes(slot, mac) {
             return;
         }
@@ -118,13 +124,14 @@ impl Core {
             Host::Live(node) if self.last_resort.contains(&slot.address) => node,
             Host::Live(_) | Host::Foreign => return,
         };
-        // As a live node, for the short pause before the next attempt.
+        // Treat it as a live node, to get the short retry delay.
         self.announced.conflict(now, slot, mac, Host::Live(node));
     }
 
-    /// The sender is among a majority of nodes that this node cannot reach, although it shares the link with them. So this
-    /// node has lost the cluster's network, and with it the endpoints on other nodes.
-    fn hear_challenge(&mut self, now: Instant, slot: Slot, mac: Mac) {
+    /// Handles a challenge. The sender belongs to a majority of nodes that this node cannot reach, although
+    /// it shares the link with them. So this node has lost the cluster network, and with it the endpoints on
+    /// other nodes.
+    fn handle_challenge(&mut self, now: Instant, slot: Slot, mac: Mac) {
         let host = self.membership.host_with(mac);
         let desired = self.desired.addresses.get(&slot.address);
         if matches!(host, Host::Silent(_))
@@ -132,7 +139,7 @@ impl Core {
             && !self.membership.has_majority()
             && desired.is_some_and(|desired| desired.needs_peers)
         {
-            self.announced.give_way(now, slot, mac, host);
+            self.announced.yield_address(now, slot, mac, host);
         }
     }
 

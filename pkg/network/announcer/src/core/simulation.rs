@@ -42,7 +42,7 @@ pub(super) struct Segment {
     sent: u64,
     /// The address of a host outside the cluster.
     pub(super) foreign: Option<IpAddr>,
-    /// In the order of the API.
+    /// The health of the nodes, in the order of the API.
     pub(super) health: BTreeMap<Box<str>, NodeHealth>,
     pub(super) log: Vec<(Duration, usize, Operation)>,
 }
@@ -54,14 +54,15 @@ pub(super) struct Node {
     pub(super) cut: BTreeSet<u32>,
     /// Whether only heartbeats are lost.
     pub(super) deaf: bool,
-    /// Whether it behaves like an earlier release: it neither sends nor reads holdings, and so elects by the hash alone.
+    /// Whether the host behaves like an earlier release: it neither sends nor reads holdings, and so elects
+    /// by the hash alone.
     pub(super) is_legacy: bool,
 }
 
 #[derive(Debug, Clone)]
 enum Arrival {
     Message(Message),
-    Frame(u32, Heard),
+    Frame(u32, ReceivedFrame),
 }
 
 pub(super) fn name(host: usize) -> String {
@@ -179,15 +180,15 @@ impl Segment {
 
     /// The client resolves the address.
     pub(super) fn request(&mut self, address: IpAddr) {
-        let said = Said::Request(address, Some(CLIENT));
+        let kind = FrameKind::Request(address, Some(CLIENT));
         for host in 0..self.hosts.len() {
             self.deliver(
                 host,
                 Arrival::Frame(
                     self.lan,
-                    Heard {
+                    ReceivedFrame {
                         mac: CLIENT_MAC,
-                        said,
+                        kind,
                     },
                 ),
             );
@@ -200,7 +201,7 @@ impl Segment {
             let host = &mut self.hosts[*host];
             if host.running && !host.cut.contains(&self.lan) {
                 host.core
-                    .note_use(self.now, *address, &format!("eth{}", self.lan - ETH0));
+                    .record_use(self.now, *address, &format!("eth{}", self.lan - ETH0));
             }
         }
     }
@@ -352,50 +353,50 @@ impl Segment {
         match *operation {
             Operation::Probe(Slot { address, link }) => {
                 if self.foreign == Some(address) {
-                    let said = Said::ProbeReply(address);
+                    let kind = FrameKind::ProbeReply(address);
                     self.send(
                         host,
                         host,
                         link,
-                        Arrival::Frame(link, Heard { mac: [6; 6], said }),
+                        Arrival::Frame(link, ReceivedFrame { mac: [6; 6], kind }),
                     );
                 }
-                self.send_frame(host, link, BROADCAST, Said::Probe(address));
+                self.send_frame(host, link, BROADCAST, FrameKind::Probe(address));
             }
             Operation::Challenge(Slot { address, link }, mac) => {
-                self.send_frame(host, link, mac, Said::Challenge(address))
+                self.send_frame(host, link, mac, FrameKind::Challenge(address))
             }
             Operation::Announce(Slot { address, link }) => {
                 if link == self.lan && !self.hosts[host].cut.contains(&link) {
                     self.cache.insert(address, host);
                 }
-                self.send_frame(host, link, BROADCAST, Said::Claim(address));
+                self.send_frame(host, link, BROADCAST, FrameKind::Claim(address));
             }
             Operation::Check(link, CLIENT_MAC, address) => {
-                let said = Said::ProbeReply(address.into());
+                let kind = FrameKind::ProbeReply(address.into());
                 self.send(
                     host,
                     host,
                     link,
                     Arrival::Frame(
                         link,
-                        Heard {
+                        ReceivedFrame {
                             mac: CLIENT_MAC,
-                            said,
+                            kind,
                         },
                     ),
                 );
             }
-            Operation::Check(link, mac, _) => self.send_frame(host, link, mac, Said::Check),
+            Operation::Check(link, mac, _) => self.send_frame(host, link, mac, FrameKind::Check),
             Operation::Claim(_) | Operation::Release(_) | Operation::Report(..) => {}
         }
     }
 
-    fn send_frame(&mut self, from: usize, link: u32, destination: Mac, said: Said) {
+    fn send_frame(&mut self, from: usize, link: u32, destination: Mac, kind: FrameKind) {
         let mac = link_mac(from, link);
         for to in (0..self.hosts.len()).filter(|to| *to != from) {
             if [BROADCAST, link_mac(to, link)].contains(&destination) {
-                self.send(from, to, link, Arrival::Frame(link, Heard { mac, said }));
+                self.send(from, to, link, Arrival::Frame(link, ReceivedFrame { mac, kind }));
             }
         }
     }
@@ -415,15 +416,15 @@ impl Segment {
             Arrival::Message(_) if node.deaf || node.cut.contains(&ETH0) => {}
             Arrival::Message(message) => _ = node.core.receive(self.now, message),
             Arrival::Frame(link, heard) => {
-                if node.cut.contains(&link) || !node.core.hear(self.now, link, heard) {
+                if node.cut.contains(&link) || !node.core.handle_frame(self.now, link, heard) {
                     return;
                 }
-                let address = match heard.said {
-                    Said::Probe(address) | Said::Challenge(address) => address,
-                    Said::Check => Ipv4Addr::UNSPECIFIED.into(),
+                let address = match heard.kind {
+                    FrameKind::Probe(address) | FrameKind::Challenge(address) => address,
+                    FrameKind::Check => Ipv4Addr::UNSPECIFIED.into(),
                     _ => return,
                 };
-                self.send_frame(host, link, heard.mac, Said::ProbeReply(address));
+                self.send_frame(host, link, heard.mac, FrameKind::ProbeReply(address));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What this node knows about another one.
+//! This node's state for one peer.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,13 +14,15 @@ pub(super) struct Peer {
     pub(super) address: Option<IpAddr>,
     pub(super) alive: bool,
     pub(super) state: Option<PeerState>,
-    /// It was active and is settling again without having been down, and stays a candidate until then.
+    /// Set if the peer was active and is settling again without having been down. It stays a candidate until
+    /// this deadline.
     pub(super) grace: Option<Instant>,
     /// The addresses that the peer is a candidate for. The previous list is used until the new one is complete.
     pub(super) list: Option<Arc<CandidateList>>,
     incoming: Option<Incoming>,
     pub(super) holdings: PeerHoldings,
-    /// It was down, and its present holdings have not arrived yet. The stored ones are outdated.
+    /// Whether the peer was down and its current holdings have not arrived yet, so that the stored ones are
+    /// stale.
     pub(super) is_returning: bool,
 }
 
@@ -30,7 +32,7 @@ pub(super) struct PeerState {
     pub(super) incarnation: u64,
     pub(super) number: u64,
     pub(super) beat: Heartbeat,
-    /// `None` for an earlier release.
+    /// The holdings versions; `None` for a peer of an earlier release.
     pub(super) versions: Option<Versions>,
 }
 
@@ -72,13 +74,14 @@ impl Peer {
         self.state.as_ref()?.versions
     }
 
-    /// Set if it is up and holds the address.
+    /// The peer's rank, if it is up and holds the address.
     pub(super) fn rank(&self, address: IpAddr) -> Option<Rank> {
         let rank = self.holdings.complete.rank(address);
         rank.filter(|_| self.alive && !self.is_returning)
     }
 
-    /// Whether it may have held the address when it was last heard. Earlier releases report only candidacies.
+    /// Whether the peer may have held the address at its last heartbeat. Earlier releases report only
+    /// candidacies.
     pub(super) fn may_have_held(&self, address: IpAddr) -> bool {
         match self.versions() {
             Some(_) => self.holdings.complete.rank(address).is_some(),
@@ -91,7 +94,7 @@ impl Peer {
             .is_none_or(|versions| versions.own == self.holdings.complete.version())
     }
 
-    /// Whether it is up, understands holdings, and does not have these.
+    /// Whether the peer is up, supports holdings, and does not have these.
     pub(super) fn lacks_holdings(&self, holdings: &Holdings) -> bool {
         self.alive
             && self
@@ -99,25 +102,25 @@ impl Peer {
                 .is_some_and(|versions| versions.known != holdings.version())
     }
 
-    /// Whether its current list is known.
+    /// Whether the peer's current list is known.
     pub(super) fn is_listed(&self) -> bool {
         let version = self.state.as_ref().map(|h| h.beat.list);
         version.is_some() && self.list.as_ref().map(|l| l.version()) == version
     }
 
-    /// Whether it is up and does not have this list.
+    /// Whether the peer is up and does not have this list.
     pub(super) fn lacks(&self, list: &CandidateList) -> bool {
         self.alive && self.state.as_ref().is_some_and(|h| h.beat.held != list.version())
     }
 
-    /// Datagrams may arrive out of order. After downtime, a peer may restart with lower numbers if its clock
-    /// was set back.
+    /// Whether the state is newer than the stored one, since datagrams may be reordered. After downtime, a
+    /// peer may restart with lower numbers if its clock was set back.
     pub(super) fn is_newer(&self, new: &PeerState) -> bool {
         let newer = |old: &PeerState| (new.incarnation, new.number) > (old.incarnation, old.number);
         !self.alive || self.state.as_ref().is_none_or(newer)
     }
 
-    /// True if this completes the list.
+    /// Adds a chunk, and returns whether it completes the list.
     pub(super) fn add_chunk(&mut self, chunk: CandidateChunk) -> bool {
         let expected = self.state.as_ref().map(|h| h.beat.list);
         if expected != Some(chunk.version) || self.is_listed() {

@@ -55,7 +55,7 @@ fn exactly_one_node_answers_for_each_address_and_says_so() {
 
     // Nobody answers for an address without a Service.
     assert!(segment.who_has(address(249)).is_empty());
-    // The owner ignores requests to another host's Ethernet address.
+    // The owner ignores requests to another host's MAC address.
     assert!(segment.ask(all[0], mac(99)).is_empty());
     assert_eq!(segment.ask(all[0], mac(10 + owners[0])), [mac(10 + owners[0])]);
 
