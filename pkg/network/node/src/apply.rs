@@ -17,9 +17,9 @@ use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICAT
 use crate::desired::DesiredNode;
 use crate::plan::Operation;
 
-/// Where an agent that runs pods answers requests for them.
+/// The port on which an agent that runs pods serves the kubelet API.
 const KUBELET_PORT: i32 = 10250;
-/// A /24 without its network, gateway and broadcast addresses.
+/// The pod capacity: a /24 without its network, gateway and broadcast addresses.
 const PODS_MAX: u32 = 253;
 
 /// Applies one operation and returns the Node as the server stored it.

@@ -1,7 +1,7 @@
 //! Prevents a cloned machine from running as the original node.
 //!
-//! A clone has the certificate, the pod CIDR and the heartbeat key of the original. Its roles would answer for the same
-//! addresses and overwrite the same Node, so they must not start while the original runs.
+//! A clone has the original's certificate, pod CIDR and heartbeat key. Its roles would serve the same
+//! addresses and overwrite the same Node, so they must not start while the original is running.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ use crate::heartbeat::LEASE_DURATION;
 use crate::node_ownership::{NodeOwnership, Owner, Renewal};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A node must start even while the API is down.
+/// The timeout of the first request, because a node must start even while the API server is down.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Leases exist only in the server's memory: after a restart, every node recreates its own.
-const RECREATED_WITHIN: Duration = Duration::from_secs(20);
+/// How long a missing Lease may take to reappear. Leases exist only in the server's memory, so after a
+/// restart every node recreates its own.
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Waits while another host renews the node's Lease, and reports this in `start`.
 pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId, start: &Component) {
@@ -61,7 +62,7 @@ enum Answer {
 struct CloneGuard {
     ownership: NodeOwnership,
     has_rival: bool,
-    /// Since when there has been no Lease.
+    /// The time since which the Lease has been missing.
     missing_since: Option<Instant>,
 }
 
@@ -81,7 +82,7 @@ impl CloneGuard {
             Answer::NoLease | Answer::None if !self.has_rival => Owner::ThisHost,
             Answer::NoLease => {
                 let since = *self.missing_since.insert(missing_since.unwrap_or(now));
-                if now.duration_since(since) > RECREATED_WITHIN {
+                if now.duration_since(since) > RECREATE_TIMEOUT {
                     Owner::ThisHost
                 } else {
                     Owner::Unknown

@@ -8,21 +8,22 @@ use k8s_openapi::api::core::v1::Node;
 use svcnet_api::read::node;
 use svcnet_api::wellknown::{self, CONDITION_POD_NETWORK, VERSION_SUFFIX};
 
-/// Shown by `kubectl get nodes` as the kubelet's version.
+/// The kubelet version that `kubectl get nodes` shows.
 const KUBELET_VERSION: &str = "v1.33.0+svcnet";
-/// The same where the agent runs pods. Schedulers and controllers take it for that of a kubelet ([`wellknown::is_kubelet`]).
+/// The version reported where the agent runs pods. Schedulers and controllers treat it as a kubelet's
+/// ([`wellknown::is_kubelet`]).
 const KUBELET_VERSION_LAB: &str = "v1.33.0+svcnet.lab";
 
 /// The machine as `Node.status.nodeInfo` describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Machine {
-    /// As in `6.1.0-18-amd64`.
+    /// For example `6.1.0-18-amd64`.
     pub kernel_version: String,
-    /// As in `Debian GNU/Linux 12 (bookworm)`.
+    /// For example `Debian GNU/Linux 12 (bookworm)`.
     pub os_image: String,
-    /// As Go calls it: `amd64`, `arm64`.
+    /// The architecture under its Go name: `amd64`, `arm64`.
     pub architecture: String,
-    /// /etc/machine-id
+    /// The content of `/etc/machine-id`.
     pub machine_id: String,
     pub boot_id: String,
     pub cpus: usize,
@@ -38,9 +39,9 @@ pub(crate) struct DesiredNode {
     pub(crate) labels: BTreeMap<String, String>,
     /// The annotation that lists ports in use; `None` before they are known.
     pub(crate) host_ports: Option<String>,
-    /// The hash of the certificate that the host's kubelet serves with, once it is known.
+    /// The hash of the serving certificate of the host's kubelet, once it is known.
     pub(crate) kubelet_certificate: Option<String>,
-    /// Requested when the Node is registered.
+    /// The pod CIDRs to request when the Node is registered.
     pub(crate) pod_networks: Vec<IpNet>,
     /// Type and address, in order.
     pub(crate) addresses: Vec<(&'static str, String)>,

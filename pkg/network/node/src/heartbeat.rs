@@ -31,11 +31,11 @@ use crate::overlap::Overlap;
 
 const LEASE_SECONDS: u8 = 6;
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(LEASE_SECONDS as u64);
-/// A kubelet renews the Lease every 10 s (`nodeLeaseDurationSeconds`).
+/// The Lease duration for a kubelet, which renews it every 10 s (`nodeLeaseDurationSeconds`).
 const KUBELET_LEASE_SECONDS: u8 = 40;
-/// Leaves time for two lost renewals before the Lease expires.
+/// The renewal interval, which allows two lost renewals before the Lease expires.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// Abandons slower renewals: the next one may find a working connection.
+/// The renewal timeout. A slower renewal is abandoned: the next one may find a working connection.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
 
 struct Heartbeat<'a> {
@@ -115,7 +115,7 @@ pub(crate) async fn run(
 
 impl Heartbeat<'_> {
     async fn beat(&mut self) -> Result<Owner, kube::Error> {
-        // Taken: after an error, the Lease may or may not have been written.
+        // Take the version: after an error, the Lease may or may not have been written.
         if let Some(version) = self.version.take() {
             match self.renew(&version).await {
                 Ok(()) => {

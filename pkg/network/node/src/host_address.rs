@@ -1,6 +1,7 @@
 //! This host's address, which a node needs before it starts.
 //!
-//! A booting host has none until DHCP answers, which may take as long as its router does. The node waits for that.
+//! A booting host has none until DHCP responds, which may take as long as its router needs to boot. The node
+//! waits for that.
 
 use std::net::{IpAddr, TcpListener};
 use std::time::Duration;
@@ -23,7 +24,7 @@ const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The addresses of `--node-ip`, else that of the chosen interface, as soon as it has one.
+/// The addresses of `--node-ip`, or else the address of the chosen interface, as soon as it has one.
 pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice) -> NodeIps {
     if let Some(ips) = given {
         return ips;
@@ -45,10 +46,11 @@ pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice
     .await
 }
 
-/// A server's address in a network of this host, if another link than that of the node's address `own` leads there.
+/// A server's address in one of this host's networks, if it is routed through a different link than the
+/// node's address `own`.
 ///
-/// Every node must reach that address, so the network is one that all nodes reach. The link of the default route may lead to
-/// the Internet only: each VirtualBox machine of Vagrant has 10.0.2.15 there.
+/// Every node must reach that address, so all nodes reach its network. The link of the default route may
+/// reach only the Internet: every VirtualBox machine of Vagrant has 10.0.2.15 there.
 pub async fn server_on_another_link(client: &kube::Client, own: IpAddr) -> Option<IpAddr> {
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
     let servers = ListParams::default().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));

@@ -34,7 +34,7 @@ fn text(listeners: &BTreeSet<Listener>, own: &BTreeSet<u32>, ephemeral: Option<(
     ports.join(",")
 }
 
-/// The inodes of this process's sockets: it listens for Services (relays, health checks) itself.
+/// The inodes of this process's sockets, since it listens for Services itself (relays, health checks).
 fn own_sockets() -> BTreeSet<u32> {
     let files = std::fs::read_dir("/proc/self/fd").into_iter().flatten();
     let inode = |target: &str| target.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok();

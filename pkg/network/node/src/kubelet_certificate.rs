@@ -1,5 +1,6 @@
-//! The certificate that this host's kubelet serves with. Unless it is configured otherwise, the kubelet has signed it itself, so that
-//! nobody else could verify it. Read on the host itself, its hash in an annotation of the Node tells the API server whom to trust.
+//! The serving certificate of this host's kubelet. By default it is self-signed, so no other party can verify
+//! it. The agent reads it on the host itself and publishes its hash in a Node annotation, which the API
+//! server then trusts.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use tokio::time::timeout;
 use crate::desired::is_managed_by_kubelet;
 
 const READ_MAX: Duration = Duration::from_secs(2);
-/// Interval at which a replaced certificate is noticed.
-const READ_EVERY: Duration = Duration::from_secs(60);
+/// Interval for checking whether the certificate was replaced.
+const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct KubeletCertificate {
@@ -21,11 +22,11 @@ pub(crate) struct KubeletCertificate {
 }
 
 impl KubeletCertificate {
-    /// The hash of the certificate; `None` if there is no kubelet, or none that answers.
+    /// The hash of the certificate; `None` if there is no kubelet, or it does not respond.
     pub(crate) async fn hash(&mut self, node: Option<&Node>, address: Option<IpAddr>) -> Option<String> {
         let node = node.filter(|node| is_managed_by_kubelet(node))?;
         if let Some((at, hash)) = &self.read
-            && at.elapsed() < READ_EVERY
+            && at.elapsed() < READ_INTERVAL
         {
             return Some(hash.clone());
         }
@@ -36,7 +37,7 @@ impl KubeletCertificate {
             Ok(Err(error)) => {
                 tracing::debug!(dst.addr = %kubelet, reason = %error, "cannot read the kubelet's certificate")
             }
-            Err(_) => tracing::debug!(dst.addr = %kubelet, "the kubelet does not answer"),
+            Err(_) => tracing::debug!(dst.addr = %kubelet, "the kubelet does not respond"),
         }
         self.read.as_ref().map(|(_, hash)| hash.clone())
     }

@@ -1,18 +1,18 @@
-//! Keeps a node's name when the server's host is renamed. The name owns the pod network: under a new one, running pods would lose
-//! theirs.
+//! Keeps a node's name when the server's host is renamed. The pod CIDR belongs to the name, so under a new
+//! name running pods would lose their network.
 
-/// The node's name as requested, and as this data directory had it.
+/// The requested node name, and the one that this data directory had before.
 #[derive(Debug)]
 pub struct NodeName {
-    /// None if `--node-name` is not set.
+    /// The value of `--node-name`, if set.
     pub given: Option<String>,
-    /// The host's name. It may not be valid for a node, and does not matter if there is a former one.
+    /// The hostname. It may not be a valid node name, and is ignored if there is a previous name.
     pub host: String,
     pub former: Option<String>,
 }
 
 impl NodeName {
-    /// The name to start with. `has_pods` tells whether pods with a network run on this host.
+    /// The name to start with. `has_pods` returns whether pods with a network run on this host.
     pub fn choose(self, has_pods: impl FnOnce() -> bool) -> String {
         let Self { given, host, former } = self;
         match (given, former) {

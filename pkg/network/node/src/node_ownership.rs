@@ -1,8 +1,8 @@
 //! Decides which host owns a Node when several use its name.
 //!
-//! The Lease names the host that renews it. A host acquires a Lease that is its own, that no host has signed, or that has
-//! expired. While another host renews the Lease, this one does not run as the node. Clocks of hosts differ, so only
-//! changes of the Lease count, not its time stamps.
+//! The Lease identifies the host that renews it. A host acquires a Lease that is its own, that no host has
+//! signed, or that has expired. While another host renews the Lease, this one does not run as the node. Host
+//! clocks differ, so only changes to the Lease count, not its timestamps.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use svcnet_api::wellknown::ANNOTATION_HOST;
 use svcnet_runtime::HostId;
 use tokio::time::Instant;
 
-/// One foreign write between our renewals may come from kubectl. Two in a row come from an agent of a version
-/// that does not sign.
+/// One foreign write between our renewals may come from kubectl. Two consecutive ones come from an agent of a
+/// version that does not sign.
 const FOREIGN_WRITES_MAX: u32 = 2;
 
-/// A Lease as the server has it.
+/// A Lease as stored on the server.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Renewal {
     pub(crate) host: Option<HostId>,
@@ -66,17 +66,17 @@ impl NodeOwnership {
         }
     }
 
-    /// No other writer changed the Lease between two of our renewals.
+    /// Records that no other writer changed the Lease between two of our renewals.
     pub(crate) fn renewed(&mut self) {
         self.foreign_writes = 0;
     }
 
-    /// The Lease has changed since our last renewal.
+    /// Records that the Lease has changed since our last renewal.
     pub(crate) fn overwritten(&mut self) {
         self.foreign_writes += 1;
     }
 
-    /// Decides from a Lease that this host has not just renewed.
+    /// Determines the owner from a Lease that this host has not just renewed.
     pub(crate) fn owner(&mut self, lease: Renewal, now: Instant, lease_duration: Duration) -> Owner {
         let host = &self.host;
         let other = |lease: &Renewal| lease.host.clone().filter(|other| !other.is_same_host(host));

@@ -2,8 +2,8 @@
 
 use svcnet_handover::Handover;
 
-/// The renewals in a row after which a new process relieves the keeper. They span 4 s, in which the other roles start and the
-/// process is at its busiest.
+/// Consecutive renewals after which a new process releases the keeper. They span 4 s, during which the other
+/// roles start and the process is busiest.
 const PROVING_RENEWALS: u8 = 3;
 
 /// Whether another process of this host may be renewing the Lease too.
@@ -24,7 +24,8 @@ impl Overlap {
         }
     }
 
-    /// If so, a change of the Lease between two renewals is no sign of a second host.
+    /// Whether an overlap is possible. If so, a change to the Lease between two renewals does not indicate a
+    /// second host.
     pub(crate) fn is_possible(&self) -> bool {
         !matches!(self, Self::None)
     }

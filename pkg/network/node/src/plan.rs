@@ -17,7 +17,7 @@ pub(crate) enum Operation {
     HostPorts(Option<String>),
     /// Annotate the hash of the kubelet's certificate.
     KubeletCertificate(String),
-    /// Write the status, of which these parts are wrong.
+    /// Write the status; the listed parts are out of date.
     Status(Vec<&'static str>),
 }
 
@@ -25,7 +25,7 @@ pub(crate) enum Operation {
 pub(crate) struct Plan(pub(crate) Vec<Operation>);
 
 impl Plan {
-    /// Whether it only concerns ports in use, which change frequently.
+    /// Whether the operation only concerns ports in use, which change frequently.
     pub(crate) fn is_routine(&self) -> bool {
         self.0.iter().all(|op| matches!(op, Operation::HostPorts(_)))
     }

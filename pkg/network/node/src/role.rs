@@ -36,10 +36,10 @@ pub struct Config {
     pub node_ips: Vec<IpAddr>,
     /// How the address was detected, unless it was configured: the Node then follows changes of the address.
     pub follow: Option<Choice>,
-    /// The pod CIDRs in use on this machine. A deleted Node requests them when it registers again, because its
-    /// pods still run.
+    /// The pod CIDRs in use on this machine. A deleted Node requests them when it registers again, because
+    /// its pods are still running.
     pub pod_networks: fn() -> Vec<IpNet>,
-    /// [`Machine::this`] outside of tests.
+    /// The machine; [`Machine::this`] except in tests.
     pub machine: Machine,
 }
 
@@ -47,7 +47,7 @@ pub struct Config {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Facts {
-    /// The preferred address first.
+    /// The node's addresses, the preferred one first.
     pub addresses: Vec<IpAddr>,
     /// Whether this host's kubelet has reported the node as ready.
     pub has_ready_kubelet: bool,
@@ -59,7 +59,7 @@ pub struct NodeRole {
     owner: watch::Sender<Owner>,
     kubelet: watch::Receiver<bool>,
     registration: Registration,
-    /// With the kubeconfig for the keeper's own API client.
+    /// The handover, with the kubeconfig for the keeper's own API client.
     handover: Option<(Handover, PathBuf)>,
 }
 
@@ -85,7 +85,8 @@ impl NodeRole {
             kubelet: kubelet.subscribe(),
             registration: Registration {
                 api: Api::all(context.client.clone()),
-                // All Nodes rather than only this one, because other roles of the process share that watch.
+                // Watch all Nodes rather than only this one, because other roles of the process share that
+                // watch.
                 changes: context.informers.subscribe(Scope::default()),
                 is_listed: false,
                 node: None,
@@ -164,7 +165,7 @@ struct Registration {
     api: Api<Node>,
     changes: mpsc::Receiver<Change<Node>>,
     is_listed: bool,
-    /// This machine's Node as the server has it.
+    /// This machine's Node as stored on the server.
     node: Option<Arc<Node>>,
     /// The addresses of all Nodes.
     holders: AddressHolders,
@@ -178,7 +179,7 @@ struct Registration {
     /// Whether a kubelet registers the node and renews its Lease.
     kubelet: watch::Sender<bool>,
     component: Component,
-    /// As the component has them.
+    /// The facts last published to the health component.
     facts: Facts,
 }
 
@@ -196,7 +197,7 @@ impl Reconciler for Registration {
                 }
                 tracing::info!(node = self.desired.name, %address, "the node's address has changed");
                 self.desired = desired;
-                self.tell();
+                self.publish_facts();
                 Some(Trigger::SyncWithin(Duration::ZERO))
             }
         }
@@ -238,7 +239,7 @@ impl Reconciler for Registration {
             if let Err(kube::Error::Api(status)) = &stored
                 && matches!(status.code, 404 | 409)
             {
-                // The watch lags behind.
+                // Read the Node directly, because the watch lags behind.
                 self.node = self.api.get_opt(&self.desired.name).await?.map(Arc::new);
             }
             self.node = Some(Arc::new(stored?));
@@ -268,7 +269,7 @@ impl Reconciler for Registration {
 }
 
 impl Registration {
-    fn tell(&mut self) {
+    fn publish_facts(&mut self) {
         let node = self.node.as_deref();
         let facts = Facts {
             addresses: self.desired.internal_ips(),
@@ -307,7 +308,7 @@ impl Registration {
                 };
             }
         };
-        self.tell();
+        self.publish_facts();
         let kubelet = self.node.as_deref().is_some_and(is_managed_by_kubelet);
         if self
             .kubelet

@@ -9,7 +9,7 @@ use svcnet_api::wellknown::ANNOTATION_ROLES;
 use svcnet_runtime::{Change, Context, NodePart, Scope, one_node};
 use tokio::sync::{mpsc, watch};
 
-/// Keeps the annotation `svcnet.io/roles` of this machine's Node.
+/// Maintains the annotation `svcnet.io/roles` on this machine's Node.
 pub struct RolesNote {
     context: Context,
     changes: mpsc::Receiver<Change<Node>>,
@@ -29,7 +29,8 @@ impl RolesNote {
         }
     }
 
-    /// For a role that runs in its own process, perhaps next to an agent.
+    /// Keeps an existing annotation. Use it for a role that runs in its own process, perhaps next to an
+    /// agent.
     #[must_use]
     pub fn unless_noted(mut self) -> Self {
         self.yields = true;

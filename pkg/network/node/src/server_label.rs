@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 
 const LABEL: &str = "node-role.kubernetes.io/control-plane";
 
-/// Keeps the label `node-role.kubernetes.io/control-plane` on this machine's Node.
+/// Maintains the label `node-role.kubernetes.io/control-plane` on this machine's Node.
 pub struct ServerLabel {
     context: Context,
     changes: mpsc::Receiver<Change<Node>>,
@@ -39,11 +39,11 @@ impl ServerLabel {
             ..
         } = &self.context;
         let (is_missing, observed) = watch::channel(false);
-        // Separate from the writes, so that one that hangs does not hold back the shared watch.
+        // Run this separately from the writes, so that a hung write does not block the shared watch.
         let follow = async {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, node_name) {
-                    // A value that an administrator chose stays.
+                    // Keep any value that an administrator has set.
                     is_missing.send_replace(node.is_some_and(|node| !node.labels().contains_key(LABEL)));
                 }
             }
