@@ -1,5 +1,6 @@
-//! Checks the API servers, which are the endpoints of the Service that the probes connect to. A failed server stays an endpoint for
-//! some seconds, and the probes that the proxy sends there say nothing about this node.
+//! Checks the API servers, which are the endpoints of the Service that the probes connect to. A failed server
+//! remains an endpoint for some seconds, and probes that the proxy sends there do not indicate a problem on
+//! this node.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::ask;
+use crate::probes;
 
 const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the connections of one check.
@@ -45,7 +46,7 @@ pub(crate) async fn is_any_down(client: &kube::Client) -> bool {
     let ready = endpoint_slice::endpoints(&slice).filter(|endpoint| endpoint.ready);
     for address in ready.filter_map(|endpoint| endpoint.address()).take(SERVERS_MAX) {
         connections.spawn(timeout(
-            ask::TIMEOUT,
+            probes::TIMEOUT,
             TcpStream::connect(SocketAddr::new(address, port)),
         ));
     }

@@ -1,4 +1,4 @@
-//! Finds out why packets of pods are lost, as far as this host can tell.
+//! Diagnoses why pod packets are lost, as far as this host can determine.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use svcnet_netlink::route::{Packet, RouteFilter, RouteLookup};
 use svcnet_netlink::rt::{self, Shared};
 use svcnet_runtime::shared_address::SharedAddress;
 
-use crate::ask;
+use crate::probes;
 use crate::target::{Peers, ProbeTarget};
 
 const DNS_PORT: u16 = 53;
@@ -25,9 +25,9 @@ const DNS_PORT: u16 = 53;
 pub enum Cause {
     /// Another link has a route to this node's pod CIDR.
     Route { link: String, network: IpNet },
-    /// The same, with a link left behind by other software.
+    /// A link left behind by other software has a route to this node's pod CIDR.
     Leftover { leftover: Leftover },
-    /// This host's firewall drops them.
+    /// This host's firewall drops the packets.
     Firewall { obstacle: Obstacle },
     /// Two nodes have the same address, so packets reach only one of them, or none.
     SharedAddress { shared: SharedAddress },
@@ -74,11 +74,11 @@ impl fmt::Display for Cause {
 pub(crate) struct ProbeContext {
     pub(crate) probe_source: ProbeSource,
     pub(crate) host: Settings,
-    /// The encapsulated packets to and from silent peers.
+    /// The encapsulated packets to and from unresponsive peers.
     pub(crate) tunnels: Vec<Flow>,
     /// The domain to query DNS servers for.
     pub(crate) domain: String,
-    /// Silent peers and their own addresses.
+    /// Unresponsive peers and their node addresses.
     pub(crate) hosts: Vec<(String, IpAddr)>,
 }
 
@@ -105,13 +105,13 @@ pub(crate) async fn find(
         let obstacle = match target {
             ProbeTarget::Service { address } => {
                 let flows = setting.flows(Flow::any().to(address.ip()).protocol(TCP));
-                trace(&flows, ask::connect(probe_source, *address, ask::TIMEOUT)).await
+                trace(&flows, probes::connect(probe_source, *address, probes::TIMEOUT)).await
             }
             ProbeTarget::Dns { server } => {
                 let flows = setting.flows(Flow::any().to(*server).udp(DNS_PORT));
                 trace(
                     &flows,
-                    ask::resolve(probe_source, *server, &setting.domain, ask::TIMEOUT),
+                    probes::resolve(probe_source, *server, &setting.domain, probes::TIMEOUT),
                 )
                 .await
             }
@@ -134,7 +134,7 @@ pub(crate) async fn find(
             setting.flows(Flow::any())
         };
         flows.extend(&setting.tunnels);
-        if let Some(obstacle) = trace(&flows, ask::ping(probe_source, silent)).await {
+        if let Some(obstacle) = trace(&flows, probes::ping(probe_source, silent)).await {
             causes.extend(peers.into_iter().map(|peer| {
                 (
                     peer.clone(),
@@ -173,7 +173,7 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
     })
 }
 
-/// The link to which packets for the pod network go, if that is not the pods' bridge.
+/// The link to which packets for the pod network are routed, if that is not the pod bridge.
 async fn misrouted(setting: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
     let mut rt = Rtnl::shared()?;
     for address in setting.probe_source.addresses() {

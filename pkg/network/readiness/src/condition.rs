@@ -12,7 +12,7 @@ pub const REASON_NODES_UNREACHABLE: &str = "NodesUnreachable";
 /// The reason of the condition when another node registered this node's address first.
 pub const REASON_ADDRESS_TAKEN: &str = "AddressTaken";
 
-/// `note` is a problem that does not make the node unready.
+/// Builds the condition. `note` is a problem that does not make the node unready.
 pub(crate) fn condition(verdict: &NodeReadiness, note: Option<&str>) -> NodeCondition {
     let (status, reason, message) = match verdict {
         NodeReadiness::Passing => (

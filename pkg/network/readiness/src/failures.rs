@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::target::ProbeTarget;
 
-/// A probe must have failed this many times in a row, …
+/// Minimum number of consecutive failures before a probe counts as failed.
 const TRIES: u32 = 3;
-/// … and for this long, because a role that is still starting may refuse several connections.
+/// Minimum duration of those failures, because a role that is still starting may refuse several connections.
 const PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]

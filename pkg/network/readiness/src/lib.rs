@@ -10,7 +10,7 @@
 //! | `peer_selection` | chooses the next peers to probe; pure |
 //! | `failures` | failed attempts, and when they count; pure |
 //! | `verdict` | from failures to faults and the node's readiness; pure |
-//! | `ask` | sends the probes |
+//! | `probes` | sends the probes |
 //! | `api_servers` | whether a failed server explains a failed probe |
 //! | `cause` | finds what stops packets |
 //! | `condition` | writes the Node's condition |
@@ -19,11 +19,11 @@
 //! hide that it drops new ones.
 
 mod api_servers;
-mod ask;
 mod cause;
 mod condition;
 mod failures;
 mod peer_selection;
+mod probes;
 mod role;
 mod status;
 mod target;

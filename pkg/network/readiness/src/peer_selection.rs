@@ -9,7 +9,7 @@ use crate::view::View;
 /// Peers in a round. With 1,000 nodes, each is probed every 100 seconds.
 const PEERS_MAX: usize = 100;
 
-/// The next peers by name after `cursor`, and all that did not answer the last time.
+/// The next peers by name after `cursor`, plus all that did not reply last time.
 pub(crate) fn next(view: &View, failures: &Failures, cursor: &mut String) -> Peers {
     let names: Vec<&String> = view.peers().map(|(name, _)| name).collect();
     let start = names.partition_point(|name| *name <= &*cursor);
@@ -32,7 +32,7 @@ pub(crate) fn next(view: &View, failures: &Failures, cursor: &mut String) -> Pee
     peers
 }
 
-/// The peers that did not answer the last time, with all their addresses.
+/// The peers that did not reply last time, with all their addresses.
 pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
     let silent = failures.targets().filter_map(|target| match target {
         ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.addresses.clone())),
@@ -41,8 +41,8 @@ pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
     silent.take(PEERS_MAX).collect()
 }
 
-/// Whether a peer with one of these host addresses did not answer the last time. False if none of several peers did, which points
-/// to this host.
+/// Whether a peer with one of these host addresses did not reply last time. False if none of several peers
+/// replied, which suggests a problem on this host.
 pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) -> bool {
     let silent = failures.targets().filter_map(|target| match target {
         ProbeTarget::Peer { node } => view.peer(node),

@@ -27,22 +27,22 @@ use crate::status::{Facts, Fault};
 use crate::target::{Peers, ProbeTarget};
 use crate::verdict::{NodeReadiness, faults, verdict};
 use crate::view::View;
-use crate::{Config, api_servers, ask};
+use crate::{Config, api_servers, probes};
 
 /// The interval while all probes succeed.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval after a first failure, and while probes keep failing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAULTY_INTERVAL: Duration = Duration::from_secs(3);
-/// At the start, roles become ready within milliseconds.
+/// The first retry delay. At startup, roles become ready within milliseconds.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const FIRST_TIMEOUT: Duration = Duration::from_millis(100);
-/// The kernel enables a new port of a bridge shortly after its link is up (linkwatch). An ARP reply that arrives
-/// earlier is lost, and the next request follows a second later.
+/// The delay before probing from a new bridge port. The kernel enables the port shortly after its link is up
+/// (linkwatch). An ARP reply that arrives earlier is lost, and the next request follows a second later.
 const PORT_DELAY: Duration = Duration::from_millis(20);
-/// The interval at which causes are searched again, because they may have changed.
+/// Interval for repeating the diagnosis, because the causes may have changed.
 const CAUSES_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval at which leftovers of other software are searched, without and with findings.
+/// Interval for scanning for leftovers of other software, without and with findings.
 const LEFTOVERS_INTERVAL: Duration = Duration::from_secs(300);
 const LEFTOVERS_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Probes start after this time even if a role is not ready.
@@ -66,17 +66,17 @@ struct State {
     failures: Failures,
     /// The last peer of the previous round.
     cursor: String,
-    /// The address of the Service `kubernetes`, if it has one; `None` until the API has answered.
+    /// The address of the Service `kubernetes`, if it has one; `None` until the API server has responded.
     service: Option<Option<SocketAddr>>,
     /// The addresses of the API servers, as of the last failed probe of that Service.
     servers: Vec<IpAddr>,
     causes: BTreeMap<ProbeTarget, Cause>,
-    /// The failures whose causes were last searched, and when.
+    /// The failures that were last diagnosed, and when.
     searched: Option<(Vec<ProbeTarget>, Instant)>,
     leftovers: Vec<Leftover>,
     /// This node's address, if another node had it too at the last evaluation.
     shared: Option<SharedAddress>,
-    /// Since when a role that pods need has not been ready.
+    /// The time since which a role that pods need has been unready.
     unready_since: Option<Instant>,
     reported: Facts,
     condition: watch::Sender<Option<NodeCondition>>,
@@ -85,10 +85,10 @@ struct State {
 /// Which probes a round sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProbeSelection {
-    /// Those that this host answers itself, with this timeout: other nodes may still be starting, and the first
-    /// packets on a new link may be lost.
+    /// Only the probes that this host answers itself, with this timeout: other nodes may still be starting,
+    /// and the first packets on a new link may be lost.
     Local(Duration),
-    /// Those that have failed.
+    /// Only the probes that have failed.
     Failed,
     Regular,
 }
@@ -113,7 +113,7 @@ impl Prober {
         self
     }
 
-    /// As [`new`](Self::new), with the given watch events of Nodes.
+    /// Like [`new`](Self::new), but takes Node events from the given channel.
     pub fn fed(config: Config, ctx: &Context, nodes: mpsc::Receiver<Change<Node>>) -> Self {
         Self {
             node_changes: nodes,
@@ -181,7 +181,7 @@ impl State {
         while self.condition.borrow().is_none() {
             sleep(retry).await;
             retry = RETRY_INTERVAL.min(retry * 2);
-            self.run_round(ProbeSelection::Local(ask::TIMEOUT.min(retry * 5)))
+            self.run_round(ProbeSelection::Local(probes::TIMEOUT.min(retry * 5)))
                 .await;
         }
         let (mut next_round, mut next_search) = (Instant::now(), Instant::now());
@@ -233,7 +233,8 @@ impl State {
         }
     }
 
-    /// The address of the Service `kubernetes`, which every cluster has. `None` if the API does not answer.
+    /// The address of the Service `kubernetes`, which every cluster has. `None` if the API server does not
+    /// respond.
     async fn find_service(&self) -> Option<Option<SocketAddr>> {
         if !self.config.services {
             return Some(None);
@@ -246,8 +247,8 @@ impl State {
         }
     }
 
-    /// Whether the API answers this host directly, without the proxy.
-    async fn api_answers(&self) -> bool {
+    /// Whether the API server responds to this host directly, without the proxy.
+    async fn is_api_reachable(&self) -> bool {
         let answer = timeout(API_TIMEOUT, self.client.apiserver_version()).await;
         matches!(answer, Ok(Ok(_) | Err(kube::Error::Api(_))))
     }
@@ -263,22 +264,22 @@ impl State {
         };
         let timeout = match selection {
             ProbeSelection::Local(timeout) => timeout,
-            ProbeSelection::Failed | ProbeSelection::Regular => ask::TIMEOUT,
+            ProbeSelection::Failed | ProbeSelection::Regular => probes::TIMEOUT,
         };
         let is_due = |target: &ProbeTarget| {
             selection != ProbeSelection::Failed || self.failures.targets().any(|suspect| suspect == target)
         };
         let probe_source = self.config.probe_source.borrow().clone().unwrap_or_default();
         let service = self.service.flatten().filter(|address| {
-            can_ask(&probe_source, address.ip()) && is_due(&ProbeTarget::Service { address: *address })
+            can_probe(&probe_source, address.ip()) && is_due(&ProbeTarget::Service { address: *address })
         });
         let mut servers = self.config.dns.clone();
         servers.retain(|server| {
-            can_ask(&probe_source, *server) && is_due(&ProbeTarget::Dns { server: *server })
+            can_probe(&probe_source, *server) && is_due(&ProbeTarget::Dns { server: *server })
         });
         let connect = async {
             let address = service?;
-            let result = match ask::connect(&probe_source, address, timeout).await {
+            let result = match probes::connect(&probe_source, address, timeout).await {
                 // If an API server is down, this node is not the cause.
                 Err(_) if api_servers::is_any_down(&self.client).await => Ok(()),
                 result => result,
@@ -288,13 +289,13 @@ impl State {
         let resolve = async {
             let mut results = Vec::new();
             for server in servers {
-                let result = ask::resolve(&probe_source, server, &self.config.domain, timeout).await;
+                let result = probes::resolve(&probe_source, server, &self.config.domain, timeout).await;
                 results.push((ProbeTarget::Dns { server }, result));
             }
             results
         };
         let (connected, resolved, answered) =
-            tokio::join!(connect, resolve, ask::ping(&probe_source, &peers));
+            tokio::join!(connect, resolve, probes::ping(&probe_source, &peers));
         if matches!(connected, Some((_, Err(_)))) {
             self.servers = api_servers::addresses(&self.client).await;
         }
@@ -319,15 +320,15 @@ impl State {
     /// Forgets the failures of targets that are no longer probed.
     fn forget_obsolete_failures(&mut self) {
         let (view, probe_source) = (lock(&self.view), self.config.probe_source.borrow());
-        let can_ask = |address| {
+        let can_probe = |address| {
             probe_source
                 .as_ref()
-                .is_none_or(|probe_source| can_ask(probe_source, address))
+                .is_none_or(|probe_source| can_probe(probe_source, address))
         };
         self.failures.retain(|target| match target {
             ProbeTarget::Peer { node } => view.peer(node).is_some(),
-            ProbeTarget::Service { address } => can_ask(address.ip()),
-            ProbeTarget::Dns { server } => can_ask(*server),
+            ProbeTarget::Service { address } => can_probe(address.ip()),
+            ProbeTarget::Dns { server } => can_probe(*server),
         });
     }
 
@@ -363,10 +364,11 @@ impl State {
             )
         };
         let mut verdict = verdict(&faults, &self.failures, &expected, now);
-        // If neither the only other node nor the API answers, that node may be the server and be down.
+        // If neither the only other node nor the API server responds, that node may be the server, and may be
+        // down.
         if expected.len() == 1
             && matches!(verdict, NodeReadiness::PeersSilent(_))
-            && !self.api_answers().await
+            && !self.is_api_reachable().await
         {
             verdict = NodeReadiness::Passing;
         }
@@ -443,7 +445,7 @@ impl State {
         self.searched = Some((failed, now));
     }
 
-    /// Silent peers and their own addresses.
+    /// Unresponsive peers and their node addresses.
     fn hosts(&self, failed: &[ProbeTarget]) -> Vec<(String, IpAddr)> {
         let view = lock(&self.view);
         let silent = failed.iter().filter_map(|target| match target {
@@ -453,14 +455,14 @@ impl State {
         silent.collect()
     }
 
-    /// The encapsulated packets to and from silent peers.
+    /// The encapsulated packets to and from unresponsive peers.
     fn tunnels(&self, failed: &[ProbeTarget]) -> Vec<Flow> {
         if !self.config.encapsulates {
             return Vec::new();
         }
         let port = self.wireguard_port.unwrap_or(self.config.host.vxlan.1);
         let hosts = self.hosts(failed);
-        // Tracing the packets of peers that answer would reduce throughput.
+        // Tracing the packets of healthy peers would reduce throughput.
         if hosts.len() >= lock(&self.view).peers().count() {
             return vec![Flow::any().udp(port)];
         }
@@ -470,8 +472,8 @@ impl State {
         both.map(|flow| flow.udp(port)).collect()
     }
 
-    /// `broken` makes the Node unready; on this host, the role itself reports the problem. `shared` is this node's
-    /// address, if another node has it too.
+    /// Publishes the result. `broken` makes the Node unready; on this host, the role itself reports the
+    /// problem. `shared` is this node's address, if another node has it too.
     fn report(
         &mut self,
         facts: Facts,
@@ -485,10 +487,10 @@ impl State {
         let texts = |faults: &[Fault]| -> Vec<String> { faults.iter().map(ToString::to_string).collect() };
         if texts(&facts.faults) != texts(&self.reported.faults) {
             for fault in &facts.faults {
-                tracing::warn!(reason = %fault, "the pod network loses packets");
+                tracing::warn!(reason = %fault, "the pod network is losing packets");
             }
             if facts.faults.is_empty() {
-                tracing::info!("the pod network works again");
+                tracing::info!("the pod network recovered");
             }
         }
         let failing: usize = facts.faults.iter().map(|fault| fault.subjects.len()).sum();
@@ -500,7 +502,7 @@ impl State {
         if shared != self.shared {
             match &note {
                 Some(reason) => tracing::warn!(reason, "another node has the same address"),
-                None => tracing::info!("no other node has the same address any more"),
+                None => tracing::info!("this node's address is unique again"),
             }
             self.shared = shared;
         }
@@ -529,7 +531,7 @@ async fn follow(
 }
 
 /// Whether pods have addresses of that family. A small MTU may leave them IPv4 only.
-fn can_ask(probe_source: &ProbeSource, address: IpAddr) -> bool {
+fn can_probe(probe_source: &ProbeSource, address: IpAddr) -> bool {
     let mut own = probe_source.addresses().iter().peekable();
     own.peek().is_none() || own.any(|own| own.is_ipv4() == address.is_ipv4())
 }

@@ -9,7 +9,7 @@ use svcnet_firewall::Leftover;
 use crate::cause::Cause;
 use crate::target::ProbeTarget;
 
-/// The maximum number of nodes listed in a text.
+/// The maximum number of nodes listed in a message.
 const NAMED_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -17,14 +17,14 @@ const NAMED_MAX: usize = 3;
 pub struct Facts {
     /// The source addresses of the probes; empty if they come from the host itself.
     pub from: Vec<IpAddr>,
-    /// The number of other nodes that should answer.
+    /// The number of other nodes that are expected to reply.
     pub peers: usize,
     /// The address of the probed Service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<SocketAddr>,
     pub dns: Vec<IpAddr>,
     pub faults: Vec<Fault>,
-    /// Leftovers of other software on this host that interfere without failed probes.
+    /// Leftovers of other software on this host that interfere without causing probes to fail.
     #[serde(default)]
     pub leftovers: Vec<Leftover>,
 }
@@ -42,7 +42,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// The nodes that do not answer.
+    /// The nodes that do not reply.
     pub(crate) fn nodes(&self) -> Vec<&str> {
         let nodes = self.subjects.iter().filter_map(|subject| match subject {
             ProbeTarget::Peer { node } => Some(node.as_str()),

@@ -11,18 +11,18 @@ use crate::failures::Failures;
 use crate::status::Fault;
 use crate::target::ProbeTarget;
 
-/// If all other nodes are silent for this long and their Leases have not expired, this node is isolated.
-const CUT_OFF: Duration = Duration::from_secs(60);
+/// If no other node replies for this long and their Leases have not expired, this node is isolated.
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether this node is ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NodeReadiness {
     Passing,
-    /// This host prevents pods from reaching Services or DNS, …
+    /// This host prevents pods from reaching Services or DNS.
     Obstructed(String),
-    /// … and other nodes.
+    /// This host prevents pods from reaching other nodes.
     CutOff(String),
-    /// No other node answers, for an unknown reason.
+    /// No other node replies, for an unknown reason.
     PeersSilent(String),
     /// Another node registered this node's address first.
     AddressTaken(String),
@@ -50,8 +50,8 @@ impl NodeReadiness {
     }
 }
 
-/// Groups the failures that count by cause. A target that need not answer is a fault only if the cause is on this
-/// host.
+/// Groups the failures that count by cause. A target that is not expected to reply is a fault only if the
+/// cause is on this host.
 pub(crate) fn faults(
     node: &str,
     failures: &Failures,
@@ -83,14 +83,14 @@ pub(crate) fn faults(
     faults
 }
 
-/// Whether the node is ready, given the other nodes that should answer.
+/// Whether the node is ready, given the other nodes that are expected to reply.
 pub(crate) fn verdict(
     faults: &[Fault],
     failures: &Failures,
     expected: &BTreeSet<String>,
     now: Instant,
 ) -> NodeReadiness {
-    // A silent node may itself be the cause.
+    // An unresponsive node may itself be the cause.
     let ours = |fault: &&Fault| {
         fault.cause.as_ref().is_some_and(Cause::is_here) || fault.nodes().len() < fault.subjects.len()
     };
@@ -110,7 +110,7 @@ pub(crate) fn verdict(
     let long_silent = silent.filter(|node| {
         let of = |target: &ProbeTarget| matches!(target, ProbeTarget::Peer { node: of } if of == node);
         let mut failed = failures.failed(now);
-        failed.any(|(target, failing)| of(target) && now.duration_since(failing.since) >= CUT_OFF)
+        failed.any(|(target, failing)| of(target) && now.duration_since(failing.since) >= ISOLATION_TIMEOUT)
     });
     if !expected.is_empty() && long_silent.count() >= expected.len() {
         return NodeReadiness::PeersSilent("no other node answers pings from the pod network".to_string());

@@ -20,8 +20,8 @@ pub(crate) struct Peer {
     pub(crate) addresses: Vec<IpAddr>,
     /// The node's own address.
     pub(crate) host: Option<IpAddr>,
-    /// Whether its Node reports no fault, so that it should answer. Others are probed too, because this host may
-    /// drop their packets as well.
+    /// Whether the peer's Node reports no fault, so that it is expected to reply. Other peers are probed too,
+    /// because this host may drop their packets as well.
     pub(crate) healthy: bool,
 }
 
@@ -51,7 +51,7 @@ impl View {
         });
     }
 
-    /// In the order of their names.
+    /// The peers, sorted by name.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (&String, &Peer)> {
         self.peers.iter().map(|(key, peer)| (&key.name, peer))
     }
@@ -65,14 +65,14 @@ impl View {
         self.holders.shared_by(&self.own)
     }
 
-    /// The nodes that should answer. Of several nodes with the same address, at most one can.
+    /// The nodes that are expected to reply. Among nodes with the same address, at most one can.
     pub(crate) fn expected(&self) -> impl Iterator<Item = &str> {
         let healthy = self.peers().filter(|(_, peer)| peer.healthy);
         let names = healthy.map(|(name, _)| name.as_str());
         names.filter(|name| self.holders.shared_by(name).is_none())
     }
 
-    /// Whether silence is a fault even without a known cause.
+    /// Whether a missing reply is a fault even without a known cause.
     pub(crate) fn should_answer(&self, target: &ProbeTarget) -> bool {
         match target {
             ProbeTarget::Peer { node } => self.peer(node).is_some_and(|peer| peer.healthy),
@@ -80,7 +80,7 @@ impl View {
         }
     }
 
-    /// Why a node is silent, according to the Nodes: it shares an address with another one.
+    /// Why a node does not reply, if the Nodes explain it: it shares an address with another node.
     pub(crate) fn cause(&self, target: &ProbeTarget) -> Option<Cause> {
         let ProbeTarget::Peer { node } = target else {
             return None;
@@ -91,7 +91,7 @@ impl View {
     }
 }
 
-/// `None` for a node without a pod CIDR in the range, and for one whose agent or kubelet is down.
+/// Returns `None` for a node without a pod CIDR in the range, and for one whose agent or kubelet is down.
 fn peer(node: &Node, range: Option<&CidrList>) -> Option<Peer> {
     let cidr = node::pod_cidrs(node).into_iter().next()?;
     if range.is_some_and(|range| !range.covers(cidr)) {

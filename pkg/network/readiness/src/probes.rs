@@ -15,14 +15,14 @@ use tokio::time::timeout;
 
 use crate::target::Peers;
 
-/// A ping between nodes takes about a millisecond, and a TCP connection whose first packet is lost one
-/// second.
+/// The probe timeout. A ping between nodes takes about a millisecond, and a TCP connection whose first packet
+/// is lost takes one second.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
-/// As `ping` sends them.
+/// The size of an echo request, as `ping` sends it.
 const ECHO_LENGTH: usize = 64;
 const DNS_PORT: u16 = 53;
 
-/// Pings nodes at all their addresses. Returns the names of those that answered at any.
+/// Pings nodes at all their addresses. Returns the names of the nodes that replied at any address.
 pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<String> {
     let mut answered = BTreeSet::new();
     for v6 in [false, true] {
@@ -48,7 +48,7 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
         };
         for (number, _, to) in &targets {
             let ends = (own.copied().unwrap_or(*to), *to);
-            // Fails without a route, which counts as no answer.
+            // Sending fails without a route, which counts as no reply.
             _ = socket.send(&echo::request(id, number.to_be_bytes(), ECHO_LENGTH, ends), *to);
         }
         let mut waiting: BTreeSet<&String> = targets.iter().map(|(_, name, _)| *name).collect();
@@ -80,11 +80,11 @@ pub(crate) async fn connect(
         })?;
         socket.connect(to).await.map(drop)
     };
-    in_time(connect, timeout).await
+    with_timeout(connect, timeout).await
 }
 
-/// Queries a DNS server for the SOA record of its own zone, which needs no upstream server. Any answer shows that
-/// packets pass.
+/// Queries a DNS server for the SOA record of its own zone, which needs no upstream server. Any response
+/// shows that packets get through.
 pub(crate) async fn resolve(
     probe_source: &ProbeSource,
     server: IpAddr,
@@ -114,10 +114,10 @@ pub(crate) async fn resolve(
         }
         Ok(())
     };
-    in_time(query, timeout).await
+    with_timeout(query, timeout).await
 }
 
-/// Opens a socket in the vantage's network namespace, for the current runtime.
+/// Opens a socket in the probe network namespace, for the current runtime.
 fn open<T: Send>(probe_source: &ProbeSource, socket: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let runtime = Handle::current();
     let opened = probe_source.run(|| {
@@ -127,7 +127,7 @@ fn open<T: Send>(probe_source: &ProbeSource, socket: impl FnOnce() -> io::Result
     opened.map_err(io::Error::other)?
 }
 
-async fn in_time(probe: impl Future<Output = io::Result<()>>, limit: Duration) -> Result<(), String> {
+async fn with_timeout(probe: impl Future<Output = io::Result<()>>, limit: Duration) -> Result<(), String> {
     match timeout(limit, probe).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
