@@ -236,7 +236,7 @@ impl KeyClient<'_> {
                         Ok(Answer::Keys) => REQUEST_INTERVAL,
                         Ok(Answer::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
                         Err(reason) => {
-                            failures.not_yet("cannot get the heartbeat key yet, retrying", &reason)
+                            failures.not_yet("cannot get the key for heartbeats yet, retrying", &reason)
                         }
                     };
             }

@@ -54,10 +54,6 @@ pub(super) enum Cause {
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |tried: &[SocketAddr]| {
-            let texts: Vec<String> = tried.iter().map(ToString::to_string).collect();
-            texts.join(" or ")
-        };
         match self {
             Self::NoKey => f.write_str(
                 "it announces neither a WireGuard key nor VXLAN: start it with --overlay wireguard (if it \
@@ -126,6 +122,11 @@ impl fmt::Display for Cause {
             ),
         }
     }
+}
+
+fn list(endpoints: &[SocketAddr]) -> String {
+    let texts: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
+    texts.join(" or ")
 }
 
 pub(super) fn seconds_since(time: Option<SystemTime>, now: SystemTime) -> Option<u64> {
