@@ -1,5 +1,6 @@
-//! Secrets of the type `kubernetes.io/service-account-token`: they get a token that programs outside the cluster can keep, and end
-//! with their ServiceAccount (Kubernetes, pkg/controller/serviceaccount/tokens_controller.go).
+//! Secrets of type `kubernetes.io/service-account-token`. Each is populated with a long-lived token for
+//! clients outside the cluster, and is deleted with its ServiceAccount (Kubernetes,
+//! pkg/controller/serviceaccount/tokens_controller.go).
 
 use std::sync::Arc;
 
@@ -98,7 +99,7 @@ impl TokenSecrets<'_> {
         Ok(())
     }
 
-    /// Completes a Secret whose account exists.
+    /// Populates a Secret whose ServiceAccount exists.
     async fn fill(&self, stored: &Bytes) {
         let Some(secret) = parse(stored).filter(|secret| !secret["data"].has("token")) else {
             return;
@@ -122,7 +123,7 @@ impl TokenSecrets<'_> {
         let request = WriteRequest::internal("update", self.secrets, namespace, name);
         let filled = self.server.registry.modify(request, |current| {
             let mut new = current.clone();
-            // Another server may have been faster.
+            // Another server may have populated it already.
             if !new["data"].has("token") {
                 for (key, text) in [
                     ("token", token.as_str()),
@@ -161,7 +162,7 @@ impl TokenSecrets<'_> {
     }
 }
 
-/// A Secret for a token. Others are not parsed.
+/// Parses the Secret only if it is a token Secret.
 fn parse(stored: &Bytes) -> Option<Value> {
     let mut windows = stored.windows(TYPE.len());
     windows.find(|window| *window == TYPE.as_bytes())?;
@@ -175,7 +176,7 @@ fn report(done: Result<(), ApiError>, namespace: &str, name: &str) {
     {
         tracing::warn!(
             object.kind = "Secret", object.ns = namespace, object.name = name, reason = %error,
-            "cannot keep the Secret of a ServiceAccount's token up to date"
+            "cannot update a ServiceAccount token Secret"
         );
     }
 }

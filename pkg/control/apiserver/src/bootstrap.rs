@@ -1,5 +1,5 @@
-//! The objects that every cluster has: its first namespaces, and the Services of the API and of DNS. They are created at start,
-//! and repaired while the server runs.
+//! The objects that every cluster has: the default namespaces, and the Services of the API and of DNS. They
+//! are created at startup, and repaired while the server runs.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -20,14 +20,14 @@ use crate::registry::{DeleteOptions, Registry, WriteRequest};
 use crate::server::Server;
 
 const REPAIR_EVERY: Duration = Duration::from_secs(5);
-/// Interval of the search for objects and tokens that have expired.
+/// Interval between scans for expired objects and tokens.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
-/// How long a stopping server tries to leave the endpoints of the Service `kubernetes`.
+/// Timeout for removing a stopping server from the endpoints of the Service `kubernetes`.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it then still accepts connections, while the proxies of the nodes remove its endpoint.
+/// How long the server keeps accepting connections after that, while the nodes' proxies remove its endpoint.
 const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
-/// MetalLB's is one of them because manifests for MetalLB put pools there.
+/// The default namespaces. MetalLB's is included because manifests for MetalLB put pools there.
 const NAMESPACES: [&str; 5] = [
     "default",
     NAMESPACE_SYSTEM,
@@ -36,7 +36,7 @@ const NAMESPACES: [&str; 5] = [
     NAMESPACE_METALLB,
 ];
 
-/// As kubeadm writes it, without the fields that svcnet does not read.
+/// The kube-proxy configuration as kubeadm writes it, without the fields that svcnet does not read.
 const PROXY_CONFIG: &str = "\
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
@@ -54,7 +54,7 @@ pub(crate) struct Desired<'a> {
     namespace: &'a str,
     name: &'static str,
     object: Value,
-    /// A field that cannot be changed: if it differs, the object is replaced.
+    /// An immutable field: if it differs, the object is recreated.
     immutable: Option<&'static str>,
     /// Whether the object is left to users once it exists.
     user_owned: bool,
@@ -79,7 +79,7 @@ impl<'a> Desired<'a> {
     }
 }
 
-/// Creates what is missing and repairs what differs. `port` is that of the API.
+/// Creates missing objects and repairs changed ones. `port` is the API server's port.
 pub(crate) async fn repair(server: &Server, port: u16) {
     let registry = &server.registry;
     for desired in desired(registry, port) {
@@ -110,7 +110,7 @@ pub(crate) async fn keep(server: Arc<Server>, port: u16) {
             () = servers.changed(&mut records) => repair(&server, port).await,
             Ok(()) = advertised.changed() => {
                 let address = *advertised.borrow_and_update();
-                tracing::info!(%address, "the address at which others reach this server has changed");
+                tracing::info!(%address, "this server's advertised address has changed");
                 servers.announce(port);
                 repair(&server, port).await;
             }
@@ -159,7 +159,7 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     desired.push(service_cidr(&config.service_cidrs));
     if let Some(first) = config.service_cidrs.first().and_then(|c| pki::first_host(*c)) {
         desired.push(service("default", "kubernetes", first, api_service()));
-        // Others cannot reach a server at loopback, and Endpoints must not have such addresses.
+        // A loopback address is unreachable from other hosts, and is not valid in Endpoints.
         if !registry.servers.address().is_loopback() {
             desired.extend(api_endpoints(&registry.servers.all(port)));
         }
@@ -171,8 +171,8 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
     desired
 }
 
-/// If the flag changes, the current ServiceCIDR stays for the Services with addresses of it. Once a user deletes it, it goes
-/// with the last of them, and is created again with the new ranges.
+/// The default ServiceCIDR. If the flag changes, the existing one is kept for the Services that use it. Once
+/// a user deletes it, it is removed with the last of those Services, and recreated with the new ranges.
 fn service_cidr(cidrs: &[ipnet::IpNet]) -> Desired<'static> {
     let cidrs: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
     let resource = ("networking.k8s.io", "servicecidrs");
@@ -187,7 +187,7 @@ fn service_cidr(cidrs: &[ipnet::IpNet]) -> Desired<'static> {
     }
 }
 
-/// The proxies of all nodes follow it.
+/// The ConfigMap that configures the proxies of all nodes.
 fn proxy_config() -> Desired<'static> {
     let object = json!({
         "metadata": {"labels": {"app": "kube-proxy"}},
@@ -222,7 +222,7 @@ fn api_service() -> Value {
     })
 }
 
-/// Has no selector: DNS answers at the Service's address on each node, without a proxy.
+/// The DNS Service. It has no selector: DNS answers at the Service's address on each node, without a proxy.
 fn dns_service() -> Value {
     json!({
         "metadata": {"labels": {
@@ -238,8 +238,8 @@ fn dns_service() -> Value {
     })
 }
 
-/// The endpoints of the Service `kubernetes`: all servers. A slice has one set of ports: if servers have different ones, it lists
-/// those with the first.
+/// The endpoints of the Service `kubernetes`: all servers. A slice has a single set of ports, so if the
+/// servers' ports differ, only those that use the first port are listed.
 fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [Desired<'static>; 2] {
     let ports: BTreeSet<u16> = servers.iter().map(SocketAddr::port).collect();
     let with = |port: u16| servers.iter().filter(move |server| server.port() == port);
@@ -312,7 +312,7 @@ async fn create(registry: &Registry, request: WriteRequest, object: &Value) -> R
     registry.create(request, object).await.map(|_| ())
 }
 
-/// Whether a value has everything that is desired. Maps may have more, at any depth.
+/// Whether a value contains everything in `desired`. Maps may have additional keys, at any depth.
 fn contains(is: &Value, desired: &Value) -> bool {
     match (is, desired) {
         (Value::Object(is), Value::Object(desired)) => desired
@@ -347,7 +347,7 @@ fn last_written(object: &Value) -> Option<Timestamp> {
     times.filter_map(|time| time.as_str()?.parse().ok()).max()
 }
 
-/// Deletes objects that have outlived the lifetime of their kind.
+/// Deletes objects that are older than the TTL of their kind.
 async fn expire(registry: &Registry) {
     for kind in stored_kinds() {
         if let Some(lifetime) = kind.lifetime {

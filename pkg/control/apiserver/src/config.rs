@@ -17,9 +17,10 @@ use svcnet_store::EtcdConfig;
 /// Renders the process's metrics in Prometheus' text format.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// Answers the requests below `/ui/`.
+/// Serves the dashboard at `/ui/`.
 pub trait Page: Send + Sync + 'static {
-    /// `path` is what follows `/ui/`. `client` has the identity of the caller, and so the caller's rights.
+    /// Handles a request. `path` is the part after `/ui/`. `client` has the caller's identity and
+    /// permissions.
     fn respond(&self, client: kube::Client, path: String, request: Request) -> BoxFuture<'static, Response>;
 }
 
@@ -75,15 +76,15 @@ pub struct Config {
     pub limits: Limits,
     /// The audit log, if there is one.
     pub audit: Option<AuditConfig>,
-    /// Lifetime of the certificates that the server issues (`--cluster-signing-duration`). Certificates in use are renewed
-    /// when a third of it is left. The CA's own certificate lasts for twenty years.
+    /// Lifetime of the certificates that the server issues (`--cluster-signing-duration`). Certificates in
+    /// use are renewed when a third of it is left. The CA certificate is valid for twenty years.
     pub certificates_last: Duration,
     pub ingress_secrets: IngressSecrets,
     /// Serves `/metrics`.
     pub metrics: Option<RenderMetrics>,
 }
 
-/// Which Secrets nodes may read to serve Ingresses, besides those that an Ingress names.
+/// Which Secrets nodes may read to serve Ingresses, besides those that an Ingress refers to.
 #[derive(Debug, Clone, Default)]
 pub struct IngressSecrets {
     /// `--default-ssl-certificate`
@@ -98,14 +99,14 @@ impl IngressSecrets {
     }
 }
 
-/// Limits on what clients may ask for at the same time.
+/// Limits on concurrent requests and their duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Requests in flight per client, without watches (`--max-requests-inflight`).
     pub requests_max: usize,
     /// Watches per client (`--max-watches`).
     pub watches_max: usize,
-    /// How long a request other than a watch may take (`--request-timeout`).
+    /// Timeout for requests other than watches (`--request-timeout`).
     pub request_max: Duration,
     /// How long a client may leave a response unread, or stay silent on a new connection, before it is disconnected.
     pub unread_max: Duration,

@@ -1,4 +1,4 @@
-//! A data directory as a whole: whether a server may start with it, and the tools for a stopped server.
+//! Startup checks of a data directory, and offline tools for its store.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -85,7 +85,7 @@ async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Resu
     let store = match Store::open_etcd(datastore, &collection_specs(), existing_keyring(data_dir)?).await {
         Ok(store) => store,
         Err(error @ OpenError::Key { .. }) => {
-            return Err(error).context("cannot save the objects in etcd before they are replaced");
+            return Err(error).context("cannot back up the objects in etcd before replacing them");
         }
         // The restore reports an unreachable etcd, and must be able to replace a damaged or half restored one.
         Err(_) => return Ok(None),
@@ -98,7 +98,7 @@ async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Resu
 
     let path = unused_backup_path(&data_dir.join("store"));
     let written = svcnet_files::replace(&path, &pieces.map_err(|why| anyhow!(why))?.concat(), PRIVATE);
-    written.with_context(|| format!("cannot save the objects in etcd to {}", path.display()))?;
+    written.with_context(|| format!("cannot back up the objects in etcd to {}", path.display()))?;
     Ok(Some(path))
 }
 
@@ -129,7 +129,7 @@ pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
     Ok(aside)
 }
 
-/// Refuses a directory for a local store that lacks a part of its cluster. Changes nothing.
+/// Rejects a data directory with a local store if part of the cluster's data is missing. Changes nothing.
 pub(crate) fn check_complete(data_dir: &Path) -> Result<(), Error> {
     // The server's own certificate is created after the store.
     if !has_store(data_dir) && data_dir.join("pki/serving.crt").exists() {
@@ -165,7 +165,7 @@ fn check_ca(data_dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// From now on, the store depends on the CA of its directory.
+/// Ties the store to the CA in its directory.
 pub(crate) fn bind_to_ca(data_dir: &Path) -> anyhow::Result<()> {
     let marker = data_dir.join(NEW_CA_MARKER);
     if marker.exists() {
@@ -177,7 +177,7 @@ pub(crate) fn bind_to_ca(data_dir: &Path) -> anyhow::Result<()> {
 fn check_object(_collection: &str, path: &str, entry: &Entry) -> Result<(), String> {
     let object = object::parse(entry).map_err(|e| e.message)?;
     let (namespace, name) = path.split_once('/').unwrap_or(("", path));
-    // Only objects contain their name, records do not.
+    // Only objects contain their name; records do not.
     for (field, expected) in [("name", name), ("namespace", namespace)] {
         match object["metadata"][field].as_str() {
             Some(found) if found != expected && !expected.is_empty() => {

@@ -9,7 +9,7 @@ use svcnet_store::{EtcdConfig, OpenError, SharedValues};
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// Returns when etcd responds. Until then, `start` reports why it does not.
+/// Waits until etcd responds, reporting the reason for the delay through `start`.
 pub async fn wait_for_datastore(config: &EtcdConfig, start: &Component) -> Result<(), OpenError> {
     let etcd = SharedValues::new(config)?;
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);

@@ -232,7 +232,8 @@ impl Bench {
         }
     }
 
-    /// Line 1: path and query; line 2: the `Accept` header. Sends the request as an administrator and anonymously.
+    /// Line 1: path and query; line 2: the `Accept` header. Sends the request as an administrator and
+    /// anonymously.
     pub fn url(&self, data: &[u8]) {
         let Ok(text) = std::str::from_utf8(data) else {
             return;
@@ -274,7 +275,7 @@ impl Bench {
         response.unwrap_or_else(|never| match never {})
     }
 
-    /// Lines of headers, `NAME: VALUE`; behind an empty line, a request for a certificate in PEM.
+    /// Header lines, `NAME: VALUE`; after an empty line, a certificate request in PEM.
     pub fn token(&self, data: &[u8]) {
         let Ok(text) = std::str::from_utf8(data) else {
             return;
@@ -317,7 +318,7 @@ impl Bench {
     }
 }
 
-/// The path of the objects of a request must lead to them.
+/// Checks that the path built from a parsed request parses back to the same request.
 fn same_way_back(info: &RequestInfo) {
     let RequestInfo {
         kind,

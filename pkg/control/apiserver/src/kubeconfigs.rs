@@ -1,5 +1,5 @@
-//! The kubeconfigs that the server writes: the administrator's, and those of the roles on its own host. Their certificates
-//! are renewed in time; clients read the file again for each connection.
+//! The kubeconfigs that the server writes: the administrator's, and those of the roles on its own host. Their
+//! certificates are renewed before they expire; clients reread the file for each connection.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,10 +1,10 @@
-//! The API server: objects, watches, patches, discovery, and who may do what, over HTTPS.
+//! The API server: objects, watches, patches, discovery and access control, over HTTPS.
 //!
 //! ```text
 //! handlers    the endpoints and their routes: objects, reviews, discovery, health, the cluster API
 //!    |
 //!    +- registry    writes: defaulting, field ownership, admission, validation, commit; garbage collection
-//!    +- http        connections, encoding, limits, deadlines, audit log; knows no endpoint
+//!    +- http        connections, encoding, limits, deadlines, audit log; no endpoint logic
 //!    |
 //!    +- auth        users, tokens, RBAC, the permissions of nodes
 //!    +- object      pure: decoding, patches, managed fields, warnings
@@ -117,7 +117,7 @@ impl ApiServer {
         let token_path = data_dir.join("token");
         let token = match &config.token {
             Some(given) if cluster.is_none() => Token::set(&token_path, Token::secret_of(given), &authority)?,
-            // Servers with a common datastore have written the one that opens its keys.
+            // Servers with a shared datastore have already written the token that decrypts its keys.
             _ => Token::open(&token_path, &authority)?,
         };
         let records = Records::new(&store, TOKEN_COLLECTION);
@@ -277,7 +277,7 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
 fn listen(address: SocketAddr, others: &[SocketAddr]) -> anyhow::Result<TcpListener> {
     let bound = svcnet_netlink::tcp::listen_beside(address, others);
     let hint = match &bound {
-        Err(error) if error.kind() == ErrorKind::AddrInUse => " (another program has that port)",
+        Err(error) if error.kind() == ErrorKind::AddrInUse => " (the port is in use by another process)",
         _ => "",
     };
     bound.with_context(|| format!("cannot listen on {address}{hint}"))

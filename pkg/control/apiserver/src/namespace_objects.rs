@@ -1,5 +1,6 @@
-//! What each namespace has from its beginning: the ServiceAccount `default`, and the cluster's CA in the ConfigMap `kube-root-ca.crt`,
-//! where pods and operators expect it (Kubernetes, pkg/controller/serviceaccount and pkg/controller/certificates/rootcacertpublisher).
+//! The default objects of each namespace: the ServiceAccount `default`, and the cluster's CA in the ConfigMap
+//! `kube-root-ca.crt`, where pods and operators expect it (Kubernetes, pkg/controller/serviceaccount and
+//! pkg/controller/certificates/rootcacertpublisher).
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ const NAME: &str = "kube-root-ca.crt";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as \
                            the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of \
                            Kubernetes clusters.";
-/// Upper bound until a changed or deleted object is repaired. New namespaces get theirs at once.
+/// Maximum delay before a changed or deleted object is repaired. New namespaces get theirs immediately.
 const REPAIR_EVERY: Duration = Duration::from_secs(5);
 
 /// Publishes until shutdown.
@@ -89,7 +90,7 @@ impl Publisher {
                 "metadata": {"annotations": {"kubernetes.io/description": DESCRIPTION}},
                 "data": {"ca.crt": server.authority.pem()},
             }),
-            // Its other fields are the users' own.
+            // The other fields are left to users.
             _ => json!({}),
         };
         let desired = Desired::new(("", plural), namespace, name, object);
@@ -97,13 +98,13 @@ impl Publisher {
             self.failing.remove(place);
             return true;
         };
-        // The namespace is being deleted, or another server is faster.
+        // The namespace is being deleted, or another server wrote the object first.
         let is_expected = matches!(
             error.reason,
             Reason::AlreadyExists | Reason::Conflict | Reason::Forbidden | Reason::NotFound
         );
         if !is_expected && self.failing.insert(place.clone()) {
-            tracing::warn!(object.ns = namespace, object.name = name, reason = %error, "cannot create an object that each namespace has");
+            tracing::warn!(object.ns = namespace, object.name = name, reason = %error, "cannot create a namespace's default object");
         }
         false
     }

@@ -1,5 +1,6 @@
-//! What the server stores for itself beside the objects: tokens, revocations, allocations that servers share. Requests for
-//! objects do not reach these collections. A record is a JSON object that begins with its revision.
+//! Internal records that the server stores alongside the objects: tokens, revocations, and allocations that
+//! servers share. The object API does not expose these collections. A record is a JSON object that begins
+//! with its revision.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -21,8 +22,11 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn new(store: &Store, collection: &str) -> Self {
         let collection = store.collection(collection);
-        #[expect(clippy::expect_used, reason = "the store was opened with all of them")]
-        let collection = collection.expect("invariant: a collection of the server's own");
+        #[expect(
+            clippy::expect_used,
+            reason = "invariant: the store was opened with all collections"
+        )]
+        let collection = collection.expect("invariant: an internal collection of the server");
         Self {
             store: store.clone(),
             collection,
@@ -89,7 +93,7 @@ pub(crate) fn name(path: &str) -> &str {
     path.trim_start_matches('/')
 }
 
-/// A record's bytes, with a gap for the revision that the store assigns.
+/// A record's bytes, with a placeholder for the revision that the store assigns.
 pub(crate) fn template(record: &Value) -> Template {
     let text = record.to_string();
     let separator = if text == "{}" { "" } else { "," };

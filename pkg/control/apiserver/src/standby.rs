@@ -1,4 +1,4 @@
-//! The connections that agents keep open, so that this server can forward questions to them.
+//! The connections that agents keep open, so that this server can forward requests to them.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
 
-/// How long an agent may take to confirm that it is there, and to open its next connection.
+/// Timeout for an agent to confirm that it is alive, and to open its next connection.
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 const BUFFER: usize = 32 << 10;
 
@@ -22,9 +22,9 @@ pub(crate) struct Standbys {
 
 #[derive(Debug)]
 enum Standby {
-    /// The task of the connection waits for a stream to connect it with.
+    /// The connection's task is waiting for a stream to relay.
     Idle(oneshot::Sender<DuplexStream>),
-    /// A client got it at this time, so the agent is about to open the next one.
+    /// A client took the connection at this time, so the agent is about to open the next one.
     Taken(Instant),
 }
 
@@ -33,7 +33,7 @@ impl Standbys {
         self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the node's previous connection, which then ends.
+    /// Replaces and closes the node's previous connection.
     pub(crate) fn put(&self, node: &str) -> oneshot::Receiver<DuplexStream> {
         let (sender, receiver) = oneshot::channel();
         let mut all = self.lock();
@@ -72,7 +72,8 @@ impl Standbys {
         }
     }
 
-    /// A connection on which the agent has just answered: that of a host without power looks open for a while.
+    /// A connection on which the agent has just responded: the connection of a host that lost power looks
+    /// open for a while.
     pub(crate) async fn connect(&self, node: &str, access: Access) -> Option<DuplexStream> {
         let mut stream = self.take(node).await?;
         let greeted = async {

@@ -11,7 +11,7 @@ pub(crate) const PROXY: &str = "proxy";
 pub(crate) const TOKEN: &str = "token";
 /// The subresource with the output of containers, which may contain secrets.
 pub(crate) const LOG: &str = "log";
-/// The other subresources through which a request acts inside a pod.
+/// The remaining subresources that give access to the inside of a pod.
 pub(super) const INTO_PODS: [&str; 3] = ["attach", "exec", "portforward"];
 pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
 
@@ -24,7 +24,7 @@ pub(crate) struct Attributes<'a> {
     pub(crate) resource: &'a str,
     pub(crate) subresource: &'a str,
     pub(crate) namespace: &'a str,
-    /// Also set for lists and watches that select one name.
+    /// The object's name. Also set for lists and watches that select a single name.
     pub(crate) name: &'a str,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// Whether requests for the subresource act inside a pod or on a node.
+/// Whether the subresource gives access to the inside of a pod or to a node.
 pub(crate) fn leads_inside(subresource: &str) -> bool {
     subresource == PROXY || INTO_PODS.contains(&subresource)
 }
@@ -99,7 +99,7 @@ pub(crate) fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
     (is_forwarded && wanted.namespace == svcnet_agent_api::NAMESPACE).then_some(node)
 }
 
-/// Whether a request for the subresource has no time limit.
+/// Whether requests for the subresource are exempt from the request timeout.
 pub(crate) fn is_long_running(subresource: &str) -> bool {
     leads_inside(subresource) || subresource == LOG
 }

@@ -13,7 +13,7 @@ use super::tokens::{TokenCheck, Tokens};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) user: User,
-    /// The user who acts as `user` (`kubectl --as`).
+    /// The user who impersonates `user` (`kubectl --as`).
     pub(crate) impersonator: Option<User>,
 }
 
@@ -25,8 +25,8 @@ pub(crate) struct AuthFailure {
     pub(crate) reason: String,
 }
 
-/// Authenticates by client certificate, else by bearer token, whose holder `holder` finds. An invalid token is refused even where none is
-/// needed.
+/// Authenticates by client certificate, or else by bearer token, which `holder` resolves to a user. An
+/// invalid token is rejected even on paths that need no authentication.
 pub(crate) fn authenticate(
     tokens: &Tokens,
     authorizer: &Authorizer,

@@ -127,7 +127,7 @@ impl Authorizer {
         self.rbac.allows(user, &everything)
     }
 
-    /// Whether the user may request a path that is no resource. `verb` is the HTTP method in lower case.
+    /// Whether the user may request a non-resource path. `verb` is the HTTP method in lower case.
     pub(crate) fn allows_path(&self, user: &User, path: &str, verb: &str) -> bool {
         let Some(endpoint) = path.strip_prefix(CLUSTER_API) else {
             return self.rbac.allows_path(user, path, verb);
@@ -145,7 +145,7 @@ impl Authorizer {
         }
     }
 
-    /// Authorizes a request for a path that is no resource.
+    /// Authorizes a request for a non-resource path.
     pub(crate) fn authorize_path(&self, user: &User, path: &str, verb: &str) -> Result<(), ApiError> {
         if self.allows_path(user, path, verb) {
             return Ok(());
@@ -156,7 +156,7 @@ impl Authorizer {
 
         let why = format!("forbidden: User \"{}\" cannot {verb} path \"{path}\"", user.name);
         let mut error = ApiError::new(Reason::Forbidden, why);
-        // As in kube-apiserver: the path names no kind.
+        // As in kube-apiserver, the details are empty for a non-resource path.
         error.details = Some(json!({}));
         Err(error)
     }

@@ -1,11 +1,11 @@
 //! Keys with which announcers sign their heartbeats.
 //!
-//! A key is derived from the CA's key and a generation, which is named by the second at which it began. All servers
-//! of a cluster derive the same keys, and store none. Revoking a node begins a new generation, whose key that node cannot
-//! get.
+//! A key is derived from the CA's key and a generation, which is identified by its start time in seconds. All
+//! servers of a cluster derive the same keys, and store none. Revoking a node starts a new generation, whose
+//! key that node cannot obtain.
 //!
-//! Nodes fetch the keys once a minute. So that no heartbeat is lost, a new key is accepted everywhere before the first
-//! node signs with it, and the previous one until long after the last node has stopped using it.
+//! Nodes fetch the keys once a minute. So that no heartbeat is lost, a new key is accepted everywhere before
+//! the first node signs with it, and the previous one until long after the last node has stopped using it.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

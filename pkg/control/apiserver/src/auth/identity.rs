@@ -12,17 +12,17 @@ use crate::pki;
 pub(crate) const GROUP_ADMINS: &str = "system:masters";
 pub(crate) const GROUP_CONTROLLERS: &str = "system:controller";
 pub(crate) const GROUP_NODES: &str = "system:nodes";
-/// Group of users who may read.
+/// Group of read-only users.
 pub(crate) const GROUP_VIEWERS: &str = "svcnet:viewers";
 /// Group of callers with a join token.
 pub(crate) const GROUP_BOOTSTRAPPERS: &str = "system:bootstrappers";
-/// Group of all callers who have authenticated.
+/// Group of all authenticated callers.
 pub(crate) const GROUP_AUTHENTICATED: &str = "system:authenticated";
-/// Group of all ServiceAccounts. Each namespace has one too, which begins so.
+/// Group of all ServiceAccounts, and the prefix of the per-namespace groups.
 const GROUP_ACCOUNTS: &str = "system:serviceaccounts";
 const GROUP_UNAUTHENTICATED: &str = "system:unauthenticated";
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
-/// Stands for the token's id in the user name of a caller with the server's own token.
+/// Replaces the token id in the user name of a caller that uses the server token.
 pub(crate) const SERVER_TOKEN_HOLDER: &str = "svcnet";
 /// Prefix of nodes' user names.
 pub(crate) const NODE_PREFIX: &str = "system:node:";
@@ -37,7 +37,7 @@ pub(crate) struct User {
     pub(crate) token: Option<TokenHeld>,
     /// The certificate that the caller authenticated with, if any.
     pub(crate) certificate: Option<Certificate>,
-    /// What is known of a program with the token of a ServiceAccount.
+    /// Details of the ServiceAccount, if the caller used a ServiceAccount token.
     pub(crate) account: Option<Account>,
 }
 
@@ -60,7 +60,7 @@ impl Certificate {
     }
 }
 
-/// The holder of a ServiceAccount's token, as services learn it from a TokenReview.
+/// The identity behind a ServiceAccount token, as a TokenReview reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Account {
     pub(crate) uid: String,
@@ -69,7 +69,7 @@ pub(crate) struct Account {
     pub(crate) node: Option<(String, String)>,
 }
 
-/// The token of a caller. When it expires, the caller's watches end.
+/// A caller's token. When it expires, the caller's watches are closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TokenHeld {
     pub(crate) id: String,
@@ -78,7 +78,7 @@ pub(crate) struct TokenHeld {
     pub(crate) claims: Option<Arc<Value>>,
 }
 
-/// The part that a user plays in the cluster, derived from its groups. Permissions come from the `Authorizer`.
+/// A user's role in the cluster, derived from its groups. Permissions come from the `Authorizer`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Role {
     Admin,
@@ -86,7 +86,7 @@ pub(crate) enum Role {
     /// The node with this name.
     Node(String),
     Viewer,
-    /// May join as the named node, or as any.
+    /// May join as the named node, or as any node if `None`.
     Bootstrapper(Option<String>),
     /// Any other authenticated user.
     Nobody,
@@ -120,7 +120,7 @@ impl User {
         }
     }
 
-    /// A ServiceAccount, without rights: bindings grant them.
+    /// A ServiceAccount. It has no permissions except those that bindings grant.
     pub(crate) fn account(namespace: &str, name: &str, account: Account) -> Self {
         Self {
             account: Some(account),
@@ -128,7 +128,7 @@ impl User {
         }
     }
 
-    /// Whether the caller holds the server's own token, which admits any node.
+    /// Whether the caller uses the server token, with which any node can join.
     pub(crate) fn holds_server_token(&self) -> bool {
         matches!(self.role, Role::Bootstrapper(None))
             && self.name.strip_prefix("system:bootstrap:") == Some(SERVER_TOKEN_HOLDER)
@@ -143,7 +143,7 @@ impl User {
         user
     }
 
-    /// The subject of a review, which is in no group that the review does not name.
+    /// The subject of a review, with exactly the groups that the review lists.
     pub(crate) fn with_exact_groups(name: &str, groups: Vec<String>) -> Self {
         if name == ANONYMOUS {
             return Self::anonymous();
@@ -176,7 +176,7 @@ impl User {
         self.groups.iter().any(|own| own == group)
     }
 
-    /// The name of the node that the user is, whatever other groups it is in.
+    /// The node name, if the user is a node, regardless of its other groups.
     pub(crate) fn node(&self) -> Option<&str> {
         let node = self.name.strip_prefix(NODE_PREFIX)?;
         (!node.is_empty() && self.is_in(GROUP_NODES)).then_some(node)
@@ -201,8 +201,8 @@ pub(super) fn account_groups(namespace: &str) -> Vec<String> {
     ]
 }
 
-/// The user that a client certificate names (CN is the user, each O a group), and the second at which it expires. rustls
-/// has verified it, but does not check the expiry of resumed sessions.
+/// The user of a client certificate (CN is the user, each O a group), and its expiry in Unix seconds. rustls
+/// has verified the certificate, but does not check the expiry of resumed sessions.
 pub(crate) fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Authority) -> Option<(User, i64)> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;

@@ -29,7 +29,7 @@ pub(super) struct Index<V> {
 struct State<V> {
     /// `None` until the index is built.
     watcher: Option<Watcher>,
-    /// By key, then by the path of the object.
+    /// Values by key, then by object path.
     values: HashMap<Arc<str>, HashMap<Arc<str>, V>>,
     /// The keys of each object, by its path.
     keys: HashMap<Arc<str>, Vec<Arc<str>>>,

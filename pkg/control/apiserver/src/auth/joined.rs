@@ -1,7 +1,8 @@
-//! Which token admits a node under which name, and which nodes joined with the server's own token.
+//! Checks which token lets a node join under which name, and records the nodes that joined with the server
+//! token.
 //!
-//! The server's token admits any name, never expires, and opens the keys of a cluster on etcd. A node that joined with it
-//! may still have it, so the node's name is recorded until the token is replaced.
+//! The server token is valid for any name, never expires, and decrypts the keys of a cluster on etcd. A node
+//! that joined with it may still have it, so the node's name is recorded until the token is rotated.
 
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason};
@@ -13,8 +14,8 @@ use super::tokens::Tokens;
 const PREFIX: &str = "joined:";
 
 impl Tokens {
-    /// Checks whether a token admits a node under this name. Once a node is revoked, only tokens that name it do. `only` is
-    /// the node that the token names.
+    /// Checks whether a token lets a node join under this name. A revoked node needs a token created for it.
+    /// `only` is the node that the token is restricted to.
     pub(crate) fn check_admitted(&self, node: &str, only: Option<&str>) -> Result<(), ApiError> {
         if only == Some(node) || self.revoked_until(CertificateSubject::Node(node)).is_none() {
             return Ok(());
@@ -37,7 +38,7 @@ impl Tokens {
             (false, Some((_, revision))) => self.records.delete(&name, revision).await,
             _ => return,
         };
-        // Only shown to users: the node joins even if this fails.
+        // The record is informational: the node joins even if this fails.
         if let Err(error) = done {
             tracing::debug!(node, %error, "cannot record how the node joined");
         }
@@ -51,7 +52,7 @@ impl Tokens {
             .collect()
     }
 
-    /// Forgets who joined with the server's token, after it was replaced.
+    /// Clears the records of nodes that joined with the server token, after it was rotated.
     pub(super) async fn forget_server_token(&self) {
         for node in self.joined_with_server_token() {
             self.note_joined(&node, false).await;

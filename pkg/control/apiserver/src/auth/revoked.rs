@@ -1,15 +1,16 @@
-//! Revocation of everything that was issued to a node or user. The server keeps no list of certificates, only one record for each
-//! revoked subject, with a number that grows with every revocation. A certificate or token that is issued later contains that number.
-//! Validity therefore depends on no clock, and a kubelet, which reports only the user and groups of a certificate, can have it checked:
-//! the number is in a group (`pki::issued_after`).
+//! Revocation of all credentials of a node or user. The server keeps no list of certificates, only one record
+//! per revoked subject, with a number that increases with every revocation. Certificates and tokens issued
+//! later contain that number. Validity therefore does not depend on clocks, and can also be checked for a
+//! kubelet, which reports only the user and groups of a certificate: the number is encoded in a group
+//! (`pki::issued_after`).
 //!
-//! The number is the time of the revocation unless the clock is behind, because earlier releases compare it with the date of a
-//! certificate. Their records have no field `marked`, and are still evaluated that way.
+//! The number is the time of the revocation unless the clock is behind, because earlier releases compare it
+//! with a certificate's date. Their records lack the field `marked`, and are still evaluated that way.
 //!
-//! Every request is checked, because connections last.
+//! Every request is checked, because connections are long-lived.
 //!
-//! The record of a node stays: from then on only a token created for this node admits its name
-//! ([`Tokens::check_admitted`]). Revoking deletes the tokens that name the node, so a token that does was created later.
+//! A node's record is permanent: afterwards, joining under that name requires a token created for that node
+//! ([`Tokens::check_admitted`]). Revocation deletes the node's tokens, so any such token was created later.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ use crate::pki::{self, Authority};
 /// When a certificate or token was issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Issue {
-    /// By the issuer's clock, in seconds since 1970.
+    /// Unix time in seconds, by the issuer's clock.
     pub(crate) at: i64,
     /// The number of the subject's latest revocation at that time, if there was one.
     pub(crate) after: Option<i64>,
@@ -40,7 +41,7 @@ pub(crate) struct Revocation {
 }
 
 impl Revocation {
-    /// The revocation that follows `previous`. `now` is in seconds since 1970.
+    /// The revocation that follows `previous`. `now` is Unix time in seconds.
     fn next(previous: Option<Self>, now: i64) -> Self {
         Self {
             number: previous.map_or(now, |previous| now.max(previous.number.saturating_add(1))),
@@ -93,7 +94,7 @@ impl CertificateSubject<'_> {
 }
 
 impl Tokens {
-    /// Revokes all certificates of a node or user, and the tokens that name it.
+    /// Revokes all certificates and tokens of a node or user.
     pub(crate) async fn revoke_all(
         &self,
         subject: CertificateSubject<'_>,
@@ -135,7 +136,8 @@ impl Tokens {
         })
     }
 
-    /// Whether a certificate is revoked of which only the user and groups are known. Its date is not, so it must contain the number.
+    /// Whether a certificate is revoked, given only its user and groups. Its date is unknown, so it must
+    /// contain the revocation number.
     pub(crate) fn is_revoked_by_groups(&self, user: &User) -> bool {
         let subject = user
             .node()

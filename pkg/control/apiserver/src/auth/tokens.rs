@@ -1,10 +1,10 @@
-//! Bearer tokens: `ID.SECRET`. The store holds only a hash of the secret. The server's own join token also lies in a file,
-//! for people to read (`pki::token`).
+//! Bearer tokens: `ID.SECRET`. The store holds only a hash of the secret. The server's own join token is also
+//! written to a file for administrators (`pki::token`).
 //!
 //! A secret has 160 random bits, so its hash needs to be neither slow nor salted.
 //!
-//! Tokens are records, not objects: requests for objects do not reach them. A watch ends when its token does
-//! (`Tokens::ended`).
+//! Tokens are records, not objects, so the object API does not expose them. A watch is closed when its token
+//! expires or is revoked (`Tokens::invalidated`).
 
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) const COLLECTION: &str = "tokens.svcnet.io";
 pub(crate) const SERVER_ID: &str = "server";
 /// How long an expired token is still listed.
 const SHOWN_AFTER_END: Duration = Duration::from_secs(24 * 60 * 60);
-/// Limit on the number of tokens: a person reads the list.
+/// Limit on the number of tokens, which keeps the list manageable.
 const TOKENS_MAX: usize = 10_000;
 /// Longest sleep until a token expires. Longer waits are repeated sleeps.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -51,7 +51,7 @@ struct Token {
     role: TokenRole,
     /// User name of the holder.
     user: String,
-    /// The node of a token with the role `node`, or the only one that a join token admits.
+    /// The node of a token with the role `node`, or the node that a join token is restricted to.
     node: Option<String>,
     created: Timestamp,
     expires: Option<Timestamp>,
@@ -76,7 +76,7 @@ pub(crate) struct NewToken {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TokenCheck {
     Good(Box<User>),
-    /// Once valid. Holds the id and when it expired.
+    /// The token has expired. Holds its id and expiry time.
     Expired(String, Timestamp),
     /// Never valid, or revoked.
     Unknown,
@@ -87,7 +87,7 @@ pub(crate) struct Tokens {
     pub(super) records: Records,
     /// The server's own join token, as in the file.
     server: RwLock<pki::Token>,
-    /// The keys that the server's token opens, if several servers share them.
+    /// The keys that the server token decrypts, if several servers share them.
     cluster: Option<ClusterKeys>,
 }
 
@@ -106,7 +106,7 @@ impl Tokens {
             return Ok(());
         }
         match self.put_server(&self.server(), None).await {
-            // Another server was faster.
+            // Another server published it first.
             Err(CommitError::Conflict { .. }) => Ok(()),
             done => done,
         }
@@ -137,7 +137,7 @@ impl Tokens {
         if self.is_server(text) {
             return TokenCheck::Good(Box::new(User::bootstrapper(SERVER_TOKEN_HOLDER, None)));
         }
-        // Clients may send the hash of the CA along.
+        // Clients may send the CA's hash with the token.
         let text = text.split_once("::").map_or(text, |(_, secret)| secret);
         let Some((id, secret)) = text.split_once('.') else {
             return TokenCheck::Unknown;
@@ -166,7 +166,7 @@ impl Tokens {
         created.map_err(ApiError::internal)?;
         let mut answer = token.shown();
         let plain = format!("{}.{secret}", token.id);
-        // A joining node identifies the cluster by the hash of its authority.
+        // A joining node identifies the cluster by the hash of its CA.
         answer["token"] = match token.role {
             TokenRole::Join => format!("K10{}::{plain}", authority.sha256_hex()).into(),
             _ => plain.into(),
@@ -188,7 +188,7 @@ impl Tokens {
         json!({"items": items})
     }
 
-    /// Revokes a token, which also ends its watches. The server's token is replaced by a new one.
+    /// Revokes a token and closes its watches. The server token is rotated instead.
     pub(crate) async fn revoke(&self, id: &str, authority: &Authority) -> Result<(), ApiError> {
         if id == SERVER_ID {
             return self.replace_server(authority).await;
@@ -258,7 +258,7 @@ impl Tokens {
         }
     }
 
-    /// Ids of the tokens that name a node or user.
+    /// Ids of the tokens of a node or user.
     pub(super) fn of(&self, subject: CertificateSubject<'_>) -> Vec<String> {
         let names = |token: &Token| match subject {
             CertificateSubject::Node(node) => token.node.as_deref() == Some(node),
@@ -300,7 +300,7 @@ impl Token {
         }
     }
 
-    /// What is shown of a token: all but the hash.
+    /// The token as listed, without its hash.
     fn shown(&self) -> Value {
         json!({
             "id": self.id, "role": self.role, "user": self.user, "node": self.node,
@@ -321,12 +321,13 @@ impl NewToken {
         match (role, &node) {
             (TokenRole::Node, None) => {
                 return Err(ApiError::bad_request(
-                    "node: Required value: a token of role node is one node's (--node NAME); joining takes role join",
+                    "node: Required value: a token with role node is bound to one node (--node NAME); to \
+                     join nodes, use role join",
                 ));
             }
             (TokenRole::Admin | TokenRole::Viewer, Some(_)) => {
                 return Err(ApiError::bad_request(
-                    "node: Forbidden: only for the roles node and join",
+                    "node: Forbidden: only allowed for the roles node and join",
                 ));
             }
             (_, Some(node)) => {
@@ -347,7 +348,8 @@ impl NewToken {
         let named = !self.user.is_empty() && user != self.user;
         if named || self.user.starts_with("system:") || self.user.chars().any(char::is_control) {
             return Err(ApiError::bad_request(format!(
-                "user: Invalid value: {:?}: a name for the roles admin and viewer that does not begin with \"system:\"",
+                "user: Invalid value: {:?}: only allowed for the roles admin and viewer, and must not \
+                 begin with \"system:\"",
                 self.user
             )));
         }

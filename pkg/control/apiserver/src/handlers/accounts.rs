@@ -1,7 +1,8 @@
-//! ServiceAccounts: tokens for programs in pods, and their validation. Claims and messages are those of
-//! kube-apiserver (pkg/serviceaccount/claims.go, pkg/registry/core/serviceaccount/storage/token.go).
+//! Issues and validates ServiceAccount tokens. Claims and messages are those of kube-apiserver
+//! (pkg/serviceaccount/claims.go, pkg/registry/core/serviceaccount/storage/token.go).
 //!
-//! No token is stored. One is valid while its account and the object that it is bound to exist, and the node of its pod is not revoked.
+//! Tokens are not stored. A token is valid while its account and its bound object exist, and the node of its
+//! pod is not revoked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::http::{RequestInfo, response};
 use crate::object::{self, meta_text};
 use crate::server::Server;
 
-/// Lifetimes in seconds.
+/// Default lifetime of a token.
 const LASTS: i64 = 3600;
 const LASTS_MIN: i64 = 600;
 const LASTS_MAX: i64 = 1 << 32;
@@ -33,7 +34,7 @@ const EXTENDED: (i64, i64) = (3607, 365 * 24 * 3600);
 const BOUND_OBJECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The claim with the number of the latest revocation of the pod's node.
 const ISSUED_AFTER: &str = "svcnet.io/issued-after";
-/// How far the clocks of servers may differ, in seconds.
+/// Allowed clock skew between servers, in seconds.
 const LEEWAY: i64 = 60;
 const KEYS: &str = "/openid/v1/jwks";
 /// The claim with the names of objects.
@@ -65,20 +66,20 @@ async fn keys(State(server): State<Arc<Server>>) -> Response {
     )
 }
 
-/// Who signs the tokens, and the audience of those for this API.
+/// The issuer of tokens, which is also the audience of tokens for this API.
 pub(super) fn issuer(server: &Server) -> String {
     format!("https://kubernetes.default.svc.{}", server.config.cluster_domain)
 }
 
-/// The holder of a bearer token for this API.
+/// Authenticates a bearer token for this API.
 pub(super) fn holder(server: &Server, token: &str) -> TokenCheck {
     holder_for(server, token, &[issuer(server)]).0
 }
 
-/// The holder of a token for one of these audiences, and those that it is for.
+/// Authenticates a token for one of these audiences, and returns the audiences that match.
 pub(super) fn holder_for(server: &Server, token: &str, wanted: &[String]) -> (TokenCheck, Vec<String>) {
     let Some(claims) = server.signing_key.verify(token) else {
-        // Tokens of people and nodes are for this API alone.
+        // Tokens of users and nodes are only valid for this API.
         let own = issuer(server);
         return match wanted.contains(&own) {
             true => (server.tokens.holder(token), vec![own]),
@@ -99,7 +100,7 @@ pub(super) fn holder_for(server: &Server, token: &str, wanted: &[String]) -> (To
 
 fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     let id = claims.text("jti").to_string();
-    // The token of a Secret lasts as long as the Secret.
+    // A Secret's token is valid as long as the Secret exists.
     let end = claims
         .has("exp")
         .then(|| Timestamp::from_second(claims.number("exp")));
@@ -115,7 +116,7 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     let bound = [("Pod", "pod"), ("Secret", "secret"), ("Node", "node")];
     let is_gone = |(kind, claim): (&str, &str)| {
         let claimed = &objects[claim];
-        // The node of a pod's token only informs.
+        // The node claim in a pod's token is informational.
         let is_bound = claimed.is_object() && (kind != "Node" || objects["pod"].is_null());
         let is_valid = |object: Value| {
             kind != "Pod" || has_identity(&object) && !is_node_revoked(server, claims, &object)
@@ -151,7 +152,8 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     }))
 }
 
-/// The object that a token names, if it still exists. A pod's token outlives the pod's grace period by a minute, for its last requests.
+/// The object that a token refers to, if it still exists. A pod's token stays valid for a minute after the
+/// pod's grace period, for its final requests.
 fn claimed_object(
     server: &Server,
     kind: &str,
@@ -274,7 +276,7 @@ pub(super) fn issue(
     }
 
     let token = server.signing_key.sign(&claims);
-    let token = token.ok_or_else(|| ApiError::internal("the system gives no random numbers"))?;
+    let token = token.ok_or_else(|| ApiError::internal("the random number generator failed"))?;
     let end = Timestamp::from_second(now + lasts).unwrap_or(Timestamp::MAX);
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["kind"] = "TokenRequest".into();
@@ -286,7 +288,8 @@ pub(super) fn issue(
     Ok(request)
 }
 
-/// A token that lasts as long as its account and the Secret that contains it. `None` if the system gives no random numbers.
+/// A token that is valid as long as its account and the Secret that contains it exist. `None` if the random
+/// number generator fails.
 pub(crate) fn lasting_token(server: &Server, account: &Value, secret: &Value) -> Option<String> {
     let (namespace, name) = (meta_text(account, "namespace"), meta_text(account, "name"));
     let objects =

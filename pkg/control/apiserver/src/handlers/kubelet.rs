@@ -9,7 +9,8 @@ use svcnet_api::{Kind, wellknown};
 use crate::object::text;
 use crate::registry::Registry;
 
-/// For a Pod that waits for a scheduler. kube-apiserver has no such warning, because it expects a scheduler.
+/// The warning for a Pod that awaits scheduling. kube-apiserver has no such warning, because it expects a
+/// scheduler.
 const RUNS_NOWHERE: &str = "svcnet runs no containers: this Pod stays Pending. Containers are started by a kubelet (`install.sh server \
                             --with-kubelet`), or by containerd, CRI-O or podman, whose Pods appear by themselves. To run a process as a pod: `svcnet pod run NAME`, in a \
                             lab `svcnet lab pod run NAME --node n2`";

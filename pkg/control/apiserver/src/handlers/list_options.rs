@@ -7,7 +7,7 @@ use crate::object;
 
 const MATCH: &str = "resourceVersionMatch";
 
-/// Checks that the parameters go together, or fails with 422 and everything that is wrong.
+/// Checks that the parameters are compatible, or fails with 422 and all errors.
 pub(crate) fn check(query: &Query, watches: bool) -> Result<(), ApiError> {
     let errors = if watches {
         watch_errors(query)

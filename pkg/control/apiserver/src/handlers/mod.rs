@@ -1,4 +1,4 @@
-//! The endpoints, and the layers that all of them pass.
+//! The endpoints, and the middleware that they share.
 
 pub(crate) mod accounts;
 mod cluster_api;
@@ -85,7 +85,7 @@ async fn unknown_path(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> ErrorResponse {
-    // Newer agents recognize by 404 that an older server lacks an endpoint.
+    // Newer agents rely on 404 to detect that an older server lacks an endpoint.
     let readable = match request.uri().path().starts_with(cluster_api::ROOT) {
         true => Ok(()),
         false => may_read_path(&server, &caller, &request),
@@ -93,7 +93,7 @@ async fn unknown_path(
     readable.err().unwrap_or_else(errors::not_found).into()
 }
 
-/// These paths only serve reads, so a user who may get one learns that other methods are not allowed.
+/// These paths are read-only, so a user who may get one is told that other methods are not allowed.
 fn may_read_path(server: &Server, caller: &Caller, request: &Request) -> Result<(), ApiError> {
     let (authorizer, path) = (&server.registry.authorizer, request.uri().path());
     if authorizer.allows_path(&caller.user, path, "get") {
@@ -102,7 +102,7 @@ fn may_read_path(server: &Server, caller: &Caller, request: &Request) -> Result<
     authorizer.authorize_path(&caller.user, path, &request.method().as_str().to_lowercase())
 }
 
-/// Finds out what a request is about, sets its deadline, and authenticates its caller.
+/// Parses a request's attributes, sets its deadline, and authenticates its caller.
 async fn authenticate(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
@@ -149,8 +149,8 @@ async fn authenticate(
     deadline.within(response).await?
 }
 
-/// Whether a request must see what other servers have acknowledged. Discovery and health checks need not, nor reads of a revision
-/// that this server has, or of any (`resourceVersion=0`).
+/// Whether a request must see writes that other servers have acknowledged. Discovery and health checks need
+/// not, nor do reads at a revision that this server has reached, or at any revision (`resourceVersion=0`).
 fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, query: &Query) -> bool {
     match info {
         Some(info) if matches!(info.verb, "get" | "list" | "watch") => {
@@ -166,7 +166,7 @@ fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, que
     }
 }
 
-/// Authenticates the caller. Anonymous callers get no further than to health checks and the version.
+/// Authenticates the caller. Anonymous callers can only access health checks and the version.
 fn caller(
     server: &Server,
     connection: &Connection,
@@ -213,7 +213,7 @@ async fn limit(
     };
     let address = connection.from.map(|from| from.ip());
     let permit = Arc::new(server.in_flight.enter(client, address, what)?);
-    // For a tunnel, which outlasts its response.
+    // A tunnel outlives its response, and keeps the permit.
     request.extensions_mut().insert(permit.clone());
     Ok(permit.hold(next.run(request).await))
 }

@@ -33,7 +33,7 @@ use crate::registry::{
 };
 use crate::server::Server;
 
-/// Attempts of an apply whose object is created or deleted meanwhile.
+/// Maximum attempts of an apply whose object is concurrently created or deleted.
 const APPLY_TRIES: usize = 4;
 
 /// A request for objects, without its body.
@@ -88,7 +88,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
             .await
             .map_err(ErrorResponse)
             .into_response();
-        // Otherwise kubectl repeats the request for ten seconds before it says why it fails.
+        // Otherwise kubectl retries for ten seconds before it reports the error.
         if notes(&mut response).refusal.is_some() {
             response.headers_mut().remove(RETRY_AFTER);
         }
@@ -98,7 +98,8 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
     let is_eviction = call.info.subresource == verbs::EVICTION;
     let mut response = call.answer(body).await.map_err(ErrorResponse).into_response();
     if is_eviction {
-        // Clients would repeat the request at once. `kubectl drain` says that it waits, and tries again later.
+        // Clients would retry the request immediately. `kubectl drain` reports that it is waiting, and
+        // retries later.
         response.headers_mut().remove(RETRY_AFTER);
     }
     if let Some(warning) = deprecated {
@@ -121,7 +122,7 @@ impl Call {
             .authorizer
             .authorize(&self.user, &info.attributes())?;
         let is_proxy = info.subresource == PROXY;
-        // Browsers get many files through the proxies of pods and Services.
+        // Browsers fetch many files through the proxies of pods and Services.
         if auth::leads_inside(&info.subresource) && !(is_proxy && info.kind.namespaced) {
             self.trail.set_acting();
         }
@@ -217,7 +218,7 @@ impl Call {
         self.server.registry.authorizer.authorize(&self.user, &wanted)
     }
 
-    /// Why a subresource is not served.
+    /// The error for a subresource that is not served.
     fn unsupported(&self) -> ApiError {
         let RequestInfo {
             kind,
@@ -353,7 +354,7 @@ impl Call {
             }
             Ok(kind.to_stored(object.clone()))
         };
-        // A client that names a revision means an existing object.
+        // A client that specifies a resourceVersion expects an existing object.
         let creates = kind.create_on_update && request.subresource.is_empty() && !has_revision;
         let done = match registry.modify(request.clone(), replace).await {
             Err(error) if creates && is_missing(&request, &error) => {
@@ -443,7 +444,7 @@ impl Call {
                 done => done,
             };
             match done {
-                // Another client has created it meanwhile.
+                // Another client created it concurrently.
                 Err(error) if error.reason == Reason::AlreadyExists => {}
                 done => return Ok((done?, warnings.collect())),
             }
@@ -487,7 +488,7 @@ impl Call {
             };
             match registry.delete(request, &options).await {
                 Ok(done) => deleted.push(done.object),
-                // Another client was faster.
+                // Another client deleted it first.
                 Err(error) if error.reason == Reason::NotFound => {}
                 Err(error) => return Err(error),
             }

@@ -1,7 +1,9 @@
-//! `/ui/`: hands requests to the [`Page`](crate::Page), with a client that has the caller's identity.
+//! `/ui/`: passes requests to the dashboard ([`Page`](crate::Page)), with a client that has the caller's
+//! identity.
 //!
-//! The page has no access of its own. Each of its requests enters this server over a connection in memory, with the caller's
-//! certificate, token and impersonation, so it is authenticated, authorized, limited and audited like any other.
+//! The dashboard has no permissions of its own. Each of its requests enters this server over an in-memory
+//! connection, with the caller's certificate, token and impersonation, so it is authenticated, authorized,
+//! limited and audited like any other.
 
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ use crate::http::{Connection, ErrorResponse, errors};
 use crate::server::Server;
 
 const ROOT: &str = "/ui";
-/// Of a connection in memory, in each direction.
+/// Buffer size of an in-memory connection, per direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -61,7 +63,7 @@ fn credentials(headers: &HeaderMap) -> HeaderMap {
 
 struct CallerAccess {
     frontend: Frontend,
-    /// The caller's own, with the user of its certificate.
+    /// The caller's connection, which carries the user of its certificate.
     connection: Arc<Connection>,
     credentials: HeaderMap,
 }
@@ -82,7 +84,7 @@ impl CallerAccess {
         let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
         tokio::spawn(serve_requests(self.frontend.clone(), server_end, connection));
         let (mut sender, http) = hyper::client::conn::http1::handshake(TokioIo::new(client_end)).await?;
-        // Agents are asked through port-forwarding.
+        // Agents are queried through port forwarding.
         tokio::spawn(http.with_upgrades());
         let headers = request.headers_mut();
         headers.extend(self.credentials.clone());

@@ -32,7 +32,7 @@ pub(crate) struct Selection {
     fields: FieldSelector,
     /// The kind that the selectors refer to, if objects are stored as another one.
     view: Option<&'static Kind>,
-    /// Leave out Pods that kubelets must not start.
+    /// Whether to omit Pods that kubelets must not start.
     for_kubelet: bool,
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn selected(kind: &Kind, query: &Query, field: &str) -> Option<String
     fields.required(field).map(str::to_string)
 }
 
-/// Gets one object. The store must have reached the revision that the client names, if any.
+/// Gets one object. The store must have reached the revision that the client specifies, if any.
 pub(crate) fn get(
     registry: &Registry,
     info: &RequestInfo,
@@ -146,7 +146,7 @@ pub(crate) fn served(kind: &Kind, stored: Bytes) -> Bytes {
     kind.to_served(object).to_string().into()
 }
 
-/// A stored object in the representation that the client asks for.
+/// A stored object in the representation that the client requests.
 pub(crate) fn shown(
     kind: &Kind,
     code: u16,
@@ -316,7 +316,7 @@ fn page(
     }
     if let Some(after) = last.filter(|_| remaining > 0) {
         meta["continue"] = Continue { revision, after }.encode().into();
-        // Not known for lists with selectors, as in kube-apiserver (etcd3/store.go, GetList).
+        // Unknown for lists with selectors, as in kube-apiserver (etcd3/store.go, GetList).
         meta["remainingItemCount"] = remaining.into();
     }
     Ok((taken, meta))
@@ -339,7 +339,7 @@ pub(crate) fn number(query: &Query, name: &str) -> Result<Option<u64>, ApiError>
 /// served, which is not older than any that a client has seen.
 fn exact_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, ApiError> {
     let revision = reached_revision(registry, query)?;
-    // A page has exactly the named revision, unless the client asks for something else.
+    // A paginated list has exactly the specified revision, unless the client requests otherwise.
     let pages = number(query, "limit")?.is_some_and(|limit| limit > 0);
     let exact = match query.get("resourceVersionMatch") {
         Some(matching) => matching == "Exact",
@@ -348,7 +348,7 @@ fn exact_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, Api
     Ok(revision.filter(|_| exact))
 }
 
-/// The revision that the client names. The store must have reached it.
+/// The revision that the client specifies. The store must have reached it.
 fn reached_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, ApiError> {
     let revision = number(query, "resourceVersion")?.filter(|r| *r > 0);
     let current = registry.store.revision();

@@ -1,5 +1,6 @@
-//! Reviews: questions about users and their rights (authentication.k8s.io, authorization.k8s.io), which `kubectl auth can-i` and
-//! `auth whoami` ask. The answers come from the functions that authorize requests. Nothing is stored.
+//! Reviews of users and their permissions (authentication.k8s.io, authorization.k8s.io), as used by `kubectl
+//! auth can-i` and `auth whoami`. They are evaluated by the functions that authorize requests. Nothing is
+//! stored.
 
 use std::sync::Arc;
 
@@ -229,7 +230,8 @@ fn self_subject(_: &Server, caller: &Caller, _: &Value) -> Result<Value, Problem
     Ok(json!({"userInfo": user_info(&caller.user)}))
 }
 
-/// A service that names itself as the audience must only accept tokens that were made for it (pkg/registry/authentication/tokenreview).
+/// A service that specifies itself as the audience must only accept tokens that were issued for it
+/// (pkg/registry/authentication/tokenreview).
 fn token(server: &Server, _: &Caller, question: &Value) -> Result<Value, Problem> {
     let token = text(question, "/spec/token");
     if token.is_empty() {
@@ -285,8 +287,8 @@ fn subject_access(server: &Server, caller: &Caller, question: &Value) -> Result<
     Ok(status)
 }
 
-/// Whether the reviewer has authenticated its client by a certificate. Kubelets trust the cluster's CA and know no revocation lists,
-/// and those before 1.32 name the credential only if it is a token.
+/// Whether the reviewer has authenticated its client by a certificate. Kubelets trust the cluster's CA and do
+/// not support revocation lists, and before 1.32 they identify the credential only if it is a token.
 fn is_about_certificate(reviewer: &User, question: &Value) -> bool {
     match question["spec"]["extra"]["authentication.kubernetes.io/credential-id"][0].as_str() {
         Some(credential) => credential.starts_with("X509"),
@@ -327,7 +329,8 @@ fn access(server: &Server, user: &User, question: &Value) -> Result<Value, Probl
     })
 }
 
-/// The error is the reason for the denial, if there is a specific one.
+/// Whether the user may access the resource. The error is the reason for the denial, if there is a specific
+/// one.
 fn may_resource(server: &Server, user: &User, asked: &Value) -> Result<(), String> {
     let wanted = Attributes {
         verb: asked.text("verb"),

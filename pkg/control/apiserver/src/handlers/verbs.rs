@@ -88,7 +88,7 @@ pub(super) fn kind_of(kind: &Kind, subresource: &str) -> &'static str {
     }
 }
 
-/// The verbs of a subresource, if the kind has it. The object itself is the subresource without a name.
+/// The verbs of a subresource, if the kind has it. The empty subresource is the object itself.
 pub(super) fn verbs(kind: &Kind, subresource: &str) -> Option<&'static [&'static str]> {
     if subresource.is_empty() {
         return Some(&VERBS);
@@ -96,7 +96,7 @@ pub(super) fn verbs(kind: &Kind, subresource: &str) -> Option<&'static [&'static
     subresources(kind).find_map(|(name, verbs)| (name == subresource).then_some(verbs))
 }
 
-/// Whether a pod or kubelet answers requests for the subresource.
+/// Whether requests for the subresource are forwarded to a pod or kubelet.
 pub(super) fn is_forwarded(kind: &Kind, subresource: &str) -> bool {
     auth::is_long_running(subresource) && verbs(kind, subresource).is_some()
 }

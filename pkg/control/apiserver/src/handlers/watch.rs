@@ -1,4 +1,4 @@
-//! Watches: the changes since a revision, as they happen.
+//! Watches: streams the changes since a revision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ struct Watch {
 /// The client of a watch.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// The watch ends with the user's token or certificate.
+    /// The watch is closed when the user's token or certificate becomes invalid.
     pub(crate) user: User,
     pub(crate) form: Form,
     /// Closes the connection when cancelled.
@@ -64,7 +64,7 @@ pub(crate) fn watch(
     let selection = Selection::of(info, query)?;
     let asked = read::number(query, "resourceVersion")?.unwrap_or_default();
     let collection = server.registry.collection(info.kind);
-    // A client without a revision knows no objects yet.
+    // A client without a revision needs the existing objects first.
     let send_initial = if query.has("sendInitialEvents") {
         query.flag("sendInitialEvents")
     } else {
@@ -126,8 +126,9 @@ pub(crate) fn watch(
     Ok(response::events(response::stream(receiver)))
 }
 
-/// A watch that cannot start. As in kube-apiserver, its only event says why. A revision that the store has not reached comes
-/// from another store: a client that gets `Gone` lists again, while one that is told to wait would wait forever.
+/// The response to a watch that cannot start. As in kube-apiserver, its only event is the error. A revision
+/// that the store has not reached comes from another store: a client that gets `Gone` relists, while one that
+/// is told to wait would wait forever.
 fn gone(error: ListError) -> Response {
     let why = match error {
         ListError::Compacted(compacted) => compacted.to_string(),
@@ -204,7 +205,7 @@ impl Watch {
         }
     }
 
-    /// Sends a change. An object that no longer matches the selectors is deleted for this client.
+    /// Sends a change. An object that no longer matches the selectors is reported as deleted.
     fn change(&mut self, event: &Event) {
         if !self.namespace.is_empty() && event.namespace() != self.namespace {
             return;
@@ -219,7 +220,7 @@ impl Watch {
             (true, true) => self.event("MODIFIED", &event.value),
             (true, false) if event.deleted => self.event("DELETED", &event.value),
             (true, false) => {
-                // As the client knew it, at the revision of the change.
+                // Send the previous state, at the revision of the change.
                 let previous = event
                     .previous
                     .as_ref()
@@ -302,8 +303,8 @@ struct Sender {
 }
 
 impl Sender {
-    /// Returns `None` if the client has disconnected. A client that does not read is disconnected: other HTTP/2 streams may keep
-    /// its connection alive, and what is queued in memory.
+    /// Returns `None` if the client has disconnected. A client that does not read is disconnected: other
+    /// HTTP/2 streams could otherwise keep its connection, and the queued data, alive.
     async fn send(&self, chunk: Bytes) -> Option<()> {
         let Ok(sent) = tokio::time::timeout(self.unread_max, self.chunks.send(chunk)).await else {
             metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);

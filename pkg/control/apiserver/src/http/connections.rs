@@ -28,25 +28,26 @@ use super::write_timeout::WriteTimeout;
 use crate::auth::{self, Tokens, User};
 use crate::pki::{Authority, Serving};
 
-/// How long a client may take for the TLS handshake.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// How long a client may take to send the headers of a request.
+/// Timeout for receiving the headers of a request.
 const HEAD_MAX: Duration = Duration::from_secs(30);
-/// Size of the headers of an HTTP/2 request: selectors may be long (`http.DefaultMaxHeaderBytes` of Go).
+/// Maximum size of the headers of an HTTP/2 request: selectors may be long (Go's
+/// `http.DefaultMaxHeaderBytes`).
 const HEADERS_MAX: u32 = 1 << 20;
 /// Interval of pings on idle HTTP/2 connections.
 const PING_EVERY: Duration = Duration::from_secs(30);
-/// A client that has disappeared is noticed after two minutes, even if neither side sends anything.
+/// Detects a dead client after two minutes, even on an idle connection.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15))
     .with_retries(4);
 /// Upper bound between checks for certificate expiry.
 const CHECK_EVERY_MAX: Duration = Duration::from_secs(60 * 60);
-/// How long requests in flight may take after shutdown.
+/// Timeout for draining in-flight requests at shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// What connections need of the server.
+/// The server state that connections share.
 #[derive(Debug, Clone)]
 pub(crate) struct Frontend {
     pub(crate) router: Router,
@@ -62,11 +63,11 @@ pub(crate) struct Connection {
     /// The user of the client certificate.
     pub(crate) user: User,
     pub(crate) from: Option<SocketAddr>,
-    /// When the client certificate expires, in seconds since 1970.
+    /// When the client certificate expires, as Unix time in seconds.
     pub(crate) until: Option<i64>,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
-    /// The WebSocket or tunnel that the connection has become.
+    /// Tracks the WebSocket or tunnel that the connection was upgraded to.
     pub(crate) sockets: TaskTracker,
     /// See [`Self::begin_tunnel`].
     is_tunnel: Arc<AtomicBool>,
@@ -84,13 +85,13 @@ impl Connection {
         }
     }
 
-    /// From now on, the client may leave data unread for as long as it wants: a person pages through the output of a command.
+    /// Disables the write timeout: a user may be paging through the output of a command.
     pub(crate) fn begin_tunnel(&self) {
         self.is_tunnel.store(true, Ordering::Relaxed);
     }
 }
 
-/// Serves the server's certificate, and asks for a client certificate without requiring one.
+/// Serves the server's certificate, and requests an optional client certificate.
 pub(crate) fn tls_config(
     authority: &Arc<Authority>,
     serving: Arc<Serving>,
@@ -163,7 +164,7 @@ async fn accept(
                 });
             }
             Err(error) => {
-                // Probably out of file descriptors, until connections end.
+                // Probably out of file descriptors, until connections close.
                 tracing::warn!(reason = %error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -217,8 +218,8 @@ async fn serve_connection(
     }
 }
 
-/// Returns when a client certificate expires. The connection is closed then, and the client shows its new certificate. The time
-/// is checked repeatedly, because a sleep does not notice when the clock is set.
+/// Returns when a client certificate expires. The connection is then closed, and the client reconnects with
+/// its new certificate. The time is checked repeatedly, because a sleep does not notice clock changes.
 async fn expired(until: Option<i64>) {
     let Some(until) = until else {
         return std::future::pending().await;
@@ -255,7 +256,7 @@ where
     let http =
         builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
     tokio::pin!(http);
-    // A certificate that was revoked before is refused with each response.
+    // If the certificate is already revoked, each request is rejected instead.
     let was_valid = !tokens.is_revoked(&connection.user);
     let over = async {
         tokio::select! {
@@ -283,11 +284,11 @@ where
     connection.sockets.wait().await;
 }
 
-/// Attaches the connection to a request, and removes slashes at the end of its path, which routes do not have.
+/// Attaches the connection to a request, and strips trailing slashes from its path, which routes do not have.
 fn prepare(request: Request<Incoming>, connection: Arc<Connection>) -> Request<RequestBody> {
     let mut request = request.map(RequestBody::new);
     request.extensions_mut().insert(connection);
-    // What follows `proxy` belongs to a pod.
+    // The path after `proxy` belongs to the pod.
     if request_info::proxied(request.uri().path()).is_some() {
         return request;
     }

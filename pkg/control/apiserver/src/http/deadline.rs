@@ -1,7 +1,8 @@
-//! The deadline of a request: the one that the client asks for (`?timeout=34s`), or the server's limit if that is shorter
-//! (kube-apiserver, `endpoints/filters/request_deadline.go`, `server/filters/timeout.go`). Watches end by other rules.
+//! The deadline of a request: from the client's timeout (`?timeout=34s`), or the server's if that is shorter
+//! (kube-apiserver, `endpoints/filters/request_deadline.go`, `server/filters/timeout.go`). Watches have their
+//! own timeouts.
 //!
-//! A write runs in a task of its own, which continues when the deadline has passed.
+//! A write runs in its own task, which continues after the deadline.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use svcnet_api::{ApiError, Reason};
 use super::{Query, RequestInfo};
 use crate::auth::is_long_running;
 
-/// Limit for writes of one object (`requestTimeoutUpperBound`).
+/// Maximum timeout for writes of one object (`requestTimeoutUpperBound`).
 const WRITE_MAX: Duration = Duration::from_secs(34);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub(crate) enum Deadline {
     Never,
     After {
         time: Duration,
-        /// Only for the wording: kube-apiserver's differs between reads and writes.
+        /// Selects the error message, which in kube-apiserver differs between reads and writes.
         writes: bool,
     },
 }
@@ -38,7 +39,7 @@ impl Deadline {
             info.map_or("", |info| info.verb),
             !matches!(*method, Method::GET | Method::HEAD),
         );
-        // Pods answer when they want, and parameters of `proxy` are theirs.
+        // Requests to pods have no deadline, and the parameters of `proxy` belong to the pod.
         if info.is_some_and(|info| is_long_running(&info.subresource)) {
             return Ok(Self::Never);
         }
@@ -52,7 +53,7 @@ impl Deadline {
             let why = format!("invalid timeout specified in the request URL - {why}");
             ApiError::bad_request(why)
         })?;
-        // Zero asks for the server's limit.
+        // Zero selects the server's timeout.
         let wanted = wanted.filter(|time| !time.is_zero());
         let time = wanted.map_or(limit, |time| time.min(limit));
         Ok(Self::After { time, writes })

@@ -1,4 +1,5 @@
-//! Refusals of requests for what is not served: in kube-apiserver's words, with an explanation for users of whole clusters.
+//! Errors for requests that are not served: kube-apiserver's messages, plus a hint for users of full
+//! Kubernetes clusters.
 
 use svcnet_api::{ApiError, Kind, Reason};
 
@@ -20,7 +21,7 @@ pub(crate) fn method_not_allowed() -> ApiError {
 pub(crate) fn unsupported(kind: &Kind, subresource: &str) -> Option<&'static str> {
     Some(match (kind.group, kind.plural, subresource) {
         ("", "pods", "resize") => {
-            "svcnet does not serve this subresource: delete the pod, and create it again if it is to change"
+            "svcnet does not serve this subresource: delete and recreate the pod instead"
         }
         _ => return None,
     })

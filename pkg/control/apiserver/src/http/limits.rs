@@ -1,7 +1,7 @@
 //! Per-client limits on requests in flight.
 //!
-//! A client is a user, or an address if it has not authenticated. Watches are counted apart from other requests, because they
-//! last for hours. A request ends with the last byte of its response, or when its client disconnects.
+//! A client is a user, or an address if unauthenticated. Watches are counted separately, because they last
+//! for hours. A request counts until the last byte of its response is sent, or its client disconnects.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

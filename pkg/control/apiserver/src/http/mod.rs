@@ -1,5 +1,5 @@
-//! What all endpoints have in common: connections, the encoding of requests and responses, limits, deadlines, and the audit log.
-//! Knows no endpoint.
+//! What all endpoints share: connections, request and response encoding, limits, deadlines, and the audit
+//! log. This module does not depend on any endpoint.
 
 mod audit;
 mod body;

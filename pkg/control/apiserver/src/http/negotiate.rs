@@ -113,7 +113,7 @@ fn first(headers: &HeaderMap, wanted: &[&str]) -> bool {
     known == Some(true)
 }
 
-/// Whether the client asks for all of discovery in one document, in the version that is served.
+/// Whether the client requests aggregated discovery in the version that is served.
 pub(crate) fn aggregated_discovery(headers: &HeaderMap) -> bool {
     ranges(headers).any(|range| {
         let mut parts = range.split(';').map(str::trim);

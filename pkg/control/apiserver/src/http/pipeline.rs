@@ -15,7 +15,7 @@ use super::response::{self, ResponseInfo};
 use super::websocket::{self, Framing, Handshake};
 use super::{Audit, AuditTrail, Connection, ErrorResponse, negotiate};
 
-/// Audits and measures a request, and encodes the response as the client asks.
+/// Audits and measures a request, and encodes the response as the client requests.
 pub(crate) async fn pipeline(
     State(audit): State<Option<Audit>>,
     Extension(connection): Extension<Arc<Connection>>,
@@ -76,7 +76,7 @@ pub(crate) async fn pipeline(
     response
 }
 
-/// A method as a label of metrics. Clients cannot add labels by inventing methods.
+/// The method as a metric label. Unknown methods share one value, which bounds cardinality.
 fn metric_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",

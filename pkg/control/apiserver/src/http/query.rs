@@ -34,7 +34,7 @@ impl Query {
         given.is_some_and(|(_, value)| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
 
-    /// Whether to format the response for people. Unlike other parameters, this one is read by Go's `ParseBool`.
+    /// Whether to pretty-print the response. Unlike other parameters, this one is parsed by Go's `ParseBool`.
     pub(crate) fn pretty(&self) -> bool {
         matches!(
             self.get("pretty"),

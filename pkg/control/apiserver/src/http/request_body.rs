@@ -14,26 +14,26 @@ use svcnet_api::{ApiError, Reason};
 
 /// kube-apiserver's limit for JSON, in bytes.
 const BODY_MAX: usize = 3 << 20;
-/// How long a client may take to send a body.
+/// Timeout for receiving a body.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
-/// How much of an unwanted body is read and dropped before the client is cut off.
+/// How much of an unread body is drained before the client is disconnected.
 const UNWANTED_MAX: usize = 8 << 20;
 const UNWANTED_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, up to the limits.
 pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
-    // A client that announces its length need not send the body.
+    // If the declared length is too large, reject the body without reading it.
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(too_large());
     }
     let collected = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_MAX).collect()).await;
     let collected =
-        collected.map_err(|_| ApiError::new(Reason::Timeout, "the body did not arrive in time"))?;
+        collected.map_err(|_| ApiError::new(Reason::Timeout, "timed out reading the request body"))?;
     match collected {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => Err(too_large()),
         Err(error) => Err(ApiError::bad_request(format!(
-            "the body could not be read: {error}"
+            "cannot read the request body: {error}"
         ))),
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out which objects a request is about.
+//! Parses a request's path into its verb, kind, namespace and name.
 
 use axum::extract::FromRequestParts;
 use http::Method;
@@ -26,11 +26,11 @@ pub(crate) struct RequestInfo {
     /// Empty for a collection.
     pub(crate) name: String,
     pub(crate) subresource: String,
-    /// Kubelets start every Pod of their node that they see.
+    /// Whether a kubelet sent the request. Kubelets start every Pod of their node that they see.
     pub(crate) is_by_kubelet: bool,
 }
 
-/// Set by the layer that authenticates, which parses the path.
+/// Set by the authentication layer, which parses the path.
 impl<S: Sync> FromRequestParts<S> for RequestInfo {
     type Rejection = ErrorResponse;
 
@@ -68,8 +68,8 @@ impl RequestInfo {
     }
 }
 
-/// Splits a path that leads through an object to a pod or node: the path of its subresource `proxy`, and what follows, which belongs to
-/// the pod or node and may have any form.
+/// Splits a proxy path into the path of the subresource `proxy` and the remainder, which belongs to the pod
+/// or node and may have any form.
 pub(crate) fn proxied(path: &str) -> Option<(&str, Option<&str>)> {
     let head: Vec<&str> = path.splitn(9, '/').take(8).collect();
     let parts = match head[..] {
@@ -81,10 +81,10 @@ pub(crate) fn proxied(path: &str) -> Option<(&str, Option<&str>)> {
     Some((&path[..length], path[length..].strip_prefix('/')))
 }
 
-/// Looks up the objects of a request. `None` for paths that are not those of objects.
+/// Parses a resource request. Returns `None` for non-resource paths.
 ///
-/// Deprecated watches (`/api/v1/watch/services`) become lists with the parameter `watch`, and a field selector if they name an object
-/// (apiserver, pkg/endpoints/handlers/get.go, ListResource).
+/// Deprecated watches (`/api/v1/watch/services`) become lists with the parameter `watch`, and a field
+/// selector if they specify an object (apiserver, pkg/endpoints/handlers/get.go, ListResource).
 pub(crate) fn parse(method: &Method, path: &str, query: &mut Query) -> Result<Option<RequestInfo>, ApiError> {
     let path = proxied(path).map_or(path, |(path, _)| path);
     let segments = segments(path).unwrap_or_default();
@@ -122,7 +122,8 @@ pub(crate) fn parse(method: &Method, path: &str, query: &mut Query) -> Result<Op
     Ok(Some(info))
 }
 
-/// The decoded segments of a path. Keys of the store are built from them: `None` if one could lead elsewhere.
+/// The decoded segments of a path. Store keys are built from them, so this returns `None` if a segment would
+/// allow path traversal.
 fn segments(path: &str) -> Option<Vec<String>> {
     let segments = path.trim_matches('/').split('/').map(|segment| {
         let segment = percent_decode_str(segment).decode_utf8().ok()?;

@@ -21,14 +21,14 @@ pub(crate) const JSON: &str = "application/json";
 /// Smaller bodies are not compressed (kube-apiserver's limit).
 const GZIP_MIN: u64 = 128 << 10;
 
-/// What an endpoint tells the layers around it, as an extension of its response.
+/// Response extension through which an endpoint passes information to the middleware.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ResponseInfo {
     /// For `Warning` headers.
     pub(crate) warnings: Vec<String>,
     /// Whether the body is that of a watch, which a WebSocket can transport.
     pub(super) events: bool,
-    /// Whether the response is that of a pod or kubelet, which stays as it is.
+    /// Whether the response comes from a pod or kubelet, and must not be modified.
     pub(crate) is_forwarded: bool,
     /// Whether the body is output of a container, which a WebSocket can transport.
     pub(crate) is_output: bool,
@@ -103,7 +103,8 @@ pub(super) fn add_warnings(response: &mut Response, texts: &[String]) {
     }
 }
 
-/// Converts a JSON response to YAML. Texts that YAML 1.1 takes for something else, such as `on` and dates, are quoted.
+/// Converts a JSON response to YAML. Strings that YAML 1.1 would parse as another type, such as `on` and
+/// dates, are quoted.
 pub(super) async fn to_yaml(response: Response) -> Response {
     let headers = response.headers();
     if headers.get(CONTENT_TYPE).is_none_or(|t| t != JSON) || headers.contains_key(CONTENT_ENCODING) {

@@ -1,9 +1,10 @@
-//! Watches and logs over WebSocket (RFC 6455), for browsers, which cannot read endless responses. As in kube-apiserver, each event is a
-//! text frame (apiserver, pkg/endpoints/handlers/watch.go), output is sent as it comes (apimachinery, pkg/util/httpstream/wsstream), and
-//! messages of the client are ignored. A WebSocket that leads to a pod is the pod's own. Any other request for one gets its ordinary
-//! response.
+//! Watches and logs over WebSocket (RFC 6455), for browsers, which cannot read unbounded responses. As in
+//! kube-apiserver, each event is a text frame (apiserver, pkg/endpoints/handlers/watch.go), output is
+//! streamed (apimachinery, pkg/util/httpstream/wsstream), and the client's messages are ignored. A WebSocket
+//! to a pod is passed through to the pod. Any other WebSocket request gets a plain HTTP response.
 //!
-//! Browsers cannot set `Authorization`, so the token may be a subprotocol (pkg/authentication/request/websocket).
+//! Browsers cannot set `Authorization`, so the token may be sent as a subprotocol
+//! (pkg/authentication/request/websocket).
 
 use std::time::Duration;
 
@@ -36,27 +37,27 @@ const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// Control frames that await a response. A client that sends more has to wait.
 const CONTROLS_MAX: usize = 4;
 
-/// What the messages of a WebSocket hold.
+/// The content of a WebSocket's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// One event each.
+    /// One event per message.
     Events,
-    /// Bytes as they come, in Base64 if the client's subprotocol says so.
+    /// Raw output, in Base64 if the client's subprotocol requires it.
     Output { is_base64: bool },
 }
 
-/// Start of the names of subprotocols whose messages are Base64.
+/// Prefix of the subprotocols whose messages are Base64.
 const BASE64: &str = "base64.";
 
-/// A request that asks for a WebSocket.
+/// A WebSocket upgrade request.
 pub(crate) struct Handshake {
     upgrade: OnUpgrade,
     request: svcnet_websocket::Handshake,
     protocol: Option<String>,
 }
 
-/// The handshake of a request, if it asks for a WebSocket. A token among its subprotocols becomes its bearer token. Fails with
-/// 400 for an invalid handshake, and with 401 for an invalid token.
+/// Parses the WebSocket handshake of a request, if any. A token among its subprotocols becomes its bearer
+/// token. Fails with 400 for an invalid handshake, and with 401 for an invalid token.
 pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>, ApiError> {
     let asked = svcnet_websocket::handshake(request.method(), request.headers());
     let Some(asked) = asked.map_err(|error| ApiError::bad_request(error.to_string()))? else {
@@ -85,7 +86,8 @@ pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>
     }))
 }
 
-/// The token, in the form of `Authorization`, and the other subprotocols. The client expects the one that is chosen back.
+/// Returns the token, formatted for `Authorization`, and the other subprotocols. The client expects the
+/// response to echo the selected one.
 fn split_token(offered: &[String]) -> Result<(Option<HeaderValue>, Vec<&str>), ApiError> {
     let refused = |why: &str| ApiError::new(Reason::Unauthorized, format!("Unauthorized: {why}"));
     let offered = offered.iter().map(String::as_str);
@@ -152,7 +154,7 @@ async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, conte
     let (controls, mut asked) = mpsc::channel(CONTROLS_MAX);
     let listening = async {
         listen(reader, controls).await;
-        // This closes the channel of the sending half, which ends then.
+        // This closes the sending half's channel, which makes it exit.
         std::future::pending::<()>().await;
     };
     let sending = async {

@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// A stream whose writes fail once the client has read nothing for too long. Without this, a client that stops reading could
-/// hold its connection forever, because its kernel still answers.
+/// A stream whose writes fail once the client has read nothing for too long. Without this, a client that
+/// stops reading could hold its connection forever, because its kernel still sends ACKs.
 #[derive(Debug)]
 pub(crate) struct WriteTimeout<S> {
     stream: S,
     unread_max: Duration,
-    /// Set once the connection belongs to a person, who may leave the output of a command unread.
+    /// Set once the connection is an interactive session, whose user may leave output unread.
     is_tunnel: Arc<AtomicBool>,
     /// Runs while a write is pending.
     waiting: Option<Pin<Box<Sleep>>>,
@@ -43,7 +43,7 @@ impl<S> WriteTimeout<S> {
             metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);
             Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the client does not read the response",
+                "the client is not reading the response",
             ))
         })
     }

@@ -1,4 +1,4 @@
-//! The assignment of a Pod to a node, as schedulers request it. The refusals are those of kube-apiserver
+//! Binds a Pod to a node at a scheduler's request. The errors are those of kube-apiserver
 //! (pkg/registry/core/pod/storage).
 
 use serde_json::{Map, Value, json};
@@ -10,7 +10,7 @@ use super::{meta_text, metadata, text};
 #[derive(Debug)]
 pub(crate) struct Binding {
     node: String,
-    /// Empty for whatever Pod has the name.
+    /// The Pod's UID. Empty matches any Pod with the name.
     uid: String,
     /// Annotations and labels for the Pod.
     marks: [(&'static str, Map<String, Value>); 2],
@@ -51,7 +51,7 @@ impl Binding {
         Err(ApiError::new(Reason::Invalid, message))
     }
 
-    /// The Pod on its node.
+    /// Returns the Pod, bound to its node.
     pub(crate) fn apply(&self, kind: &Kind, pod: &Value) -> Result<Value, ApiError> {
         let (name, uid, node) = (
             meta_text(pod, "name"),

@@ -6,8 +6,8 @@ use svcnet_api::{ApiError, Kind, Reason, registry, schema};
 
 use super::protobuf;
 
-/// Fields of metadata that are omitted when empty (`omitempty` of k8s.io/apimachinery's `ObjectMeta`). An empty
-/// `managedFields` is not: it asks for a reset, and is removed after that.
+/// Metadata fields that are omitted when empty (`omitempty` of k8s.io/apimachinery's `ObjectMeta`). An empty
+/// `managedFields` is not: it requests a reset, and is removed afterwards.
 const OMITTED_EMPTY: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
 /// `fieldValidation`
@@ -18,7 +18,7 @@ pub(crate) enum FieldValidation {
     Strict,
 }
 
-/// A body as JSON, with the complaints of a strict decoder.
+/// Decodes a body to JSON, and returns the strict decoding errors too.
 pub(crate) fn value(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     match media {
         "application/json" => schema::decode(body).map_err(|error| {
@@ -34,7 +34,7 @@ pub(crate) fn value(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), Ap
     }
 }
 
-/// Decodes YAML as Go does: of duplicate keys the last one counts, and the first complaint is returned.
+/// Decodes YAML as Go does: the last of duplicate keys wins, and the first strict decoding error is returned.
 fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     let text = std::str::from_utf8(body).map_err(|_| ApiError::bad_request("the body is not UTF-8"))?;
     let wrong = |error: serde_saphyr::Error| ApiError::bad_request(format!("error decoding YAML: {error}"));
@@ -65,7 +65,7 @@ fn key_twice(error: &serde_saphyr::Error) -> Option<String> {
     }
 }
 
-/// 415 in kube-apiserver's words.
+/// 415 with kube-apiserver's message.
 pub(crate) fn unsupported(known: &[&str]) -> ApiError {
     ApiError::new(
         Reason::UnsupportedMediaType,
@@ -97,7 +97,7 @@ pub(crate) fn object(
     })?;
     let Some(fields) = value.as_object_mut() else {
         return Err(unrecognized(
-            "couldn't get version/kind; json parse error: it is no object",
+            "couldn't get version/kind; json parse error: not an object",
         ));
     };
     let said = |fields: &Map<String, Value>, name: &str| {
@@ -123,7 +123,8 @@ pub(crate) fn object(
     Ok((value, warnings))
 }
 
-/// kube-apiserver's message about an object of another kind than the URL's. It tries to convert its types.
+/// kube-apiserver's message for an object whose kind differs from the URL's, which results from its attempt
+/// to convert the type.
 fn other_kind(kind: &Kind, version: &str, name: &str) -> String {
     let version = if version.is_empty() { kind.version } else { version };
     let why = match registry::by_kind(version, name) {
@@ -164,7 +165,8 @@ fn summary(body: &[u8]) -> String {
     text + more
 }
 
-/// Checks an object against the schema of its kind, and drops unknown fields. `doubts` are the decoder's complaints.
+/// Checks an object against the schema of its kind, and drops unknown fields. `strict_errors` come from the
+/// decoder.
 pub(crate) fn checked(
     kind: &'static Kind,
     value: &mut Value,

@@ -1,4 +1,4 @@
-//! Whether PodDisruptionBudgets allow the eviction of a pod. A controller keeps their status.
+//! Decides whether PodDisruptionBudgets allow the eviction of a pod. A controller maintains their status.
 
 use serde_json::{Value, json};
 use svcnet_api::selector::LabelSelector;
@@ -10,7 +10,7 @@ use super::{meta_text, metadata, now, text};
 pub(crate) enum Decision {
     /// No budget counts the pod.
     Free,
-    /// The eviction is one of those that this budget allows.
+    /// The eviction consumes one of the disruptions that this budget allows.
     Takes(String),
 }
 
@@ -48,14 +48,14 @@ fn is_ready(pod: &Value) -> bool {
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// Whether pods that are not ready can go without being counted: always, or while enough others are ready.
+/// Whether unready pods can be evicted without being counted: always, or while enough others are ready.
 fn spares_unready(budget: &Value) -> bool {
     let count = |name: &str| budget["status"][name].as_i64().unwrap_or_default();
     let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
     text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || desired > 0 && healthy >= desired
 }
 
-/// The budget with one eviction less.
+/// The budget with one fewer allowed disruption.
 pub(crate) fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
     let (name, status) = (meta_text(budget, "name"), &budget["status"]);
     let count = |name: &str| status[name].as_i64().unwrap_or_default();
@@ -73,7 +73,7 @@ pub(crate) fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
     }
     let mut new = budget.clone();
     new["status"]["disruptionsAllowed"] = (allowed - 1).into();
-    // The controller counts the pod as gone until its deletion has been seen.
+    // The controller counts the pod as disrupted until it observes the deletion.
     if !new["status"]["disruptedPods"].is_object() {
         new["status"]["disruptedPods"] = json!({});
     }

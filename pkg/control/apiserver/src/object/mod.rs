@@ -22,11 +22,12 @@ const SUFFIX_LENGTH: usize = 5;
 /// Length of the prefix of a generated name.
 const GENERATE_MAX: usize = 63 - SUFFIX_LENGTH;
 
-/// How deep a stored object may nest. No kind needs this much, but `fieldsV1` may hold anything, and clients cannot read lists
-/// that nest deeper than 128 levels (serde_json): one such object would block every informer of its kind.
+/// Maximum nesting depth of a stored object. No kind needs this much, but `fieldsV1` may hold anything, and
+/// clients cannot read lists that nest deeper than 128 levels (serde_json): one such object would block every
+/// informer of its kind.
 pub(crate) const DEPTH_MAX: usize = 100;
 
-/// Refuses an object that nests too deep.
+/// Rejects an object that is nested too deeply.
 pub(crate) fn check_depth(object: &Value) -> Result<(), ApiError> {
     if nests_deeper(object, DEPTH_MAX) {
         let why = format!("the object nests deeper than {DEPTH_MAX} levels");
@@ -57,7 +58,7 @@ pub(crate) fn parse(entry: &Entry) -> Result<Value, ApiError> {
         .map_err(|e| ApiError::internal(format!("a stored object is damaged: {e}")))
 }
 
-/// The object's bytes, with a gap for the revision that the store assigns.
+/// The object's bytes, with a placeholder for the revision that the store assigns.
 pub(crate) fn template(object: &Value) -> Template {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
@@ -99,16 +100,16 @@ pub(crate) fn metadata(object: &mut Value) -> &mut Map<String, Value> {
     }
     match slot {
         Value::Object(fields) => fields,
-        _ => unreachable!("invariant: it was just made an object"),
+        _ => unreachable!("invariant: the value was just set to an object"),
     }
 }
 
-/// A text by its JSON pointer; empty if there is none.
+/// The string at a JSON pointer; empty if there is none.
 pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A text in `metadata`; empty if there is none.
+/// A string in `metadata`; empty if there is none.
 pub(crate) fn meta_text<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
@@ -136,7 +137,8 @@ pub(crate) fn generated_name(base: &str) -> String {
     base[..cut].chars().chain(letters).collect()
 }
 
-/// Whether a finalizer in `metadata` (or also in `spec`, for kinds that have them there) holds the object.
+/// Whether a finalizer in `metadata` (or in `spec`, for kinds that have them there) blocks the object's
+/// deletion.
 pub(crate) fn is_held(object: &Value, spec_too: bool) -> bool {
     let some = |part: &str| {
         object[part]["finalizers"]
@@ -151,7 +153,7 @@ pub(crate) fn is_terminating(object: &Value) -> bool {
     !meta_text(object, "deletionTimestamp").is_empty()
 }
 
-/// Adds or replaces a condition of a Pod, with the present time.
+/// Adds or replaces a condition of a Pod, with the current time.
 pub(crate) fn set_condition(pod: &mut Value, condition: &Value) {
     let mut condition = condition.clone();
     condition["lastProbeTime"] = Value::Null;
@@ -180,7 +182,7 @@ pub(crate) fn dry_run_error(given: &[&str]) -> Option<FieldError> {
     wrong.then(|| FieldError::not_supported(FieldPath::new("dryRun"), json!(given), &["All"]))
 }
 
-/// 422 about options: `PatchOptions.meta.k8s.io "" is invalid: …`.
+/// 422 for invalid options: `PatchOptions.meta.k8s.io "" is invalid: …`.
 pub(crate) fn invalid_options(kind: &str, errors: &[FieldError]) -> ApiError {
     let text = FieldError::list(errors);
     let causes: Vec<Value> = errors.iter().map(FieldError::to_cause).collect();

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-/// Where duplicates were found, which the warning says: kube-apiserver checks patches only after admission.
+/// Where duplicates were found, for the warning: kube-apiserver checks patches only after admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DuplicateSource {
     InRequest,

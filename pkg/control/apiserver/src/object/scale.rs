@@ -26,7 +26,7 @@ pub(crate) fn of(workload: &Value) -> Value {
     })
 }
 
-/// The selector as text. That of a ReplicationController is a map of labels.
+/// The selector as a string. A ReplicationController's selector is a map of labels.
 fn selector(selector: &Value) -> String {
     let is_typed = ["matchLabels", "matchExpressions"]
         .iter()
@@ -39,7 +39,7 @@ fn selector(selector: &Value) -> String {
     parsed.map(|selector| selector.to_string()).unwrap_or_default()
 }
 
-/// The workload with the number of replicas of a Scale.
+/// The workload with the replica count from a Scale.
 pub(crate) fn apply(workload: &Value, scale: &Value) -> Result<Value, ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
     if replicas < 0 {

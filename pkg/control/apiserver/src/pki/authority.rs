@@ -1,8 +1,9 @@
 //! The cluster's certificate authority, and the client certificates that it signs.
 //!
-//! The server's clock may be wrong (`clock`). Certificates are never dated ahead of it, or clients could not use them before it
-//! is set. They last from the latest time that is known to have passed, or they would expire when it is set. The CA's own
-//! certificate lasts from 1970 until at least 2045, so its hash in tokens never changes.
+//! The server's clock may be wrong (`clock`). Certificates are never dated ahead of it, or clients could not
+//! use them before it is set. Their lifetime counts from the latest time known to have passed, or they would
+//! expire when it is set. The CA certificate is valid from 1970 until at least 2045, so its hash in tokens
+//! never changes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use x509_parser::certificate::{Validity, X509Certificate};
 use super::clock::{self, Clock, PRESENT_MIN, Reading, TimeSource};
 use super::{files, hex, lost_ca};
 
-/// What fails when a key or a signature cannot be made.
+/// Error context for failures to generate a key or a signature.
 pub(super) const MAKE: &str = "cannot create a certificate";
 
 /// The name under which the server stores its client certificate for kubelets.
@@ -37,7 +38,8 @@ const DAY: i64 = 24 * 60 * 60;
 const CA_LIFETIME: i64 = 20 * 365 * DAY;
 /// The fraction of its lifetime that a certificate has left when it is renewed: a third.
 const RENEW_PART: i64 = 3;
-/// A certificate of a subject that was revoked before has a second group: this, and the number of the revocation.
+/// Prefix of the second group in the certificate of a previously revoked subject. The revocation number
+/// follows it.
 const GROUP_ISSUED_AFTER: &str = "svcnet:issued-after:";
 /// The OID of the attribute O. rcgen keeps one value for each `DnType`, so the second group uses a custom one.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
@@ -61,7 +63,7 @@ pub(super) enum VerifiedBy {
     Peers,
 }
 
-/// The validity of a certificate that is issued now, in seconds since 1970.
+/// The validity period of a certificate that is issued now, as Unix time in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Period {
     now: i64,
@@ -109,7 +111,7 @@ impl Authority {
 
     /// Whether a directory contains a CA. Fails if it is damaged, or has signed certificates and is missing.
     pub(crate) fn exists(dir: &Path) -> anyhow::Result<bool> {
-        // A key without any certificate remains if the first start has crashed.
+        // A key without a certificate is left over from a crash during the first start.
         if files::read(&dir.join("ca.crt"))?.is_none() && last_made(dir).is_none() {
             return Ok(false);
         }
@@ -161,7 +163,7 @@ impl Authority {
         };
         Period {
             now,
-            // A day early, since clocks differ.
+            // Backdated by a day to allow for clock skew.
             start: if is_for_peers && after.is_none() {
                 0
             } else {
@@ -171,8 +173,8 @@ impl Authority {
         }
     }
 
-    /// When a client certificate expires. That of a node is extended by jumps of the clock, because nobody is there to replace
-    /// it; the server rewrites its other kubeconfigs itself.
+    /// When a client certificate expires. A node's certificate is extended by clock jumps, because nothing
+    /// could replace it; the server rewrites its other kubeconfigs itself.
     pub(crate) fn expiry(&self, certificate: &X509Certificate<'_>) -> i64 {
         let validity = certificate.validity();
         let groups = certificate
@@ -219,7 +221,7 @@ impl Authority {
         Ok(params.signed_by(key, &self.issuer).context(MAKE)?.pem())
     }
 
-    /// Signs a node's request, of which only the public key counts. `after` is the number of the node's latest
+    /// Signs a node's request, using only its public key. `after` is the number of the node's latest
     /// revocation.
     pub(crate) fn sign_node(
         &self,
@@ -268,7 +270,8 @@ impl Authority {
         Ok((cert, key.serialize_pem()))
     }
 
-    /// Whether a stored certificate is signed by this CA, is as wanted, and need not be replaced by one for `period`.
+    /// Whether a stored certificate is signed by this CA, has the desired content, and need not be replaced
+    /// by one for `period`.
     pub(super) fn is_good(
         &self,
         pem: &str,
@@ -284,7 +287,7 @@ impl Authority {
         let Ok((_, ca)) = x509_parser::parse_x509_certificate(&self.der) else {
             return false;
         };
-        // A certificate that begins or ends later than a new one was issued by a wrong clock.
+        // A certificate that starts or expires later than a new one would was issued with a wrong clock.
         let validity = certificate.validity();
         let age = period.end - validity.not_after.timestamp();
         validity.not_before.timestamp() <= period.now.max(period.start)
@@ -342,13 +345,13 @@ fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> Certifica
     params
 }
 
-/// Whether a private key is that of a certificate.
+/// Whether a private key matches a certificate.
 pub(super) fn fits(certificate: &X509Certificate<'_>, key: &str) -> bool {
     let public = &certificate.public_key().subject_public_key.data;
     KeyPair::from_pem(key).is_ok_and(|key| key.public_key_raw() == &**public)
 }
 
-/// When a certificate was issued, in seconds since 1970.
+/// When a certificate was issued, as Unix time in seconds.
 pub(crate) fn issued_at(validity: &Validity) -> i64 {
     validity.not_before.timestamp() + DAY
 }

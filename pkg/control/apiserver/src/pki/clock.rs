@@ -21,7 +21,7 @@ use super::files;
 
 const FILE: &str = "clock.json";
 const HOUR: i64 = 60 * 60;
-/// 2026-01-01: this program is younger, so a clock that shows an earlier day is wrong.
+/// 2026-01-01: this program was written later, so a clock that shows an earlier date is wrong.
 pub(super) const PRESENT_MIN: i64 = 1_767_225_600;
 /// A larger difference between the clock and the elapsed time, in seconds, means that the clock was set.
 const STEP_MIN: u64 = 60;
@@ -29,7 +29,7 @@ const STEP_MIN: u64 = 60;
 const TRUST_AFTER: Duration = Duration::from_secs(60 * 60);
 const JUMPS_MAX: usize = 16;
 
-/// Returns the clock in seconds since 1970, and the monotonic time.
+/// Returns the Unix time in seconds, and the monotonic time.
 pub(super) type TimeSource = Box<dyn Fn() -> (i64, Instant) + Send + Sync>;
 
 pub(crate) struct Clock {
@@ -41,7 +41,7 @@ pub(crate) struct Clock {
     changed: Notify,
 }
 
-/// In seconds since 1970.
+/// A clock reading, as Unix time in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reading {
     pub(crate) now: i64,
@@ -129,7 +129,7 @@ impl Clock {
             let days = now.saturating_sub(latest) / (24 * HOUR);
             tracing::info!(
                 days,
-                "the clock has jumped forward: certificates of nodes keep the time that they had left"
+                "the clock jumped forward: node certificates keep their remaining validity"
             );
         }
         state.history.latest = state.history.latest.max(now);
@@ -158,12 +158,12 @@ impl Clock {
         self.changed.notified().await;
     }
 
-    /// Smaller jumps leave a node at least half of its time for the renewal.
+    /// The smallest jump that is recorded. Smaller ones leave a node at least half of its renewal window.
     fn jump_min(&self) -> i64 {
         (self.lifetime / 6).clamp(2 * HOUR, 60 * 24 * HOUR)
     }
 
-    /// Once a month with the default lifetime, so that an idle server writes next to nothing.
+    /// The save interval: a month with the default lifetime, so that an idle server rarely writes.
     fn save_every(&self) -> i64 {
         self.jump_min() / 2
     }

@@ -1,7 +1,9 @@
-//! The keys that servers with a common datastore share: the CA's, and the one that encrypts Secrets.
+//! The keys that servers with a shared datastore have in common: the CA's key, and the encryption key for
+//! Secrets.
 //!
-//! The first server makes them and stores them in the datastore, encrypted with the secret of its token. The others are
-//! started with that token and fetch the keys, as in k3s. From then on each server has them in its data directory.
+//! The first server generates them and stores them in the datastore, encrypted with the secret of its token.
+//! The others are started with that token and fetch the keys, as in k3s. Each server then keeps them in its
+//! data directory.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
@@ -17,7 +19,7 @@ use crate::config::CERTIFICATES_LAST;
 
 /// Name of the keys in the datastore.
 const NAME: &str = "keys";
-/// Name of the token's secret in the datastore, encrypted for those who have the CA's key.
+/// Name of the token's secret in the datastore, encrypted for holders of the CA's key.
 const SECRETS: &str = "secrets";
 /// Retries when other servers write at the same time.
 const TRIES: usize = 5;
@@ -28,7 +30,7 @@ const WRONG_TOKEN: &str = "the token cannot decrypt the cluster's keys in the da
     server (--token)";
 const BUSY: &str = "other servers keep changing the keys in the datastore; try again";
 
-/// The keys, as they are in files, and encrypted in the datastore.
+/// The contents of the key files, which the datastore holds encrypted.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Keys {
@@ -77,8 +79,8 @@ impl Keys {
         files::write_private(&certificate, &self.ca_certificate)
     }
 
-    /// Adds the encryption keys of a file that are missing here, and returns whether there are any. The first key stays the first: it
-    /// encrypts, and servers that run do not know the others.
+    /// Adds the missing encryption keys from a file, and returns whether there were any. The first key stays
+    /// first: it is used for encryption, and running servers do not know the others.
     fn add(&mut self, file: &str) -> bool {
         let lines = |text: &str| -> Vec<String> {
             let lines = text
@@ -130,8 +132,8 @@ impl ClusterKeys {
         bail!(BUSY)
     }
 
-    /// Decrypts the datastore's keys with the given token, or with the one in the data directory. If that was revoked, a server that
-    /// has the CA's key learns the current one.
+    /// Decrypts the datastore's keys with the given token, or with the one in the data directory. If that was
+    /// revoked, a server that has the CA's key recovers the current one.
     async fn open(&self, given: Option<&str>, sealed: &[u8]) -> anyhow::Result<(String, Keys)> {
         let path = self.data_dir.join("token");
         let first = given.map(str::to_string);
@@ -151,7 +153,7 @@ impl ClusterKeys {
         let [certificate, _, ring] = Keys::paths(&self.data_dir);
         if files::read(&certificate)?.is_some_and(|ours| ours != keys.ca_certificate) {
             bail!(
-                "{} belongs to another cluster than the datastore: choose another --data-dir",
+                "{} and the datastore belong to different clusters: choose another --data-dir",
                 self.data_dir.display()
             );
         }
@@ -173,7 +175,7 @@ impl ClusterKeys {
         Ok(true)
     }
 
-    /// Stores the secrets that may open the keys, for servers that have the CA's key and an old token.
+    /// Stores the secrets that may decrypt the keys, for servers that have the CA's key and an old token.
     async fn share_secrets(&self, secrets: &[&str]) -> anyhow::Result<()> {
         let Some(own) = self.authority_secret()? else {
             return Ok(());
@@ -187,7 +189,7 @@ impl ClusterKeys {
             return Ok(Vec::new());
         };
         let sealed = self.values.get(SECRETS).await?.unwrap_or_default();
-        // It does not open if this data directory belongs to another cluster.
+        // Decryption fails if this data directory belongs to another cluster.
         let plain = passphrase::open(&own, SECRETS, &sealed).unwrap_or_default();
         Ok(String::from_utf8_lossy(&plain)
             .lines()
@@ -204,8 +206,8 @@ impl ClusterKeys {
         Ok(Some(hex(&authority.derived_secret("datastore"))))
     }
 
-    /// Stores keys in a datastore that has none: those of the data directory, or new ones. Returns false if another server
-    /// was faster.
+    /// Stores keys in a datastore that has none: those of the data directory, or new ones. Returns false if
+    /// another server stored its keys first.
     async fn create(&self, given: Option<&str>) -> anyhow::Result<bool> {
         let [certificate, _, ring] = Keys::paths(&self.data_dir);
         let has_keys = Authority::exists(&self.data_dir.join("pki"))?;
@@ -216,7 +218,7 @@ impl ClusterKeys {
                 "is missing, but the data directory contains a cluster",
             ));
         }
-        // New keys lie in a directory of their own until the datastore has accepted them.
+        // New keys are staged in a separate directory until the datastore has accepted them.
         let dir = if has_keys {
             self.data_dir.clone()
         } else {
@@ -248,7 +250,7 @@ impl ClusterKeys {
         Ok(first)
     }
 
-    /// Encrypts the keys with another secret, so that the previous one no longer opens them.
+    /// Re-encrypts the keys with another secret, so that the previous one no longer decrypts them.
     pub(crate) async fn rekey(&self, before: &str, after: &str) -> anyhow::Result<()> {
         let there = self.values.get(NAME).await?;
         let there = there.ok_or_else(|| damaged("they are missing"))?;
@@ -262,7 +264,7 @@ impl ClusterKeys {
     }
 }
 
-/// The first of the secrets that opens the keys.
+/// The first of the secrets that decrypts the keys.
 fn opened(secrets: Vec<String>, sealed: &[u8]) -> anyhow::Result<Option<(String, Keys)>> {
     for secret in secrets {
         match passphrase::open(&secret, NAME, sealed) {

@@ -18,7 +18,7 @@ use super::authority::{Authority, MAKE, Period, VerifiedBy, fits};
 use super::{damaged, files};
 use crate::config::Config;
 
-/// Addresses of this host in the certificate besides the configured ones.
+/// Maximum number of this host's addresses in the certificate, besides the configured ones.
 const REACHED_MAX: usize = 64;
 
 /// The certificate for new connections.
@@ -29,12 +29,12 @@ pub(crate) struct Serving {
     names: Mutex<Names>,
 }
 
-/// What the certificate is for.
+/// The subject alternative names of the certificate.
 #[derive(Debug, Default)]
 struct Names {
-    /// By the configuration ([`sans`]).
+    /// Names from the configuration ([`sans`]).
     configured: BTreeSet<String>,
-    /// Other addresses of this host that clients have connected to, the latest last.
+    /// Other addresses of this host that clients have connected to, most recent last.
     reached: Vec<IpAddr>,
 }
 
@@ -109,8 +109,8 @@ impl Serving {
         self.reload(&names)
     }
 
-    /// Adds the address that a client has connected to. Any of this host's addresses can be the one that leads to it, and
-    /// they come and go, so the certificate learns them when they are used.
+    /// Adds the address that a client has connected to. Clients may reach the host at any of its addresses,
+    /// and these change, so each is added to the certificate when first used.
     pub(crate) fn cover(&self, address: IpAddr) -> anyhow::Result<()> {
         let address = address.to_canonical();
         let is_link_local = match address {
@@ -144,7 +144,8 @@ impl Serving {
 
 impl ResolvesServerCert for Serving {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // Clients reconnect when a jump of the clock expires their certificates. Noticing it starts a renewal.
+        // Clients reconnect when a clock jump expires their certificates. Detecting the jump triggers a
+        // renewal.
         self.authority.clock.read();
         Some(self.now.read().unwrap_or_else(PoisonError::into_inner).clone())
     }

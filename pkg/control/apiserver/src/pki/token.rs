@@ -1,10 +1,10 @@
-//! The server's join token, in a file for people to read.
+//! The server's join token, stored in a file for administrators.
 
 use std::path::{Path, PathBuf};
 
 use super::{Authority, files, hex};
 
-/// The extension of a token that is about to replace the current one.
+/// File extension of a token that is about to replace the current one.
 const NEXT: &str = "next";
 
 /// The join token: `K10<sha256 of the CA>::server:<secret>`.
@@ -38,7 +38,7 @@ impl Token {
         Ok(token)
     }
 
-    /// The secret in a token, or all of the text if a user chose a plain word.
+    /// The secret in a token, or the whole string if a user chose a plain secret.
     pub(crate) fn secret_of(text: &str) -> &str {
         let text = text.trim();
         text.split_once("::").map_or(text, |(_, secret)| secret)
@@ -52,7 +52,7 @@ impl Token {
         &self.text
     }
 
-    /// A new token in place of this one, not yet written.
+    /// A replacement for this token, not yet written.
     pub(crate) fn another(&self, authority: &Authority) -> Self {
         Self::of(&new_secret(), &self.path, authority)
     }
@@ -70,12 +70,12 @@ impl Token {
         Ok(())
     }
 
-    /// Writes it beside the current one, before anything depends on it.
+    /// Writes the token next to the current one, before anything depends on it.
     pub(crate) fn prepare(&self) -> anyhow::Result<()> {
         files::write_private(&self.path.with_extension(NEXT), &format!("{}\n", self.text))
     }
 
-    /// The prepared token of an unfinished change.
+    /// The prepared token of an unfinished rotation.
     pub(crate) fn prepared(path: &Path) -> anyhow::Result<Option<String>> {
         files::read(&path.with_extension(NEXT))
     }

@@ -13,7 +13,7 @@ use svcnet_api::{FieldError, FieldPath};
 use super::Registry;
 use crate::object;
 
-/// Conflicts that one response reports.
+/// Maximum number of conflicts that one response reports.
 const CONFLICTS_MAX: usize = 100;
 
 /// The ranges of a pool that are not free, with their users. A pool whose addresses do not change is not checked again, so that
@@ -87,7 +87,8 @@ fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {
     let pools = pools.filter_map(|other| {
         let other = IPAddressPool::deserialize(&other).ok()?;
         let rank = Rank::of(&other.metadata);
-        // A pool in another namespace gives way: this may be the same pool, moved to the right one.
+        // A pool in another namespace has lower precedence: this may be the same pool, being moved to the
+        // right namespace.
         let itself = (rank.namespace(), rank.name()) == (own.namespace(), own.name());
         let counts = rank.standing() != NamespaceEffect::Ignored && rank.standing() <= own.standing();
         let ranges = other.ranges().ok().filter(|_| counts && !itself)?;

@@ -10,7 +10,8 @@ use svcnet_api::registry::by_kind;
 use super::Registry;
 use crate::object;
 
-/// Gives a new object the default class if it names none. Of several defaults the newest counts, then the first by name.
+/// Gives a new object the default class if it specifies none. Among several defaults the newest wins, then
+/// the first by name.
 pub(super) fn set(registry: &Registry, kind: &Kind, new: &mut Value) {
     let Some(rule) = kind.class else {
         return;

@@ -1,13 +1,13 @@
-//! Deletion: at once, after a grace period, or when the last finalizer is gone (apiserver, registry/rest/delete.go,
-//! registry/core/pod/kind.go).
+//! Deletion: immediately, after a grace period, or when the last finalizer is removed (apiserver,
+//! registry/rest/delete.go, registry/core/pod/kind.go).
 //!
-//! A pod on a node with a kubelet is only marked. The kubelet stops it, and then deletes it with a grace period of zero. The server
-//! does not delete it in the kubelet's place unless the Node is gone: an unreachable node may still run the pod, and a StatefulSet
-//! would start a second copy.
+//! A pod on a node with a kubelet is only marked. The kubelet stops it, and then deletes it with a grace
+//! period of zero. The server does not force the deletion unless the Node is gone: an unreachable node may
+//! still run the pod, and a StatefulSet would start a second copy.
 //!
-//! Unlike in Kubernetes, pods may have no kubelet: they describe processes or containers of other programs, or were written by hand.
-//! Nothing may ever confirm their deletion. They are deleted at once if they never started (`status.startTime`), and otherwise
-//! [`OVERDUE`] after the grace period.
+//! Unlike in Kubernetes, pods may have no kubelet: they represent processes or containers of other programs,
+//! or were written by hand. Their deletion might never be confirmed. They are deleted immediately if they
+//! never started (`status.startTime`), and otherwise [`OVERDUE`] after the grace period.
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
@@ -23,7 +23,8 @@ use super::update::{bump_generation, metadata_generation, preconditions};
 use super::write::{GUARD_TRIES, Outcome, Stop, WriteRequest, WriteResult};
 use crate::object::{self, text};
 
-/// How long after the grace period the program that runs a pod without a kubelet may still confirm its deletion.
+/// How long after the grace period the server waits for confirmation of the deletion of a pod without a
+/// kubelet.
 const OVERDUE: SignedDuration = SignedDuration::from_secs(15);
 
 /// `metav1.DeleteOptions`, from the body or the query of a deletion.
@@ -64,7 +65,7 @@ enum GracePeriod {
     Over,
     /// At the time that an earlier deletion has set.
     Pending,
-    /// At this time, after so many seconds.
+    /// At this time, after a grace period of this many seconds.
     Until(Timestamp, i64),
 }
 
@@ -74,7 +75,7 @@ pub(super) fn grace_period(object: &Value) -> i64 {
     seconds.as_i64().unwrap_or_default()
 }
 
-/// Whether an object that is being deleted can go: no finalizer holds it, and no grace period runs.
+/// Whether a terminating object can be removed: it has no finalizers and no pending grace period.
 pub(super) fn is_done(object: &Value, kind: &Kind) -> bool {
     object::is_terminating(object) && grace_period(object) == 0 && !object::is_held(object, kind.finalize)
 }
@@ -106,7 +107,8 @@ fn is_overdue(pod: &Value, node: Option<&Value>, now: Timestamp) -> bool {
         return true;
     };
 
-    // Whatever runs a controller's pod on an unreachable node may still run it, and the controller would start another.
+    // A controller's pod may still be running on an unreachable node, and the controller would start a second
+    // one.
     let owners = pod["metadata"].list("ownerReferences");
     let conditions = node["status"].list("conditions");
     let may_run_twice = owners.iter().any(|owner| owner.flag("controller"))
@@ -160,7 +162,7 @@ fn grace(
     }
 }
 
-/// The object with its deletion marked.
+/// The object, marked for deletion.
 fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -> Value {
     let first = !object::is_terminating(&object);
     let (at, seconds) = match grace {
@@ -182,7 +184,7 @@ fn marked(mut object: Value, kind: &Kind, grace: &GracePeriod, now: Timestamp) -
 }
 
 impl Registry {
-    /// Deletes an object, or marks it if a grace period or a finalizer holds it.
+    /// Deletes an object, or only marks it if it has a grace period or a finalizer.
     pub(crate) async fn delete(
         &self,
         request: WriteRequest,
@@ -297,7 +299,7 @@ impl Registry {
             Err(error) => {
                 tracing::warn!(
                     object.kind = kind.kind, object.ns = namespace, object.name = name, reason = %error,
-                    "cannot delete an object whose node did not confirm its end"
+                    "cannot delete an object whose node did not confirm termination"
                 );
             }
         }

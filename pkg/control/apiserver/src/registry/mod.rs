@@ -97,9 +97,10 @@ impl Registry {
         }
     }
 
-    /// Tells the admission hooks what is stored. Fails with the resource and path of a damaged object.
+    /// Restores the admission hooks' state from the store. Fails with the resource and path of a damaged
+    /// object.
     pub(crate) fn restore_admissions(&self) -> Result<(), (String, String)> {
-        // Kinds without a namespace come first: address ranges before the Services that have addresses of them.
+        // Cluster-scoped kinds come first, so that address ranges precede the Services that use them.
         let (global, namespaced): (Vec<&'static Kind>, Vec<_>) = stored_kinds().partition(|k| !k.namespaced);
         for kind in global.into_iter().chain(namespaced) {
             let snapshot = self.store.list(self.collection(kind), &Range::default(), None);
@@ -154,8 +155,8 @@ impl Registry {
         entries.filter_map(|entry| object::parse(&entry).ok())
     }
 
-    /// Excludes other writers of an object, from reading it until the admission hooks know the outcome. The store's
-    /// compare-and-swap protects the data without this, but not the state of the hooks.
+    /// Locks an object against other writers, from reading it until the admission hooks know the outcome. The
+    /// store's compare-and-swap protects the data without this, but not the state of the hooks.
     async fn lock(&self, key: &Key) -> MutexGuard<'_, ()> {
         let hash = self.hasher.hash_one(key);
         let index = usize::try_from(hash % LOCKS as u64).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The servers that share a datastore. Each announces its address in a record that disappears with it (kube-apiserver's
-//! `masterleases`). Together they are the endpoints of the Service `kubernetes`.
+//! The servers that share a datastore. Each announces its address in a record that expires when the server
+//! stops (kube-apiserver's `masterleases`). Together they are the endpoints of the Service `kubernetes`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -15,12 +15,13 @@ use crate::records::{self, Records};
 
 pub(crate) const COLLECTION: &str = "masterleases.svcnet.io";
 
-/// Changes the address at which others reach a server.
+/// Changes a server's advertised address.
 #[derive(Debug, Clone)]
 pub struct Advertiser(pub(crate) watch::Sender<IpAddr>);
 
 impl Advertiser {
-    /// The server's certificate, the administrator's kubeconfig, and the endpoint of the Service `kubernetes` follow.
+    /// Sets the address. The server's certificate, the administrator's kubeconfig, and the endpoint of the
+    /// Service `kubernetes` are updated to match.
     pub fn set(&self, address: IpAddr) {
         self.0
             .send_if_modified(|now| std::mem::replace(now, address) != address);
@@ -30,7 +31,7 @@ impl Advertiser {
 #[derive(Debug)]
 pub(crate) struct Servers {
     records: Records,
-    /// The address at which others reach this server.
+    /// This server's advertised address.
     pub(crate) advertised: watch::Sender<IpAddr>,
     /// Withdraws this server's record when cancelled.
     announced: Mutex<Option<CancellationToken>>,
@@ -51,7 +52,7 @@ impl Servers {
         *self.advertised.borrow()
     }
 
-    /// Announces this server at its present address, and no longer at an earlier one.
+    /// Announces this server at its current address, and withdraws the previous one.
     pub(crate) fn announce(&self, port: u16) {
         if !self.records.store.is_shared() || self.is_leaving() {
             return;
@@ -77,7 +78,8 @@ impl Servers {
         self.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// Returns when a server has come or gone since the previous call. `watcher` keeps the position, and starts as `None`.
+    /// Returns when a server has joined or left since the previous call. `watcher` keeps the position, and
+    /// starts as `None`.
     pub(crate) async fn changed(&self, watcher: &mut Option<Watcher>) {
         if watcher.is_none() {
             *watcher = self.records.watch(None);
@@ -98,7 +100,7 @@ impl Servers {
         std::future::pending().await
     }
 
-    /// The cluster's servers that are reached by this server's address family. This one is among them, unless it is leaving and
+    /// The cluster's servers in this server's address family. This one is included, unless it is leaving and
     /// another one remains.
     pub(crate) fn all(&self, port: u16) -> BTreeSet<SocketAddr> {
         let own = SocketAddr::new(self.address(), port);

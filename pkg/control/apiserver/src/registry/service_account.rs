@@ -11,13 +11,13 @@ use crate::object::{self, generated_name};
 
 /// The account that every namespace has.
 pub(crate) const DEFAULT: &str = "default";
-/// Where programs look for their token.
+/// Mount path of the token.
 const PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Lifetime of a token in seconds. The kubelet renews it in time.
+/// Lifetime of a token. The kubelet renews it before it expires.
 const LASTS: u32 = 3607;
 
-/// Gives a new Pod what its account says: the token, and Secrets for pulling images.
+/// Applies the ServiceAccount to a new Pod: its token and its image pull Secrets.
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
     let accounts = by_resource("", "v1", "serviceaccounts").filter(|_| request.kind.binds);
     let Some(accounts) = accounts else {
@@ -37,7 +37,7 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
     );
     let account = match registry.get(accounts, namespace, &name) {
         Some(entry) => object::parse(&entry)?,
-        // It is created with the namespace, soon after it.
+        // The default account is created shortly after its namespace.
         None if name == DEFAULT => Value::Null,
         None => {
             let why = format!(
@@ -47,7 +47,8 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
         }
     };
     let spec = &mut new["spec"];
-    // The older name of the field. It also records this admission, without which the pod gets no token (`auth::node::has_identity`).
+    // The deprecated name of the field. It also records this admission, without which the pod gets no token
+    // (`auth::node::has_identity`).
     spec["serviceAccount"] = name.into();
     if spec.list("imagePullSecrets").is_empty() && !account.list("imagePullSecrets").is_empty() {
         spec["imagePullSecrets"] = account["imagePullSecrets"].clone();

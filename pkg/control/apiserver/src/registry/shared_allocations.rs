@@ -86,7 +86,7 @@ impl SharedAllocations {
         }
     }
 
-    /// Tells the allocators what other servers have allocated and freed.
+    /// Notifies the allocators of what other servers have allocated and freed.
     pub(super) fn follow(&self) {
         if !self.records.store.is_shared() {
             return;
@@ -138,12 +138,13 @@ impl SharedAllocations {
         })
     }
 
-    /// Call after a failed write, when its reservations were released: marks those as taken again that belong to others.
+    /// Marks the allocations that belong to other objects as taken again. Call this after a failed write has
+    /// released its reservations.
     pub(super) async fn refused(&self, writes: &[Write]) {
         if writes.is_empty() {
             return;
         }
-        // If the datastore does not answer, the next write finds out.
+        // If the datastore is unavailable, the next write reports it.
         _ = self.records.store.sync().await;
         self.follow();
         for write in writes.iter().filter(|w| matches!(w.change, Change::Put(_))) {
@@ -178,7 +179,7 @@ impl Registry {
                         ..self.allocations.take(&allocation, namespace, name)
                     };
                     match self.store.commit(write).await {
-                        // Another server was faster, or the object has changed along with its records.
+                        // Another server wrote it first, or the object has changed along with its records.
                         Ok(_) | Err(CommitError::Conflict { .. } | CommitError::Guard { .. }) => {}
                         Err(error) => return Err(error),
                     }

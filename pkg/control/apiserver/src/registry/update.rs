@@ -1,4 +1,4 @@
-//! Prepares updates: what a client may change of an object, and what stays as stored.
+//! Prepares updates: which fields a client may change, and which keep their stored values.
 
 use serde_json::Value;
 use svcnet_api::{ApiError, FieldError, FieldPath};
@@ -7,7 +7,8 @@ use super::delete::DeleteOptions;
 use super::write::{MODIFIED, Stored, WriteRequest};
 use crate::object;
 
-/// Sets the object's namespace to that of the URL. Objects outside namespaces lose theirs: many charts give them one.
+/// Sets the object's namespace to that of the URL. It is cleared for cluster-scoped objects, on which many
+/// charts set one.
 pub(super) fn set_namespace(request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
     let given = object::meta_text(new, "namespace");
     if !given.is_empty() && !request.namespace.is_empty() && given != request.namespace {
@@ -30,7 +31,8 @@ pub(super) fn name_mismatch(object: &str, url: &str) -> ApiError {
     ))
 }
 
-/// The object to store: `wanted`, but with everything as stored that a client cannot change (through this subresource).
+/// The object to store: `wanted`, with the stored values of all fields that a client cannot change (through
+/// this subresource).
 pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value) -> Result<Value, ApiError> {
     let old = &stored.object;
     set_namespace(request, &mut wanted)?;
@@ -80,7 +82,7 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
         "status" => {
             let mut new = old.clone();
             if request.kind.is_custom() {
-                // Of a custom resource's metadata, a status write changes only the managed fields.
+                // A status write changes only the managed fields in a custom resource's metadata.
                 take(&mut new["metadata"], &mut wanted["metadata"], "managedFields");
             } else {
                 new["metadata"] = wanted["metadata"].take();
@@ -126,19 +128,20 @@ fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError>
         return Ok(());
     }
     let path = FieldPath::new("spec").child("ephemeralContainers");
-    let detail = "they are only added through the subresource ephemeralcontainers, as `kubectl debug` does";
+    let detail = "ephemeral containers can only be added through the subresource ephemeralcontainers, as `kubectl \
+         debug` does";
     Err(FieldError::forbidden(path, detail.to_string()))
 }
 
-/// Whether a change counts in `metadata.generation`.
+/// Whether a change increments `metadata.generation`.
 pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
-    // A scheduler completes the spec, and does not change it.
+    // Binding by a scheduler does not count as a change of the spec.
     let is_changed = relabelled || request.subresource != "binding" && object::spec_differs(old, new);
     is_changed && metadata_generation(old).is_some()
 }
 
-/// Moves a field to another object, which loses its own if there is none to move.
+/// Moves a field to another object, or removes it there if the source lacks it.
 fn take(into: &mut Value, from: &mut Value, field: &str) {
     let Some(into) = into.as_object_mut() else { return };
     match from.as_object_mut().and_then(|f| f.remove(field)) {
@@ -156,8 +159,8 @@ pub(super) fn bump_generation(object: &mut Value) {
     object::metadata(object).insert("generation".to_string(), next.into());
 }
 
-/// Refuses an update without a revision, of a kind that requires one. kube-apiserver names the resource here, and prints the
-/// missing revision as Go does a `uint64`.
+/// Rejects an update without a resourceVersion, for a kind that requires one. kube-apiserver reports the
+/// resource here, and prints the missing value as Go prints a `uint64`.
 pub(crate) fn no_revision(request: &WriteRequest) -> ApiError {
     let path = FieldPath::new("metadata").child("resourceVersion");
     let error = FieldError::invalid_struct(path, "0x0", "must be specified for an update");
@@ -170,7 +173,7 @@ pub(crate) fn no_revision(request: &WriteRequest) -> ApiError {
     refused
 }
 
-/// Refuses an apply that names the uid of an object that does not exist.
+/// Rejects an apply that specifies the uid of an object that does not exist.
 pub(crate) fn no_uid(request: &WriteRequest, new: &Value) -> Result<(), ApiError> {
     let uid = object::meta_text(new, "uid");
     if uid.is_empty() {

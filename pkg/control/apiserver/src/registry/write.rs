@@ -15,14 +15,15 @@ use super::{
 use crate::auth::{Attributes, User};
 use crate::object::{self, managed};
 
-/// Attempts to find a generated name that is free.
+/// Maximum attempts to generate an unused name.
 const GENERATE_TRIES: usize = 8;
 /// Owner of the fields that the server itself writes.
 const MANAGER: &str = "svcnet";
-/// Attempts of a write that others overtake, by changes of its namespace or by another server's writes of the same object. Each
-/// time another write has succeeded, so that so many are a storm.
+/// Maximum attempts of a write that conflicts with changes of its namespace, or with another server's writes
+/// of the same object. Each conflict means that another write succeeded, so this many indicate extreme
+/// contention.
 pub(super) const GUARD_TRIES: usize = 100;
-/// Longest pause after a write of another server.
+/// Maximum delay after a conflict with another server's write.
 const OVERTAKEN_PAUSE_MAX: Duration = Duration::from_millis(5);
 pub(super) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
@@ -33,7 +34,7 @@ pub(crate) struct WriteRequest {
     pub(crate) user: User,
     pub(crate) verb: &'static str,
     pub(crate) kind: &'static Kind,
-    /// The kind that the client has named, which may be a view of the stored one.
+    /// The kind that the client requested, which may be a view of the stored one.
     pub(crate) served: &'static Kind,
     pub(crate) namespace: String,
     /// Empty until a new object has its name.
@@ -315,7 +316,8 @@ impl Registry {
         })
     }
 
-    /// Asks every admission hook. If one refuses, dropping the reservations releases what the others took.
+    /// Calls every admission hook. If one denies the write, dropping the reservations releases what the
+    /// others allocated.
     fn admit(
         &self,
         request: &Request<'_>,
@@ -368,7 +370,7 @@ impl Registry {
         }
     }
 
-    /// Waits until this server has seen the write that was faster, before the next attempt.
+    /// Waits until this server has observed the conflicting write, before the next attempt.
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
         if self.store.is_shared() {
             tokio::time::sleep(OVERTAKEN_PAUSE_MAX.mul_f64(rand::random())).await;
@@ -406,7 +408,7 @@ impl Registry {
             CommitError::Conflict { .. } if operation == Operation::Create => {
                 ApiError::already_exists(request.kind, &request.name)
             }
-            // Another server was faster: this server's writers exclude each other.
+            // The conflict is with another server: this server's writers hold the object's lock.
             CommitError::Conflict { .. } if self.store.is_shared() => return Stop::Overtaken,
             CommitError::Conflict { .. } => ApiError::conflict(request.kind, &request.name, MODIFIED),
             CommitError::Disk(_) => ApiError::internal(error),
@@ -418,7 +420,7 @@ impl Registry {
     }
 }
 
-/// The shared datastore does not answer.
+/// The error for an unavailable shared datastore.
 pub(crate) fn unavailable(error: SyncError) -> ApiError {
     ApiError::new(Reason::ServiceUnavailable, error.to_string())
 }
@@ -426,7 +428,7 @@ pub(crate) fn unavailable(error: SyncError) -> ApiError {
 /// Why a write was not committed.
 pub(super) enum Stop {
     Refused(ApiError),
-    /// Another write was faster: try again.
+    /// A concurrent write won: retry.
     Overtaken,
 }
 

@@ -317,10 +317,7 @@ async fn ports_and_directories_in_use_are_reported() {
     let mut busy = config(elsewhere.path());
     busy.listen = vec![server.url.trim_start_matches("https://").parse().unwrap()];
     let busy = ApiServer::start(busy).await.unwrap_err();
-    assert!(
-        busy.to_string().contains("another program has that port"),
-        "{busy}"
-    );
+    assert!(busy.to_string().contains("in use by another process"), "{busy}");
 
     let mut open = config(elsewhere.path());
     open.listen_plain = Some("0.0.0.0:0".parse().unwrap());

@@ -187,9 +187,9 @@ async fn unsupported_subresources_name_an_alternative() {
         (
             Method::GET,
             "log",
-            "node n1 has no kubelet, which would do this: ask the container runtime",
+            "node n1 has no kubelet, which this request requires: use the node's container runtime",
         ),
-        (Method::PATCH, "resize", "delete the pod"),
+        (Method::PATCH, "resize", "delete and recreate the pod"),
     ] {
         let (code, refused) = server
             .http(method, &format!("{PODS}/p/{sub}"), "application/json", "")

@@ -159,11 +159,11 @@ async fn refusals_reach_the_users_of_kubectl() {
         for (args, words) in [
             (
                 vec!["logs", "p"],
-                "node n1 has no kubelet, which would do this: ask the container runtime there (crictl logs)",
+                "node n1 has no kubelet, which this request requires: use the node's container runtime (crictl logs)",
             ),
             (
                 vec!["exec", "p", "--", "true"],
-                "node n1 has no kubelet, which would do this: use the container runtime there (crictl exec)",
+                "node n1 has no kubelet, which this request requires: use the node's container runtime (crictl exec)",
             ),
             (vec!["top", "pods"], "Metrics API not available"),
         ] {

@@ -110,7 +110,7 @@ async fn join_tokens_only_admit_nodes() {
     join(&one, "n3").await.unwrap();
     let refused = join(&one, "n4").await.unwrap_err().to_string();
     assert!(
-        refused.contains("admits the node \"n3\", not \"n4\""),
+        refused.contains("is valid for node \"n3\", not \"n4\""),
         "{refused}"
     );
     admin.revoke(&id).await;

@@ -8,7 +8,7 @@ use super::NodeAuthorizer;
 
 /// The namespace of the ingress. Nodes watch all of its ConfigMaps.
 pub(super) const NAMESPACE: &str = "ingress-nginx";
-/// The ConfigMap with the options of the ingress, and those options that name another one.
+/// The ingress's options ConfigMap, and the options that refer to another ConfigMap.
 const OPTIONS: (&str, [&str; 2]) = ("ingress-nginx-controller", ["add-headers", "proxy-set-headers"]);
 const ANNOTATIONS: [&str; 2] = [
     "nginx.ingress.kubernetes.io/auth-proxy-set-headers",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use svcnet_api::gateway::{self, Reference};
 
-/// The class that the older annotation selects.
+/// The class that the legacy annotation selects.
 const CLASS: &str = "nginx";
 /// Controllers whose Ingresses the nodes serve.
 const CONTROLLERS: [&str; 3] = [
@@ -14,10 +14,11 @@ const CONTROLLERS: [&str; 3] = [
     "svcnet.io/ingress",
 ];
 
-/// Annotations that name a Secret: passwords, the CA of clients, the certificate for backends.
+/// Annotations that refer to a Secret: passwords, the client CA, and the client certificate for backends.
 const ANNOTATIONS: [&str; 3] = ["auth-secret", "auth-tls-secret", "proxy-ssl-secret"];
 
-/// Whether one of these Ingresses names the Secret, which must be in the same namespace, and is served by the nodes.
+/// Whether one of these Ingresses is served by the nodes and refers to the Secret, which must be in the same
+/// namespace.
 pub(crate) fn is_needed_to_serve(
     mut ingresses: impl Iterator<Item = Value>,
     classes: impl Iterator<Item = Value>,
@@ -67,8 +68,8 @@ pub(crate) fn is_certificate(
     gateways.iter().any(|gateway| uses("Gateway", gateway)) || sets.any(|set| uses("ListenerSet", &set))
 }
 
-/// Whether a ListenerSet names a Gateway that takes some from its namespace. Selectors count as all namespaces, so that nodes
-/// keep their access while they learn of a changed label.
+/// Whether a ListenerSet refers to a Gateway that allows ListenerSets from its namespace. A selector counts
+/// as all namespaces, so that nodes keep their access while a label change propagates.
 fn may_attach(set: &Value, gateway: &Value) -> bool {
     let (own, its) = (
         text(set, "/metadata/namespace"),
@@ -88,7 +89,7 @@ fn may_attach(set: &Value, gateway: &Value) -> bool {
 fn names(ingress: &Value, secret: &str) -> bool {
     let tls = ingress.pointer("/spec/tls").and_then(Value::as_array);
     let mut certificates = tls.into_iter().flatten().map(|tls| text(tls, "/secretName"));
-    // Annotations may repeat the namespace, and name no Secret of another one.
+    // Annotations may include the Ingress's own namespace, but cannot refer to a Secret in another one.
     let namespace = format!("{}/", text(ingress, "/metadata/namespace"));
     let is_annotated = |annotation: &&str| {
         let path = format!("/metadata/annotations/nginx.ingress.kubernetes.io~1{annotation}");

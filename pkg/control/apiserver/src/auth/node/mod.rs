@@ -35,7 +35,7 @@ const STORAGE: &str = "storage.k8s.io";
 /// The permissions of every node. `restriction` limits the writes to the node's own objects.
 static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| {
     let mut rules = vec![
-        // A kubelet.
+        // Permissions of a kubelet.
         PolicyRule::new("create", "", "nodes pods pods/eviction"),
         PolicyRule::new("patch update", "", "nodes nodes/status pods/status"),
         PolicyRule::new("delete", "", "pods"),
@@ -44,7 +44,8 @@ static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| {
         PolicyRule::new("get", "", "endpoints"),
         PolicyRule::new(READ, STORAGE, "csidrivers"),
         PolicyRule::new(READ, "node.k8s.io", "runtimeclasses"),
-        // The roles of an agent. The CNI daemon adds a runtime's labels to the Pods that it has registered.
+        // Permissions of the agent's roles. The CNI daemon adds a runtime's labels to the Pods that it has
+        // registered.
         PolicyRule::new(READ, "", "namespaces nodes pods services"),
         PolicyRule::new(READ, "discovery.k8s.io", "endpointslices"),
         PolicyRule::new(

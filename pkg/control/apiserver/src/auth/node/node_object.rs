@@ -1,5 +1,6 @@
-//! What a node must not change of its own Node, because it would attract traffic or pods that are meant for other nodes. Except for
-//! the pod network and the VPN, the rules are those of kube-apiserver (plugin/pkg/admission/noderestriction).
+//! Restricts what a node may change in its own Node, so that it cannot attract traffic or pods meant for
+//! other nodes. Except for the pod network and the VPN, the rules are those of kube-apiserver
+//! (plugin/pkg/admission/noderestriction).
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::wireguard::ANNOTATION_VPN_CLIENTS;
 
-/// Labels of Kubernetes that a kubelet sets (k8s.io/kubelet, pkg/apis/well_known_labels.go).
+/// Well-known labels that a kubelet sets (k8s.io/kubelet, pkg/apis/well_known_labels.go).
 const KUBELET_LABELS: [&str; 12] = [
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
@@ -27,12 +28,13 @@ const KUBERNETES_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
 const KUBELET_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
 
-/// Why the node must not write its Node like this. `old` is the stored one.
+/// The reason for denying this write of the node's own Node, if any. `old` is the stored object.
 pub(super) fn refusal(node: &str, old: Option<&Value>, new: Option<&Value>) -> Option<String> {
     let new = new?;
     if sets_pod_network(old, new) {
         return Some(format!(
-            "node \"{node}\" is not allowed to set spec.podCIDR or spec.podCIDRs: controllers give each node its network"
+            "node \"{node}\" is not allowed to set spec.podCIDR or spec.podCIDRs: pod CIDRs are assigned \
+             by a controller"
         ));
     }
     if old.is_some_and(|old| taints(old) != taints(new)) {

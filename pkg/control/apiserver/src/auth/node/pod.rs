@@ -9,7 +9,7 @@ use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABE
 
 use super::references;
 
-/// Either annotation marks a Pod that describes something a node runs by itself.
+/// Either annotation marks a Pod that represents a workload started locally on a node.
 const MARKERS: [&str; 2] = [ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS];
 
 /// Volume sources that refer to an object of the API, other than by the name of a Secret or ConfigMap.
@@ -36,7 +36,7 @@ fn annotations(pod: &Value) -> &Value {
     &pod["metadata"]["annotations"]
 }
 
-/// Whether an agent has registered the pod. Those of the first release set no annotation.
+/// Whether an agent registered the pod. Agents of the first release set no annotation.
 fn is_registered(pod: &Value) -> bool {
     let containers = pod["spec"].list("containers");
     let is_of_first_release = pod["metadata"]["labels"][LABEL_CREATED_BY] == "cni"
@@ -44,7 +44,7 @@ fn is_registered(pod: &Value) -> bool {
     annotations(pod).has(ANNOTATION_NOT_FOR_KUBELETS) || is_of_first_release
 }
 
-/// `node_uid` is that of the stored Node.
+/// Checks a pod that a node creates. `node_uid` is the UID of the stored Node.
 pub(super) fn check_create(node: &str, node_uid: Option<&str>, pod: &Value) -> Result<(), String> {
     let is_registered = is_registered(pod);
     if !is_registered && !annotations(pod).has(ANNOTATION_MIRROR) {
@@ -107,7 +107,7 @@ fn check_owner(node: &str, node_uid: Option<&str>, owner: &Value) -> Result<(), 
     }
 }
 
-/// A resource that the pod refers to, in the words of kube-apiserver.
+/// A resource that the pod refers to, worded as in kube-apiserver's message.
 fn referenced_resource(spec: &Value) -> Option<&'static str> {
     if !spec.text("serviceAccountName").is_empty() || !spec.text("serviceAccount").is_empty() {
         return Some("serviceaccounts");

@@ -57,7 +57,7 @@ pub(super) fn index_pod(pod: &Value) -> Vec<(String, ())> {
         |resource, names: Vec<&str>| named.extend(names.into_iter().map(|name| (resource, name.to_string())));
     add("secrets", secrets(spec));
     add("configmaps", config_maps(spec));
-    // Earlier releases let a node name these in a pod that it created, but not the Secrets above.
+    // Earlier releases let a node refer to these in a pod that it created, but not to the Secrets above.
     if has_identity(pod) {
         add("secrets", volume_secrets(spec));
         add("serviceaccounts", vec![spec.text("serviceAccountName")]);

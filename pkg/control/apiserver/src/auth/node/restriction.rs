@@ -114,7 +114,7 @@ fn restrict_claim(
     Ok(())
 }
 
-/// Whether an Event names the node as its source.
+/// Whether the node is the source of an Event.
 fn is_source(event: &Value, node: &str) -> bool {
     let host = event["source"].text("host");
     host == node || host.is_empty() && event.text("reportingInstance") == node

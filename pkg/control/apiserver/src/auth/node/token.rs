@@ -1,4 +1,4 @@
-//! NodeRestriction for tokens: a kubelet only needs those that the volumes of its own pods ask for.
+//! NodeRestriction for tokens: a kubelet may only request the tokens that its own pods' volumes need.
 
 use serde_json::Value;
 use svcnet_api::Fields as _;
@@ -26,7 +26,7 @@ pub(in crate::auth) fn restrict_token(
         return Err("node requested token bound to a pod scheduled on a different node".to_string());
     };
 
-    // The empty audience is that of the API.
+    // The empty audience stands for the API server.
     let audience = match spec.list("audiences") {
         [] => "",
         [only] => only.as_str().unwrap_or_default(),

@@ -86,7 +86,7 @@ pub(super) fn controller() -> Vec<PolicyRule> {
 /// One rule per API group for the selected kinds, and for those of their subresources that are parts of the object.
 pub(in crate::auth) fn for_kinds(verbs: &str, is_selected: impl Fn(&Kind) -> bool) -> Vec<PolicyRule> {
     let mut by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    // Rules name no versions.
+    // Rules do not distinguish API versions.
     let kinds = registry::kinds()
         .iter()
         .filter(|kind| kind.stored_version.is_none());

@@ -12,7 +12,7 @@ use crate::auth::identity::{GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CONTROLLERS
 pub(in crate::auth) const READ: &str = "get list watch";
 const WRITE: &str = "create delete deletecollection patch update";
 pub(super) const READ_WRITE: &str = "create delete deletecollection get list patch update watch";
-/// With the value `false`, this annotation leaves a default object to the administrator.
+/// Setting this annotation to `false` disables reconciliation of a default object.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// Verbs, an API group, and resources.
@@ -29,7 +29,8 @@ const VIEW: Rules = &[
     (READ, "batch", "cronjobs cronjobs/status jobs jobs/status"),
     (READ, "discovery.k8s.io", "endpointslices"),
     (READ, "events.k8s.io", "events"),
-    // Not served, but the Roles of older charts name them, and a user can only grant permissions that it holds.
+    // Not served, but the Roles of older charts list them, and a user can only grant permissions that it
+    // holds.
     (READ, "extensions", "daemonsets daemonsets/status deployments deployments/scale deployments/status ingresses ingresses/status \
         networkpolicies replicasets replicasets/scale replicasets/status replicationcontrollers/scale"),
     (READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
@@ -272,10 +273,11 @@ fn object(kind: &str, name: &str) -> Value {
     })
 }
 
-/// The stored object with everything added that it lacks of the default one. What an administrator has added is kept.
+/// The stored object, plus whatever it lacks from the default. An administrator's additions are kept.
 pub(crate) fn reconciled(stored: &Value, default: &Value) -> Value {
     let mut new = stored.clone();
-    // A binding of the same name for another role is a user's: adding subjects to it would grant them that role.
+    // A binding with the same name but another role belongs to a user: adding subjects would grant them that
+    // role.
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" || stored["roleRef"] != default["roleRef"] {
         return new;
     }

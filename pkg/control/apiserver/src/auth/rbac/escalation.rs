@@ -69,7 +69,7 @@ impl Rbac {
         let (kind, name) = (binding["roleRef"].text("kind"), binding["roleRef"].text("name"));
         let kind = by_kind(&format!("{GROUP}/v1"), kind).filter(|_| matches!(kind, "Role" | "ClusterRole"));
         let Some(kind) = kind else {
-            // Validation refuses the binding.
+            // Validation rejects the binding later.
             return Ok(());
         };
         if self.allows(user, &Attributes::of("bind", kind, wanted.namespace, name)) {
@@ -83,12 +83,12 @@ impl Rbac {
     }
 }
 
-/// Whether only fields differ that the garbage collector writes.
+/// Whether the write changes only fields that the garbage collector manages.
 fn changes_only_ownership(wanted: &Attributes<'_>, old: &Value, new: &Value) -> bool {
     let kind = by_resource(GROUP, "v1", wanted.resource);
     let without_ownership = |object: &Value| {
         let mut object = object.clone();
-        // Omitting a default is no change.
+        // Omitting a defaulted field is not a change.
         if let Some(kind) = kind {
             (kind.default)(&mut object, Some(old));
         }

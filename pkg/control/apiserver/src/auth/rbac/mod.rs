@@ -26,10 +26,10 @@ pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 /// Indexes of the stored roles and bindings.
 #[derive(Debug)]
 pub(super) struct Rbac {
-    /// Both by [`subject_key`].
+    /// Bindings, indexed by [`subject_key`].
     bindings: Index<RoleRef>,
     cluster_bindings: Index<RoleRef>,
-    /// Both by `NAMESPACE/NAME`.
+    /// Roles, indexed by `NAMESPACE/NAME`.
     roles: Index<Arc<[PolicyRule]>>,
     cluster_roles: Index<Arc<[PolicyRule]>>,
 }
@@ -129,7 +129,8 @@ impl RoleRef {
     }
 }
 
-/// A review may name any namespace. Its length keeps one with a separator in it from matching another key.
+/// A review may specify any namespace. The length prefix prevents key collisions if it contains the
+/// separator.
 fn subject_key(namespace: &str, kind: &str, name: &str) -> String {
     format!("{}/{namespace}/{kind}/{name}", namespace.len())
 }

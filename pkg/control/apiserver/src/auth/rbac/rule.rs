@@ -51,7 +51,7 @@ impl PolicyRule {
         }
     }
 
-    /// A rule for paths that are no resources.
+    /// A rule for non-resource paths.
     pub(crate) fn for_paths(verbs: &str, paths: &str) -> Self {
         Self {
             verbs: words(verbs),
@@ -85,7 +85,7 @@ impl PolicyRule {
         self.api_groups.iter().any(|own| own == "*" || own == group)
     }
 
-    /// `*/scale` matches that subresource of every resource. `pods/*` is no wildcard.
+    /// `*/scale` matches that subresource of every resource. `pods/*` is not a wildcard.
     pub(super) fn has_resource(&self, resource: &str, subresource: &str) -> bool {
         self.resources.iter().any(|own| {
             if own == "*" || subresource.is_empty() {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::object;
 use crate::registry::Registry;
 
-/// More than two renewals. Agents give up after ten seconds.
+/// How long the Lease is watched: more than two renewals, but less than the agents' timeout of ten seconds.
 const WATCHED_FOR: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ struct Renewal {
     time: Value,
 }
 
-/// Fails if another host than the joining one runs as this node.
+/// Fails if a host other than the joining one is running as this node.
 pub(super) async fn refuse(
     registry: &Registry,
     node: &str,

@@ -1,4 +1,5 @@
-//! Certificates of nodes. A node gets its first one with a token, and the next ones with the certificate that it has.
+//! Issues node certificates. A node authenticates with a token for the first one, and with its current
+//! certificate for renewals.
 
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ pub(super) async fn join(
         return Err(ApiError::bad_request(why).into());
     }
     if let Some(only) = only.as_ref().filter(|only| **only != node) {
-        let why = format!("this token admits the node {only:?}, not {node:?} (--node-name)");
+        let why = format!("this token is valid for node {only:?}, not {node:?} (--node-name)");
         return Err(ApiError::new(Reason::Forbidden, why).into());
     }
     server.tokens.check_admitted(&node, only.as_deref())?;
@@ -63,7 +64,7 @@ pub(super) async fn join(
         "serviceCIDR": list(config.service_cidrs.iter().map(ToString::to_string).collect()),
         "clusterDNS": list(config.cluster_dns.iter().map(ToString::to_string).collect()),
         "clusterDomain": config.cluster_domain,
-        // What else the token admits, for an agent that keeps it.
+        // The token's scope, for an agent that retains it.
         "token": {
             "node": only, "expires": caller.user.token.as_ref().and_then(|held| held.expires),
         },
@@ -95,7 +96,7 @@ fn sign(server: &Server, caller: &Caller, node: &str, csr: &str) -> Result<Strin
     let user = format!("system:node:{node}");
     // Parsing verifies the signature, which proves that the caller has the key.
     let request = CertificateSigningRequestParams::from_pem(csr)
-        .map_err(|e| ApiError::bad_request(format!("the certificate request cannot be read: {e}")))?;
+        .map_err(|e| ApiError::bad_request(format!("cannot parse the certificate request: {e}")))?;
     let named = match request.params.distinguished_name.get(&DnType::CommonName) {
         Some(DnValue::Utf8String(name)) => name.as_str() == user,
         Some(DnValue::PrintableString(name)) => name.as_str() == user,

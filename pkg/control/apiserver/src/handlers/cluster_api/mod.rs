@@ -1,4 +1,5 @@
-//! The cluster API, which Kubernetes does not have: joining, certificates of nodes, tokens, and the store as a whole.
+//! The cluster API, which Kubernetes does not have: joining, node certificates, tokens, and store
+//! maintenance.
 
 mod duplicate_node;
 mod join;
@@ -44,7 +45,7 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
         .route_layer(from_fn_with_state(server.clone(), authorize))
 }
 
-/// Refuses callers who may use an endpoint with no method at all. The router refuses the methods that an endpoint lacks.
+/// Rejects callers that may not use an endpoint with any method. The router rejects unsupported methods.
 async fn authorize(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
@@ -76,12 +77,12 @@ fn forbidden(caller: &Caller, method: &str, path: &str) -> ApiError {
     ApiError::new(Reason::Forbidden, why)
 }
 
-/// Notes a resource of the cluster API in the audit log.
+/// Records a resource of the cluster API in the audit log.
 fn note(trail: &AuditTrail, verb: &str, resource: &str, name: &str) {
     trail.set_object(verb, ObjectRef::new(("svcnet.io", "v1", resource), name), false);
 }
 
-/// Reads a body in JSON. `what` completes the message about a body of another form.
+/// Reads a JSON body. `what` describes the expected body in the error message.
 async fn read<T: DeserializeOwned>(body: Body, what: &str) -> Result<T, ApiError> {
     let body = request_body::read(body).await?;
     serde_json::from_slice(&body).map_err(|e| ApiError::bad_request(format!("invalid {what}: {e}")))
@@ -158,7 +159,7 @@ fn revoked(kind: &str, name: &str) -> Response {
     response::json(200, &status)
 }
 
-/// What the store holds, and whether it accepts writes.
+/// Reports the store's contents, and whether it accepts writes.
 async fn store_contents(State(server): State<Arc<Server>>) -> Response {
     let store = &server.registry.store;
     let Contents {
@@ -176,7 +177,7 @@ async fn store_contents(State(server): State<Arc<Server>>) -> Response {
     response::json(200, &contents)
 }
 
-/// The whole store at one revision.
+/// Returns a snapshot of the store at one revision.
 async fn store_snapshot(
     State(server): State<Arc<Server>>,
     Extension(trail): Extension<AuditTrail>,

@@ -31,7 +31,7 @@ impl Call {
             .authorizer
             .admit(&self.user, &info.attributes(), Some(&pod), None)?;
         if deletion.uid.is_empty() {
-            // Its controller may create a pod of the same name meanwhile.
+            // The pod's controller may recreate a pod with the same name concurrently.
             deletion.uid = meta_text(&pod, "uid").to_string();
         }
         let budgets = by_resource("policy", "v1", "poddisruptionbudgets");
@@ -54,7 +54,7 @@ impl Call {
         Ok(response::json(201, &done))
     }
 
-    /// Says in the pod's status why it ends: a Job may ignore such failures.
+    /// Records the disruption in the pod's status, so that a Job can ignore the failure.
     async fn mark(&self, deletion: &mut DeleteOptions, is_dry_run: bool) -> Result<(), ApiError> {
         let info = &self.info;
         let request = WriteRequest {
@@ -65,7 +65,7 @@ impl Call {
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         });
-        // The preconditions of the deletion hold for this write. It changes the revision.
+        // The deletion's preconditions apply to this write, which changes the revision.
         let uid = deletion.uid.clone();
         let revision = std::mem::take(&mut deletion.revision);
         let mark = |pod: &Value| {
@@ -81,7 +81,7 @@ impl Call {
         self.server.registry.modify(request, mark).await.map(|_| ())
     }
 
-    /// Counts the eviction in the budget's status, unless another one was faster.
+    /// Counts the eviction in the budget's status, unless a concurrent eviction changed it first.
     async fn take_from(
         &self,
         kind: &'static Kind,

@@ -11,7 +11,7 @@ use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::{self, PatchKind};
 use crate::object::{self, managed, scale};
 
-/// Derives a new Scale from the present one.
+/// Derives a new Scale from the current one.
 type Change = Box<dyn Fn(&Value) -> Result<Value, ApiError> + Send + Sync>;
 
 impl Call {
@@ -22,7 +22,7 @@ impl Call {
         self.scale_of(&object::parse(&entry)?)
     }
 
-    /// Changes the number of replicas by a whole Scale or a patch of it.
+    /// Changes the number of replicas, given a complete Scale or a patch.
     pub(super) async fn rescale(&self, body: &[u8]) -> Result<Response, ApiError> {
         let media = request_body::media_type(&self.headers);
         if self.info.verb == "patch" && PatchKind::of(media)? == PatchKind::Apply {

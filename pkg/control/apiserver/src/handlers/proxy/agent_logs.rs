@@ -1,5 +1,5 @@
-//! `kubectl logs` for Pods that no kubelet knows: the Pod of a node's ingress, and those of `svcnet pod run`. The node's agent has
-//! their logs, and is reached through its standby connection.
+//! `kubectl logs` for Pods that no kubelet runs: a node's ingress Pod, and the Pods of `svcnet pod run`. The
+//! node's agent has their logs, and is reached through its standby connection.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::agents;
 use crate::object::meta_text;
 use crate::server::Server;
 
-/// Until the head of the agent's response. A followed log may then stay silent for any time.
+/// Timeout for the agent's response headers. A followed log may then be idle indefinitely.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What runs a Pod in place of a kubelet.
@@ -34,7 +34,8 @@ pub(super) enum Runner {
 }
 
 impl Runner {
-    /// `None` for Pods of kubelets. Users can forge these marks, so agents verify that the Pod is theirs.
+    /// `None` for Pods that a kubelet runs. Users can forge these markers, so agents verify that the Pod is
+    /// theirs.
     pub(super) fn of(pod: &Value) -> Option<Self> {
         let annotations = &pod["metadata"]["annotations"];
         annotations.get(ANNOTATION_NOT_FOR_KUBELETS)?;
@@ -66,7 +67,7 @@ impl Runner {
                 format!("pod {pod} represents the ingress in svcnet's agent, and supports only logs")
             }
             Self::Process | Self::Runtime => {
-                format!("pod {pod} was not started by a kubelet, which would do this: {instead}")
+                format!("pod {pod} was not started by a kubelet, which this request requires: {instead}")
             }
         };
         ApiError::new(Reason::MethodNotAllowed, why)
@@ -101,7 +102,7 @@ pub(super) async fn request(
     let agent = agent.ok_or_else(|| unavailable("it is not connected"))?;
     let exchange = async {
         let (mut sender, connection) = http1::handshake(TokioIo::new(agent)).await?;
-        // It exits with the body of the response, or when the client is gone.
+        // The task exits when the response body is complete, or when the client disconnects.
         tokio::spawn(connection);
         sender.send_request(request).await
     };

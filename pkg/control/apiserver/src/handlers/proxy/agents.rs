@@ -1,7 +1,9 @@
-//! Port-forwarding to the agents of this cluster, which have no Pod and need no kubelet: `pods/agent:NODE/portforward`.
+//! Port forwarding to the agents of this cluster, which have no Pod and need no kubelet:
+//! `pods/agent:NODE/portforward`.
 //!
-//! Each agent keeps a standby connection to one server, which uses it for the next client. A server that has none of a node asks
-//! the other servers for theirs. Only the agent's inspection routes are at the other end, whichever port the client names.
+//! Each agent keeps a standby connection to one server, which uses it for the next client. A server without a
+//! connection from that node requests one from the other servers. Only the agent's inspection routes are
+//! reachable, whichever port the client specifies.
 
 use std::sync::Arc;
 
@@ -28,7 +30,7 @@ use crate::http::{Connection, ErrorResponse, Query};
 use crate::server::Server;
 use crate::standby::AGENT_TIMEOUT;
 
-/// The query parameter with which a server asks another for [`Access::Inspect`].
+/// The query parameter with which a server requests [`Access::Inspect`] from another.
 const INSPECT_ONLY: &str = "inspectOnly";
 
 /// `GET /svcnet/v1/standby`: an agent opens its connection.
@@ -39,7 +41,7 @@ pub(in crate::handlers) async fn stand_by(
     request: Request<Body>,
 ) -> Result<Response, ErrorResponse> {
     let Role::Node(node) = caller.user.role.clone() else {
-        return Err(ApiError::bad_request("only nodes have a standby connection").into());
+        return Err(ApiError::bad_request("only nodes can open a standby connection").into());
     };
     let client = standby_client(caller, connection, request)?;
     let taken = server.standbys.put(&node);
@@ -48,7 +50,7 @@ pub(in crate::handlers) async fn stand_by(
             stream = taken => if let Ok(stream) = stream {
                 tunnel::exchange(agent, stream).await;
             },
-            // An agent sends nothing before the greeting: it has gone.
+            // An agent sends nothing before the greeting, so it has disconnected.
             _ = agent.read_u8() => {}
         }
     })?;
@@ -76,7 +78,7 @@ pub(in crate::handlers) async fn hand_over(
     Ok(switching(standby_headers()))
 }
 
-/// Answers an authorized request for `portforward` of a node's agent.
+/// Serves an authorized `portforward` request for a node's agent.
 pub(super) async fn forward(
     server: &Arc<Server>,
     node: &str,
@@ -91,7 +93,8 @@ pub(super) async fn forward(
     let port = query.get("ports").and_then(|port| port.parse().ok());
     let (Some(handshake), Some(port)) = (handshake, port) else {
         return Err(ApiError::bad_request(format!(
-            "forwarding to an agent needs a WebSocket with the protocol {}, and one number in the parameter ports",
+            "forwarding to an agent requires a WebSocket with the protocol {} and a single port in the \
+             parameter ports",
             port_forward::PROTOCOL
         )));
     };
@@ -116,7 +119,8 @@ pub(super) async fn connect(server: &Server, node: &str, access: Access) -> Opti
     }
 }
 
-/// The agent's connection from the server that has it. This server is asked too, and refuses at once.
+/// Gets the agent's connection from the server that holds it. This server is queried too, and refuses
+/// immediately.
 async fn of_other_servers(server: &Server, node: &str, access: Access) -> Option<Box<dyn Stream>> {
     let nodes = by_resource("", "v1", "nodes")?;
     if !server.registry.store.is_shared() || server.registry.get(nodes, "", node).is_none() {
@@ -149,7 +153,7 @@ async fn of_other_servers(server: &Server, node: &str, access: Access) -> Option
     Some(first.ok()?.ok()?.0)
 }
 
-/// The connection does not count among the client's requests: there is one for each node.
+/// Standby connections do not count against the client's request limit: there is only one per node.
 fn standby_client(
     caller: Caller,
     connection: Arc<Connection>,
@@ -157,7 +161,7 @@ fn standby_client(
 ) -> Result<Client, ApiError> {
     if !asks_for_upgrade(request.headers()) || request.headers()[UPGRADE] != STANDBY_PROTOCOL {
         return Err(ApiError::bad_request(format!(
-            "this needs an upgrade to {STANDBY_PROTOCOL}"
+            "this request requires an upgrade to {STANDBY_PROTOCOL}"
         )));
     }
     Ok(Client {

@@ -1,7 +1,8 @@
-//! What the kubelet of a pod's node does for `kubectl exec`, `attach`, `cp`, `port-forward` and `logs`. Paths and parameters are those
-//! of kube-apiserver's requests to kubelets (pkg/registry/core/pod/strategy.go).
+//! Forwards `kubectl exec`, `attach`, `cp`, `port-forward` and `logs` to the kubelet of a pod's node. Paths
+//! and parameters are those of kube-apiserver's requests to kubelets (pkg/registry/core/pod/strategy.go).
 //!
-//! kubectl asks for a WebSocket, then for SPDY, and kubelets refuse what they do not speak: the answer is the kubelet's own.
+//! kubectl tries WebSocket first, then SPDY. Kubelets reject protocols that they do not support, and their
+//! response is passed through.
 
 use std::sync::Arc;
 
@@ -22,10 +23,10 @@ use crate::http::{Query, RequestInfo};
 use crate::object;
 use crate::server::Server;
 
-/// Limit on the explanation of a failure, in bytes.
+/// Maximum size of a kubelet's error message, in bytes.
 const REASON_MAX: usize = 64 << 10;
 
-/// Answers an authorized request for `attach`, `exec`, `log` or `portforward` of a pod.
+/// Serves an authorized request for `attach`, `exec`, `log` or `portforward` of a pod.
 pub(in crate::handlers) async fn serve(
     server: &Arc<Server>,
     info: &RequestInfo,
@@ -46,7 +47,7 @@ pub(in crate::handlers) async fn serve(
     let node = pod["spec"].text("nodeName");
     if node.is_empty() {
         return match reads {
-            // A container that has not begun has said nothing.
+            // A container that has not started has no logs.
             true => Ok(Response::default()),
             false => Err(ApiError::bad_request(format!(
                 "pod {} does not have a host assigned",
@@ -96,7 +97,8 @@ pub(in crate::handlers) async fn serve(
     Ok(response)
 }
 
-/// A request without the client's headers: a WebSocket for logs is this server's, and the kubelet sends text.
+/// Strips the client's headers: this server terminates a WebSocket for logs, and the kubelet sends plain
+/// text.
 fn plain(request: Request<Body>) -> Request<Body> {
     let mut plain = Request::new(Body::empty());
     *plain.method_mut() = Method::GET;
@@ -104,7 +106,7 @@ fn plain(request: Request<Body>) -> Request<Body> {
     plain
 }
 
-/// The output as it comes, or the kubelet's reason as an error.
+/// Streams the log, or returns the kubelet's message as an error.
 async fn log(kind: &Kind, response: Response) -> Result<Response, ApiError> {
     let status = response.status();
     if status.is_success() {
@@ -129,14 +131,15 @@ async fn log(kind: &Kind, response: Response) -> Result<Response, ApiError> {
     Err(error)
 }
 
-/// What users can do on a node without a kubelet.
+/// The suggested alternative on a node without a kubelet.
 fn instead(subresource: &str) -> &'static str {
     match subresource {
-        LOG => "ask the container runtime there (crictl logs), or in a lab: svcnet lab logs POD",
+        LOG => "use the node's container runtime (crictl logs), or in a lab: svcnet lab logs POD",
         "portforward" => {
-            "connect to the pod's address, which every node reaches, or make a Service of type NodePort"
+            "connect to the pod's address, which is reachable from every node, or create a Service of \
+             type NodePort"
         }
-        _ => "use the container runtime there (crictl exec), or in a lab: svcnet lab exec POD -- COMMAND",
+        _ => "use the node's container runtime (crictl exec), or in a lab: svcnet lab exec POD -- COMMAND",
     }
 }
 
@@ -177,7 +180,7 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
     Ok(format!("/{action}/{namespace}/{name}{slash}{mark}{parameters}"))
 }
 
-/// The kubelet would refuse wrong numbers without naming them.
+/// Validates the log parameters, because the kubelet rejects invalid numbers without identifying them.
 fn log_parameters(pod: &str, query: &Query, parameters: &mut Serializer<'_, String>) -> Result<(), ApiError> {
     let invalid = |field: &str, value: &str, why: &str| {
         let why = format!("PodLogOptions \"{pod}\" is invalid: {field}: Invalid value: {value}: {why}");
@@ -209,7 +212,7 @@ fn log_parameters(pod: &str, query: &Query, parameters: &mut Serializer<'_, Stri
     Ok(())
 }
 
-/// The container that the client names, or the only one.
+/// The container that the client specifies, or the pod's only container.
 fn container<'a>(pod: &'a Value, query: &Query) -> Result<&'a str, ApiError> {
     let names = |list: &str| -> Vec<&'a str> {
         let containers = pod["spec"].list(list).iter();

@@ -1,6 +1,8 @@
-//! Finds the links in a stream of HTML. The states are a subset of the tokenizer's in the HTML standard, section 13.2.5.
+//! Finds the links in a stream of HTML. The states are a subset of the tokenizer's in the HTML standard,
+//! section 13.2.5.
 //!
-//! Everything but links passes through byte for byte. Only the start of a link is held back, because only that changes.
+//! Everything but links passes through byte for byte. Only the start of a link is buffered, because only that
+//! changes.
 
 use super::links::Links;
 
@@ -38,9 +40,9 @@ const RAW_TEXT: [&str; 9] = [
 ];
 /// Character references that template engines write for a slash.
 const SLASHES: [&str; 4] = ["&#47;", "&#x2F;", "&#x2f;", "&sol;"];
-/// Bytes kept of a name. Every name in the tables is shorter.
+/// Maximum bytes kept of a name. Every name in the tables is shorter.
 const NAME_MAX: usize = 16;
-/// Bytes held back of a link: enough for a host name and the proxy's path.
+/// Maximum bytes buffered of a link: enough for a host name and the proxy's path.
 const LINK_MAX: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +111,7 @@ impl HtmlRewriter {
         }
     }
 
-    /// Writes what is held back. It must be called at the end of the page.
+    /// Writes the buffered link. Must be called at the end of the page.
     pub(super) fn flush_link(&mut self, output: &mut Vec<u8>) {
         let Some(link) = self.link.take() else { return };
 

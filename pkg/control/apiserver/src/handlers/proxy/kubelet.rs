@@ -1,8 +1,9 @@
-//! Where the kubelet of a node listens, and how this server and the kubelet identify each other.
+//! Kubelet addresses, and mutual authentication between this server and kubelets.
 //!
-//! The server shows a certificate of the cluster's CA, and the kubelet asks this API what its holder may do. The kubelet usually has a
-//! certificate that it has signed itself. The agent on the same host reports its hash in an annotation of the Node, which only that
-//! node can write. Certificates of the cluster's CA are accepted too: those of servers, and the one with which the node has joined.
+//! The server presents a certificate from the cluster's CA, and the kubelet authorizes it against this API.
+//! The kubelet usually has a self-signed certificate. The agent on the same host reports its hash in an
+//! annotation of the Node, which only that node can write. Certificates from the cluster's CA are accepted
+//! too: serving certificates, and the one that the node received when it joined.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use crate::object;
 use crate::pki::{Authority, ClientName, KUBELET_CLIENT, hex};
 use crate::server::Server;
 
-/// The port of kubelets that name none in their Node.
+/// The default port, for kubelets that report none in their Node.
 const PORT: u16 = 10250;
 
 /// Whether a kubelet's certificate is verified.
@@ -57,7 +58,7 @@ pub(super) fn of_reference(
             tls: reference.is_https.then(super::any_server).transpose()?,
         }),
         None if !reference.port.is_empty() => Err(ApiError::bad_request(format!(
-            "invalid node request {name:?}: {:?} is no port number",
+            "invalid node request {name:?}: {:?} is not a port number",
             reference.port
         ))),
         _ => of_node(
@@ -69,7 +70,7 @@ pub(super) fn of_reference(
     }
 }
 
-/// The kubelet of the node with this name. `instead` is what to do on a node that has none.
+/// The kubelet of the named node. `instead` is the suggested alternative if the node has none.
 pub(super) fn of_name(
     server: &Server,
     name: &str,
@@ -90,7 +91,7 @@ fn of_node(
 ) -> Result<Upstream, ApiError> {
     let name = object::meta_text(node, "name");
     let Some(port) = kubelet_port(node) else {
-        let why = format!("node {name} has no kubelet, which would do this: {instead}");
+        let why = format!("node {name} has no kubelet, which this request requires: {instead}");
         return Err(ApiError::new(Reason::MethodNotAllowed, why));
     };
     Ok(Upstream {
@@ -110,7 +111,8 @@ fn kubelet_port(node: &Value) -> Option<u16> {
     }
 }
 
-/// A node's end of the WireGuard tunnel, if this host has the other one. Its own addresses may be those of a private network.
+/// A node's WireGuard tunnel address, if this host is a peer. The node's own addresses may be on a private
+/// network.
 fn in_tunnel(node: &Value) -> Option<IpAddr> {
     node["metadata"]["annotations"].get(wireguard::ANNOTATION)?;
     let address = node["spec"].text("podCIDR").split('/').next()?.parse().ok()?;
@@ -120,7 +122,7 @@ fn in_tunnel(node: &Value) -> Option<IpAddr> {
     WIREGUARD_LINKS.contains(&link.name.as_str()).then_some(address)
 }
 
-/// The addresses of a node: that in the tunnel, internal ones, external ones.
+/// The addresses of a node in order: tunnel, internal, external.
 fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
     let all = node["status"].list("addresses");
     let of = |type_: &'static str| {
@@ -139,7 +141,7 @@ fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
     Ok(found)
 }
 
-/// For another server of this cluster, whose certificate covers its address.
+/// The TLS configuration for another server of this cluster, whose certificate covers its address.
 pub(super) fn tls_for_servers(server: &Server) -> Result<Arc<ClientConfig>, ApiError> {
     tls(server, &Value::Null, TlsVerification::Verified)
 }
@@ -188,8 +190,8 @@ fn tls(server: &Server, node: &Value, trust: TlsVerification) -> Result<Arc<Clie
     Ok(Arc::new(config))
 }
 
-/// Accepts the certificate that the node has reported, the one with which it has joined, and those of the cluster's CA for servers with
-/// its name or address.
+/// Accepts the certificate that the node has reported, the one it joined with, and serving certificates from
+/// the cluster's CA that cover its name or address.
 #[derive(Debug)]
 struct KubeletVerifier {
     node: String,

@@ -1,7 +1,8 @@
-//! Rewrites a backend's redirects and the links of its HTML pages, so that they point through the proxy. The rules are those of
-//! k8s.io/apimachinery, pkg/util/proxy/transport.go.
+//! Rewrites a backend's redirects and the links of its HTML pages, so that they point through the proxy. The
+//! rules are those of k8s.io/apimachinery, pkg/util/proxy/transport.go.
 //!
-//! Unlike kube-apiserver, which buffers the page, this streams it with bounded memory. Compressed pages are sent on uncompressed.
+//! Unlike kube-apiserver, which buffers the page, this streams it with bounded memory. Compressed pages are
+//! forwarded uncompressed.
 
 use std::io::{self, Write};
 
@@ -141,7 +142,7 @@ impl Decoder {
     fn step(&mut self, input: &mut Bytes) -> io::Result<Bytes> {
         let mut feed = |decoder: &mut dyn Write| {
             match decoder.write(input)? {
-                // The rest follows the end of the compressed stream.
+                // Discard data after the end of the compressed stream.
                 0 => input.clear(),
                 consumed => input.advance(consumed),
             }

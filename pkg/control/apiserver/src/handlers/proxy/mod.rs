@@ -1,8 +1,9 @@
-//! Forwards requests to pods and kubelets: `services/NAME/proxy`, `pods/NAME/proxy`, `nodes/NAME/proxy`, and what kubelets do for pods
-//! ([`containers`]), and port-forwarding to [`agents`].
+//! Forwards requests to pods and kubelets: `services/NAME/proxy`, `pods/NAME/proxy`, `nodes/NAME/proxy`, the
+//! pod subresources that kubelets serve ([`containers`]), and port forwarding to [`agents`].
 //!
-//! The server is an ordinary client of its host's network here. Bodies are streamed in both directions, and upgraded connections are
-//! passed on unchanged. Redirects and the links in HTML are rewritten ([`links`]).
+//! The server connects through its host's network like any other client. Bodies are streamed in both
+//! directions, and upgraded connections are relayed unchanged. Redirects and the links in HTML are rewritten
+//! ([`links`]).
 
 mod agent_logs;
 pub(super) mod agents;
@@ -38,7 +39,7 @@ use crate::http::response::notes;
 use crate::object;
 use crate::server::Server;
 
-/// Headers that belong to one connection (RFC 9110, section 7.6.1).
+/// Hop-by-hop headers (RFC 9110, section 7.6.1).
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -68,7 +69,7 @@ pub(super) async fn forward(
     let uri = request.uri().clone();
     let Some((prefix, rest)) = proxied(uri.path()) else {
         return Err(ApiError::bad_request(
-            "the path does not name a pod or Service to forward to",
+            "the path does not specify a pod or Service to proxy to",
         ));
     };
     let reference = Reference::parse(&info.name);
@@ -111,7 +112,7 @@ fn upstream(server: &Server, info: &RequestInfo, reference: &Reference<'_>) -> R
     })
 }
 
-/// Pods have certificates of their own.
+/// Accepts any server certificate, because pods bring their own.
 fn any_server() -> Result<Arc<ClientConfig>, ApiError> {
     let config = any_certificate::client_config();
     config.map(Arc::new).map_err(ApiError::internal)
@@ -145,18 +146,18 @@ fn targets(
     Ok(targets)
 }
 
-/// Adds why this host may not reach pods.
+/// Adds a hint on why this host may be unable to reach pods.
 fn explained(server: &Server, mut error: ApiError) -> ApiError {
     let nodes = by_resource("", "v1", "nodes");
     let has_agent =
         nodes.is_some_and(|nodes| server.registry.get(nodes, "", &server.config.node_name).is_some());
     if error.reason == Reason::ServiceUnavailable && !has_agent {
-        error.message += "; this API server has no agent on its host, which therefore may not reach pods";
+        error.message += "; no agent runs on this API server's host, so pods may be unreachable from it";
     }
     error
 }
 
-/// The request as the pod gets it: without the caller's credentials for this server.
+/// The request to send to the pod, without the caller's credentials for this server.
 fn outgoing(
     request: Request<Body>,
     address: SocketAddr,
@@ -203,7 +204,7 @@ fn outgoing(
     Ok(Request::from_parts(head, body))
 }
 
-/// Whether the client wants to go on in another protocol.
+/// Whether the client requests a protocol upgrade.
 fn asks_for_upgrade(headers: &HeaderMap) -> bool {
     let connection = headers.get_all(header::CONNECTION).iter();
     let mut words = connection
@@ -212,7 +213,7 @@ fn asks_for_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::UPGRADE) && words.any(|word| word.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// The parameters of a request as they go into another URL.
+/// The request's query, formatted for appending to another URL.
 fn query(uri: &Uri) -> String {
     uri.query().map_or(String::new(), |query| format!("?{query}"))
 }

@@ -67,8 +67,8 @@ pub(super) fn of_pod(reference: &Reference<'_>, pod: &Value) -> Result<Vec<Socke
     }
 }
 
-/// The ready endpoints of a Service. `pod` finds a Pod of its namespace: an endpoint counts only if it is the address of its Pod,
-/// since any user who may write EndpointSlices could put any address there.
+/// The ready endpoints of a Service. `pod` looks up a Pod in its namespace: an endpoint counts only if its
+/// address matches its Pod's, since any user who may write EndpointSlices could put any address there.
 pub(super) fn of_service(
     reference: &Reference<'_>,
     service: &Value,

@@ -1,4 +1,4 @@
-//! Connections that have left HTTP: WebSockets, and the SPDY of older kubectls. Their bytes are passed on as they are.
+//! Upgraded connections: WebSockets, and SPDY for older kubectl versions. Their bytes are relayed unchanged.
 
 use std::io;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ const BUFFER: usize = 32 << 10;
 pub(in crate::handlers) struct Client {
     pub(in crate::handlers) user: User,
     pub(in crate::handlers) connection: Arc<Connection>,
-    /// Present over HTTP/1.1, where the client may ask for another protocol.
+    /// Present over HTTP/1.1, where the client may request an upgrade.
     pub(in crate::handlers) upgrade: Option<OnUpgrade>,
-    /// Counts the tunnel among the client's requests.
+    /// Counts the tunnel against the client's request limit.
     pub(in crate::handlers) permit: Option<Arc<Permit>>,
 }
 
@@ -42,7 +42,7 @@ impl Drop for TunnelGauge {
     }
 }
 
-/// Connects the client with a server that has agreed to the client's protocol, until one side closes the tunnel.
+/// Connects the client to an upstream that has accepted the upgrade, until either side closes the tunnel.
 pub(super) fn open(server: &Arc<Server>, client: Client, theirs: OnUpgrade) -> Result<(), ApiError> {
     serve(server, client, async move |ours| {
         if let Ok(theirs) = theirs.await {
@@ -52,8 +52,8 @@ pub(super) fn open(server: &Arc<Server>, client: Client, theirs: OnUpgrade) -> R
     })
 }
 
-/// Runs `session` on the client's connection once that has left HTTP. It ends early with the user's token or certificate, or with
-/// this server.
+/// Runs `session` on the client's connection after the upgrade. It is terminated if the user's token or
+/// certificate becomes invalid, or this server shuts down.
 pub(super) fn serve<F: Future<Output = ()> + Send>(
     server: &Arc<Server>,
     client: Client,
@@ -65,8 +65,7 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
         upgrade,
         permit,
     } = client;
-    let ours =
-        upgrade.ok_or_else(|| ApiError::bad_request("only HTTP/1.1 can change to another protocol"))?;
+    let ours = upgrade.ok_or_else(|| ApiError::bad_request("protocol upgrades require HTTP/1.1"))?;
     let (server, abort) = (server.clone(), connection.abort.clone());
     connection.begin_tunnel();
     connection.sockets.spawn(async move {
@@ -83,7 +82,7 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
     Ok(())
 }
 
-/// Copies in both directions until one of them ends. What has arrived by then is delivered.
+/// Copies in both directions until either is closed. Data received by then is delivered.
 pub(super) async fn exchange(ours: impl AsyncRead + AsyncWrite, theirs: impl AsyncRead + AsyncWrite) {
     let (our_reader, mut our_writer) = tokio::io::split(ours);
     let (their_reader, mut their_writer) = tokio::io::split(theirs);

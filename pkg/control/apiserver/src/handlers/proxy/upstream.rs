@@ -23,12 +23,12 @@ use tokio_rustls::TlsConnector;
 use super::tunnel::{self, Client};
 use crate::server::Server;
 
-/// How long one address may take to accept a connection.
+/// Connect timeout for each address.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Addresses that are tried before the request fails.
 const TRIES: usize = 3;
-/// A host that has disappeared is noticed after a minute: followed logs and shells may stay silent for days.
+/// Detects a dead host after a minute: followed logs and shells may be idle for days.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -39,16 +39,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Where a request is forwarded to.
 pub(super) struct Upstream {
-    /// What is reached, for errors: `service` or `the kubelet of node n1`.
+    /// The upstream's description in errors: `service` or `the kubelet of node n1`.
     pub(super) what: String,
-    /// They are tried in this order.
+    /// The addresses to try, in order.
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) tls: Option<Arc<ClientConfig>>,
 }
 
 impl Upstream {
-    /// Sends a request and returns the response with the address that has answered. If both sides agree on another protocol, the
-    /// bytes of the client's connection are passed on from then on.
+    /// Sends a request, and returns the response and the address that served it. After a successful upgrade,
+    /// the client's connection is relayed.
     pub(super) async fn send(
         &self,
         server: &Arc<Server>,
@@ -64,7 +64,7 @@ impl Upstream {
         Ok((address, response.map(Body::new)))
     }
 
-    /// Sends a request for another protocol, and returns the connection once it has changed to that.
+    /// Sends an upgrade request, and returns the upgraded connection.
     pub(super) async fn upgrade(&self, request: Request<Body>) -> Result<Box<dyn Stream>, ApiError> {
         let (address, response) = self.request(|_| Ok(request)).await?;
         let upgraded = hyper::upgrade::on(response).await;
@@ -82,7 +82,7 @@ impl Upstream {
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| failed(&error))?;
-        // It ends with the body of the response, or when the client is gone.
+        // The task exits when the response body is complete, or when the client disconnects.
         tokio::spawn(connection.with_upgrades());
         let response = sender.send_request(request(address)?).await;
         Ok((address, response.map_err(|error| failed(&error))?))
@@ -114,7 +114,7 @@ impl Upstream {
         match timeout(HANDSHAKE_MAX, handshake).await {
             Ok(Ok(stream)) => Ok(Box::new(stream)),
             Ok(Err(error)) => Err(self.unreachable(address, &reason(&error))),
-            Err(_) => Err(self.unreachable(address, "no answer to the TLS handshake")),
+            Err(_) => Err(self.unreachable(address, "TLS handshake timed out")),
         }
     }
 

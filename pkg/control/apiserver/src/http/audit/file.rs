@@ -103,7 +103,7 @@ fn backup(path: &Path, number: usize) -> PathBuf {
     name.into()
 }
 
-/// Only the owner may read who changed what.
+/// Opens the file with owner-only permissions, as it reveals who changed what.
 fn open(path: &Path) -> io::Result<(File, u64)> {
     let file = OpenOptions::new()
         .append(true)

@@ -64,7 +64,7 @@ struct AuditDetails {
     admission: Vec<(String, String)>,
     /// Whether to log failures only.
     quiet: bool,
-    /// Whether the request acts although it is a GET.
+    /// Whether the request can have side effects although it is a GET.
     acts: bool,
 }
 
@@ -129,7 +129,7 @@ impl AuditTrail {
         });
     }
 
-    /// Logs the request although it is a GET: a WebSocket may lead into a pod.
+    /// Logs the request although it is a GET: a WebSocket may open a session in a pod.
     pub(crate) fn set_acting(&self) {
         self.with(|seen| seen.acts = true);
     }
@@ -228,7 +228,7 @@ impl ObjectRef {
     }
 
     fn to_value(&self, refusal: Option<&ApiError>) -> Value {
-        // The URL of a create has no name, but its refusal often does.
+        // The URL of a create has no name, but its error often does.
         let told = refusal.and_then(|r| r.details.as_ref()?.get("name")?.as_str());
         let name = if self.name.is_empty() {
             told.unwrap_or_default()

@@ -10,7 +10,7 @@ use super::path::{Path, PathElement};
 use super::set::Set;
 use super::walk::{MergeType, entries, indexed, items, shape, step_to};
 
-/// The difference between two objects. Each field is in one set at most.
+/// The difference between two objects. Each field is in at most one set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Comparison {
     pub(crate) removed: Set,

@@ -36,7 +36,8 @@ use self::set::Set;
 use self::updater::Updater;
 use super::{meta_text, metadata};
 
-/// Update managers that an object remembers by name; older ones become [`ANCIENT`] (DefaultMaxUpdateManagers).
+/// Maximum number of named update managers per object; older ones are merged into [`ANCIENT`]
+/// (DefaultMaxUpdateManagers).
 const UPDATERS_MAX: usize = 10;
 const ANCIENT: &str = "ancient-changes";
 /// Owner of the fields that an object had before its first apply.
@@ -56,8 +57,8 @@ pub(crate) struct Writer<'a> {
 
 pub(crate) use self::walk::go_text;
 
-/// An object without content, as kube-apiserver's decoder makes it: with the fields that its Go type always has. The creator
-/// of an object owns everything else.
+/// An empty object as kube-apiserver's decoder creates it, with the fields that its Go type always has. The
+/// creator of an object owns everything else.
 pub(crate) fn empty(kind: &Kind) -> Value {
     let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {}});
     if kind.is_custom() {
@@ -112,7 +113,7 @@ pub(crate) fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
     let owners = match () {
         () if !writer.subresource.is_empty() => stored(),
         () if owners::is_reset(new) => Owners::default(),
-        // Clients that ignore managed fields, or send invalid ones, take nothing from others.
+        // If a client omits managed fields or sends invalid ones, the existing owners are kept.
         () => Owners::of(new)
             .ok()
             .filter(|o| !o.is_empty())
@@ -127,7 +128,8 @@ pub(crate) fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
     owners.write(new);
 }
 
-/// Refuses a configuration that does not match the schema of its kind, with kube-apiserver's status (500) and words.
+/// Rejects a configuration that does not match the schema of its kind, with kube-apiserver's status (500) and
+/// message.
 pub(crate) fn check(kind: &Kind, applied: &Value) -> Result<(), ApiError> {
     let errors = walk::validate(applied, SchemaNode::root(kind));
     if errors.is_empty() {
@@ -211,7 +213,7 @@ impl Writer<'_> {
         let api_version = self.kind.api_version();
         let mut updater = self.updater(&api_version);
         updater.reset = updater.reset.union(unowned);
-        // The write gets a manager of its own at first: this shows whether it changed anything.
+        // The write is first attributed to a temporary manager, which shows whether it changed anything.
         let itself = Manager::new("", Operation::Update, &api_version, self.subresource);
         let (mut owners, _) = updater.update(live, new, owners, &itself);
         strip(&mut owners, &itself);

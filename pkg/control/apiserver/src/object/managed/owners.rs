@@ -42,7 +42,7 @@ pub(crate) struct Owners(pub(crate) BTreeMap<Manager, ManagedFieldsEntry>);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OwnersError {
-    #[error("managed fields are no list of objects")]
+    #[error("managed fields must be a list of objects")]
     NoList,
     #[error("managed fields entry {0} has fieldsType {1:?}, must be \"FieldsV1\"")]
     FieldsType(usize, String),
@@ -68,7 +68,7 @@ impl Operation {
     }
 }
 
-/// As in messages about conflicts.
+/// Formats the manager as in conflict messages.
 impl fmt::Display for Manager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.name)?;
@@ -149,7 +149,7 @@ impl Owners {
         all
     }
 
-    /// Takes fields from all managers but one, and drops managers without fields.
+    /// Removes fields from all managers but one, and drops managers without fields.
     pub(crate) fn lose(&mut self, fields: &Set, but: Option<&Manager>) {
         for (manager, owned) in &mut self.0 {
             if Some(manager) != but {
@@ -159,7 +159,7 @@ impl Owners {
         self.0.retain(|_, owned| !owned.fields.is_empty());
     }
 
-    /// Those of the fields that other managers own.
+    /// The subset of `fields` that other managers own.
     pub(crate) fn conflicts(&self, manager: &Manager, fields: &Set) -> Vec<Conflict> {
         let others = self.0.iter().filter(|(other, _)| *other != manager);
         let found = others.flat_map(|(other, owned)| {
@@ -210,7 +210,7 @@ impl ManagedFieldsEntry {
         time.map_or(0, Timestamp::as_second)
     }
 
-    /// The fields, with the objects around them.
+    /// The owned fields, including their parent structs.
     pub(crate) fn named(&self, schema: Option<SchemaNode>) -> Set {
         self.fields.with_named_members(schema)
     }
@@ -220,7 +220,7 @@ pub(crate) fn managed_fields(object: &Value) -> Option<&Value> {
     object.get("metadata")?.get("managedFields")
 }
 
-/// Whether a client asks for a reset of managed fields, by an empty list or a list of one empty entry.
+/// Whether a client requests a reset of managed fields, with an empty list or a list of one empty entry.
 pub(crate) fn is_reset(object: &Value) -> bool {
     match managed_fields(object)
         .and_then(Value::as_array)

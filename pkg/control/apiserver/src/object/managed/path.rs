@@ -19,7 +19,7 @@ pub(crate) enum PathElement {
     Index(i64),
 }
 
-/// Why the items of a list cannot be told apart.
+/// Why the items of a list cannot be identified.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StepError {
     #[error("associative list with keys may not have a null element")]
@@ -99,7 +99,7 @@ fn key_default(name: &str) -> Option<Value> {
     (name == "protocol").then(|| "TCP".into())
 }
 
-/// As in messages about conflicts: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.
+/// Formats the step as in conflict messages: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.
 impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -129,8 +129,8 @@ impl Set {
         Self(left.collect())
     }
 
-    /// Adds the struct fields that have members below them (`EnsureNamedFieldsAreMembers`): who owns `.spec.type` also owns
-    /// `.spec`, but who owns one label does not own the map of labels.
+    /// Adds the struct fields that have members below them (`EnsureNamedFieldsAreMembers`): the owner of
+    /// `.spec.type` also owns `.spec`, but the owner of one label does not own the map of labels.
     #[must_use]
     pub(crate) fn with_named_members(&self, schema: Option<SchemaNode>) -> Self {
         let all = self.0.iter().map(|(step, node)| {

@@ -49,7 +49,7 @@ pub(crate) fn items(value: Option<&Value>) -> &[Value] {
         .unwrap_or_default()
 }
 
-/// The step to an item of a list whose items can be told apart.
+/// The step to an item of an associative list.
 pub(crate) fn step_to(list: Option<SchemaNode>, item: &Value) -> Result<PathElement, StepError> {
     match list {
         Some(list) if list.list_type() == Some("map") => PathElement::keyed(list, item),
@@ -106,7 +106,7 @@ fn gather(value: &Value, schema: Option<SchemaNode>, at: &mut Path, found: &mut 
     }
 }
 
-/// Where a configuration does not match the schema, in structured-merge-diff's words.
+/// The schema violations of a configuration, with structured-merge-diff's messages.
 pub(crate) fn validate(object: &Value, schema: Option<SchemaNode>) -> Vec<String> {
     let mut errors = Vec::new();
     check(object, schema, &mut Path::default(), &mut errors);

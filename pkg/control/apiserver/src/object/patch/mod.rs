@@ -20,7 +20,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 
 /// Limit on the operations of a JSON patch (kube-apiserver's).
 const OPERATIONS_MAX: usize = 10_000;
-/// Limit on the bytes that a JSON patch copies and moves in all (kube-apiserver's `AccumulatedCopySizeLimit`).
+/// Limit on the total bytes that a JSON patch copies and moves (kube-apiserver's `AccumulatedCopySizeLimit`).
 const COPIED_MAX: usize = 3 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) enum PatchKind {
     Json,
     /// RFC 7396.
     Merge,
-    /// Kubernetes' own, which merges the items of lists by key.
+    /// Kubernetes' strategic merge patch, which merges list items by key.
     Strategic,
     Apply,
 }
@@ -46,7 +46,7 @@ impl PatchKind {
     }
 }
 
-/// Decodes a patch. Also returns the complaints of a strict decoder.
+/// Decodes a patch. Also returns the strict decoding errors.
 pub(crate) fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     let media = if how == PatchKind::Apply {
         APPLY
@@ -60,9 +60,7 @@ pub(crate) fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>),
         patch.is_object()
     };
     if !right {
-        return Err(ApiError::bad_request(
-            "the patch does not have the form of its content type",
-        ));
+        return Err(ApiError::bad_request("the patch does not match its content type"));
     }
     Ok((patch, doubts))
 }

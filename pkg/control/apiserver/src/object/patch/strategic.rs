@@ -27,12 +27,13 @@ pub(crate) enum StrategicError {
     NoMergeKey(String),
     #[error("map: {item} does not contain declared merge key: {key}")]
     KeyMissing { item: String, key: String },
-    #[error("the directive {0} must hold a list")]
+    #[error("the directive {0} must be a list")]
     NoList(String),
-    #[error("{0} must hold all fields of the patch")]
+    #[error("{0} must list all fields of the patch")]
     RetainKeys(&'static str),
     #[error(
-        "the list of {0} is not in the order of its $setElementOrder, or has items that it does not name"
+        "the list {0} does not match the order of its $setElementOrder, or has items that are missing \
+         from it"
     )]
     Order(String),
 }

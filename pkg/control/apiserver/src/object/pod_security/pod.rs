@@ -44,13 +44,13 @@ impl<'a> Pod<'a> {
         wrong.map(|container| container.text("name")).collect()
     }
 
-    /// `containers "a", "b"`: those whose security context is wrong, if there are any.
+    /// `containers "a", "b"`: the containers whose security context violates the check, if any.
     pub(super) fn containers_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
         let names = self.container_names(|container| is_wrong(&container["securityContext"]));
         (!names.is_empty()).then(|| named("container", &names))
     }
 
-    /// `pod and container "a"`: the owners of the wrong security contexts, if there are any.
+    /// `pod and container "a"`: the owners of the violating security contexts, if any.
     pub(super) fn owners_with(self, is_wrong: impl Fn(&'a Value) -> bool) -> Option<String> {
         let is_pod_wrong = is_wrong(&self.spec["securityContext"]);
         match (is_pod_wrong, self.containers_with(is_wrong)) {

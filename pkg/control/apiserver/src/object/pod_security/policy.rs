@@ -27,7 +27,7 @@ enum Version {
     Minor(u64),
 }
 
-/// A level in one version. Prints as `restricted:v1.30`.
+/// A level at one version. Prints as `restricted:v1.30`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Standard {
     pub(super) level: Level,

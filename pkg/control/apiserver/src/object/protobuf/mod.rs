@@ -1,9 +1,10 @@
 //! Decodes protobuf bodies, which kubectl sends for some commands since 1.32.
 //!
 //! A body is `k8s\0` and a `runtime.Unknown` whose `raw` is the object (k8s.io/apimachinery,
-//! pkg/runtime/serializer/protobuf). `messages.txt`, which `generate.py` writes, describes one message per line, as
-//! `NUMBER:JSON_NAME:TYPE`. Unknown fields are skipped, as protobuf requires. Go sends zeros of fields that nobody has set, if these are
-//! no pointers: the type of such a field ends with `?`, and that of a text whose emptiness counts with `!`.
+//! pkg/runtime/serializer/protobuf). `messages.txt`, which `generate.py` writes, describes one message per
+//! line, as `NUMBER:JSON_NAME:TYPE`. Unknown fields are skipped, as protobuf requires. Go sends zero values
+//! for unset fields that are not pointers: the type of such a field ends with `?`, and that of a string whose
+//! empty value is significant with `!`.
 
 mod scalar;
 mod table;

@@ -8,7 +8,7 @@ use svcnet_api::ApiError;
 use super::{Content, for_each, malformed};
 
 pub(super) fn text(bytes: &[u8]) -> Result<String, ApiError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| malformed("a text is not UTF-8"))
+    String::from_utf8(bytes.to_vec()).map_err(|_| malformed("a string is not valid UTF-8"))
 }
 
 pub(super) fn base64(bytes: &[u8]) -> Value {
@@ -29,8 +29,8 @@ pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
     if (seconds, nanos) == (0, 0) {
         return Ok(Value::Null);
     }
-    let nanos = i32::try_from(nanos).map_err(|_| malformed("a time is out of range"))?;
-    let time = Timestamp::new(seconds, nanos).map_err(|_| malformed("a time is out of range"))?;
+    let nanos = i32::try_from(nanos).map_err(|_| malformed("a timestamp is out of range"))?;
+    let time = Timestamp::new(seconds, nanos).map_err(|_| malformed("a timestamp is out of range"))?;
     let form = if micro {
         "%Y-%m-%dT%H:%M:%S.%6fZ"
     } else {
@@ -57,7 +57,7 @@ pub(super) fn int_or_string(bytes: &[u8]) -> Result<Value, ApiError> {
     })
 }
 
-/// `Quantity`: its text.
+/// `Quantity`: its string form.
 pub(super) fn quantity(bytes: &[u8]) -> Result<Value, ApiError> {
     Ok(text(first_field(bytes)?)?.into())
 }
@@ -70,7 +70,7 @@ pub(super) fn json(bytes: &[u8]) -> Result<Value, ApiError> {
     }
 }
 
-/// `ExtraValue`: texts in field 1.
+/// `ExtraValue`: strings in field 1.
 pub(super) fn texts(bytes: &[u8]) -> Result<Value, ApiError> {
     let mut texts = Vec::new();
     for_each(bytes, |number, content| {

@@ -13,7 +13,7 @@ pub(super) struct Field {
     pub(super) map: bool,
     /// A struct that Go embeds: in JSON its fields belong to the parent.
     pub(super) embedded: bool,
-    /// Whether the JSON form leaves out an empty value.
+    /// Whether the JSON form omits an empty value.
     pub(super) omits_empty: bool,
 }
 
@@ -32,7 +32,7 @@ pub(super) enum Type {
     Quantity,
     /// JSON as bytes (`FieldsV1`, `RawExtension`).
     Json,
-    /// `ExtraValue`: a list of texts.
+    /// `ExtraValue`: a list of strings.
     Texts,
     Message(&'static str),
 }

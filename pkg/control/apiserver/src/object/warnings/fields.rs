@@ -1,7 +1,7 @@
 //! Warnings about single fields: a table with one row for each field.
 //!
-//! The warnings about addresses and networks are Kubernetes' own. Rows with `NoEffect` name the fields that svcnet stores
-//! and does not act on; `coverage.txt` names the code for all others.
+//! The warnings about addresses and networks are Kubernetes' own. Rows with `NoEffect` list the fields that
+//! svcnet stores and does not act on; `coverage.txt` points to the code for all others.
 
 use std::cell::LazyCell;
 
@@ -15,11 +15,11 @@ use super::address::{of_address, of_network};
 pub(super) enum Rule {
     /// An IP address in a form that Kubernetes will refuse.
     Address,
-    /// The same for the `ip` of an entry. As in Kubernetes, the warning names the entry.
+    /// Like `Address`, for the `ip` of an entry. As in Kubernetes, the warning refers to the entry.
     EntryAddress,
     /// A network in a form that Kubernetes will refuse, or with host bits.
     Network,
-    /// Any value but the empty one.
+    /// Any non-empty value.
     NoEffect(&'static str),
 }
 
@@ -126,27 +126,27 @@ pub(super) static ROWS: &[Row] = &[
     (
         "LimitRange",
         "spec",
-        Rule::NoEffect("svcnet sets and enforces no limits for a namespace: set those of containers"),
+        Rule::NoEffect("svcnet neither sets nor enforces namespace limits: set limits on the containers"),
     ),
     (
         "PriorityClass",
         "value",
-        Rule::NoEffect("svcnet's scheduler deletes no pod for another one with a higher priority"),
+        Rule::NoEffect("svcnet does not preempt pods"),
     ),
     (
         "GatewayClass",
         "spec.parametersRef",
-        Rule::NoEffect("svcnet has no parameters for Gateways"),
+        Rule::NoEffect("svcnet does not support Gateway parameters"),
     ),
     (
         "ListenerSet",
         "spec.listeners[].tls.options",
-        Rule::NoEffect("svcnet has no options for TLS"),
+        Rule::NoEffect("svcnet does not support TLS options"),
     ),
     (
         "Gateway",
         "spec.listeners[].tls.options",
-        Rule::NoEffect("svcnet has no options for TLS"),
+        Rule::NoEffect("svcnet does not support TLS options"),
     ),
 ];
 
@@ -186,7 +186,7 @@ pub(super) fn warnings((_, path, rule): &Row, object: &Value) -> Vec<String> {
         match rule {
             Rule::Address => found.extend(of_address(at, text)),
             Rule::EntryAddress => found.extend(of_address(at, super::text(value, "ip"))),
-            // kube-apiserver accepts blanks around source ranges (pkg/apis/core/validation).
+            // kube-apiserver accepts white space around source ranges (pkg/apis/core/validation).
             Rule::Network => found.extend(of_network(at, text.trim())),
             // One line, however many items have the field.
             Rule::NoEffect(why) if found.is_empty() && !is_empty(value) => found.push(format!("{at}: {why}")),
@@ -208,7 +208,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Calls `found` with the place and value of each field at `path`.
+/// Calls `found` with the path and value of each field at `path`.
 fn visit(value: &Value, path: &str, at: &FieldPath, found: &mut dyn FnMut(&FieldPath, &Value)) {
     if path.is_empty() {
         return found(at, value);

@@ -6,7 +6,7 @@ use svcnet_api::wellknown::NAMESPACE_METALLB;
 
 use super::{annotation, text};
 
-/// Whether an object in another namespace has an effect.
+/// The warnings for a MetalLB object in another namespace, which state whether it has an effect.
 pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
     let kind = text(object, "kind");
     if text(&object["metadata"], "namespace") == NAMESPACE_METALLB {
@@ -16,8 +16,8 @@ pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
         format!("this {kind} has no effect: create it in the namespace {NAMESPACE_METALLB:?}")
     } else {
         format!(
-            "svcnet uses this {kind} only because it is older than the rule that these objects belong in the \
-                namespace {NAMESPACE_METALLB:?}: create it there, then delete it here"
+            "svcnet uses this {kind} only because it predates the requirement to be in the namespace \
+             {NAMESPACE_METALLB:?}: create it there, then delete it here"
         )
     };
     vec![format!("metadata.namespace: {what}")]

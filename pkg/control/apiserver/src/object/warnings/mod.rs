@@ -34,12 +34,12 @@ const MANAGED_BY: [(&str, &str); 3] = [
     ),
     ("endpoints.kubernetes.io/managed-by", "endpoint-controller"),
 ];
-/// kube-apiserver's limit on all warnings of a response together, in characters.
+/// kube-apiserver's limit on the total length of a response's warnings, in characters.
 const TOTAL_MAX: usize = 4096;
-/// Its limit on each warning, if all together are too long.
+/// kube-apiserver's limit on each warning, applied if the total is too long.
 const ITEM_MAX: usize = 256;
 
-/// Warns about an object as a whole, and is told whether it is new.
+/// Returns the warnings about an object as a whole. The flag is true for a new object.
 type Rule = fn(&Value, bool) -> Vec<String>;
 
 fn rule(kind: &Kind) -> Option<Rule> {

@@ -98,7 +98,7 @@ impl Meta {
         })
     }
 
-    /// Whether the object is being deleted and this finalizer holds it.
+    /// Whether the object is being deleted and has this finalizer.
     pub(super) fn is_held_by(&self, finalizer: &str) -> bool {
         self.terminating && self.finalizers.iter().any(|f| f == finalizer)
     }
@@ -109,7 +109,7 @@ impl Meta {
         blocked.map(|owner| owner.uid.as_str())
     }
 
-    /// Whether garbage collection concerns the object.
+    /// Whether the object is relevant to garbage collection.
     fn is_relevant(&self) -> bool {
         !self.owners.is_empty() || self.is_held()
     }
@@ -128,12 +128,12 @@ impl Meta {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     Present,
-    /// Is being deleted, after its dependents.
+    /// The owner is in foreground deletion, waiting for its dependents.
     Terminating,
     Gone,
 }
 
-/// Dependents by the uid of their owner, and the owners that each of them names.
+/// Dependents by the uid of their owner, and the owners that each of them refers to.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     dependents: HashMap<String, BTreeSet<Id>>,

@@ -187,7 +187,7 @@ impl Collector {
         Meta::parse(&entry.value)
     }
 
-    /// Does what is due for an object, and schedules a retry if that fails.
+    /// Performs the pending actions for an object, and schedules a retry if they fail.
     async fn check(&mut self, id: &Id) {
         let done = match self.meta(id) {
             None => Ok(()),
@@ -213,7 +213,7 @@ impl Collector {
                         object.kind = kind,
                         object.ns = namespace,
                         object.name = name,
-                        "garbage collection of an object no longer fails"
+                        "garbage collection of an object recovered"
                     );
                 }
             }

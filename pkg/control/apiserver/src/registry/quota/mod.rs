@@ -68,7 +68,7 @@ impl Registry {
         new: &Value,
     ) -> Result<Charge<'_>, ApiError> {
         let kind = request.kind;
-        // A node's Pods are containers that run already.
+        // A node's Pods represent containers that are already running.
         let is_exempt =
             !kind.namespaced || !request.subresource.is_empty() || matches!(request.user.role, Role::Node(_));
         let Some(quotas) = by_resource("", "v1", "resourcequotas").filter(|_| !is_exempt) else {
@@ -171,7 +171,7 @@ fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Us
     requested
 }
 
-/// What a quota does not permit, in Kubernetes' words.
+/// Describes how a quota would be exceeded, with Kubernetes' message.
 fn exceeded(quota: &Value, wanted: &Usage, used: &Usage) -> Option<String> {
     let hard = quota["spec"].entries("hard");
     let lacking = hard.filter_map(|(name, limit)| {

@@ -85,7 +85,7 @@ async fn update_status(registry: &Registry, kind: &'static Kind, quota: &Value) 
     }
 }
 
-/// The status that a quota should have, or `None` if it has it.
+/// The desired status of a quota, or `None` if it is up to date.
 fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
     let now = Timestamp::now();
     let mut used = Usage::new();
