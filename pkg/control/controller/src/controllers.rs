@@ -50,7 +50,7 @@ impl Controllers {
         Self::with_renewals(config, context, None)
     }
 
-    /// As [`new`](Self::new), with the renewals of the controllers' Lease.
+    /// Like [`new`](Self::new), with the renewals of the controllers' Lease.
     pub(crate) fn with_renewals(
         config: Config,
         context: &Context,
@@ -117,7 +117,7 @@ impl Controllers {
         )));
     }
 
-    /// Adds work that ends with the controllers.
+    /// Adds a task that is stopped with the controllers.
     pub(crate) fn accompany(&mut self, work: BoxFuture<'static, ()>) {
         self.controllers.push(work);
     }
@@ -141,7 +141,7 @@ impl Controllers {
                 Some(name) = self.synced.1.recv() => { self.unsynced.remove(name); }
                 Some(ended) = self.tasks.join_next() => {
                     if !self.shutdown.is_cancelled() {
-                        // A bug: controllers run until shutdown.
+                        // This is a bug: controllers run until shutdown.
                         let why = ended.err().map_or_else(|| "early".to_string(), |error| error.to_string());
                         bail!("a controller stopped: {why}");
                     }

@@ -16,7 +16,8 @@ use crate::controllers::{COMPONENT, Controllers};
 pub const LEASE: &str = svcnet_api::wellknown::LEASE_CONTROLLER;
 const NAMESPACE: &str = "kube-system";
 
-/// Subscribes to what further controllers watch, and returns their work. They share the watches and the Lease of the others.
+/// Subscribes to the watches of additional controllers, and returns their future. They share the watches and
+/// the Lease of the others.
 pub type Companion = fn(&Context) -> BoxFuture<'static, ()>;
 
 /// Runs the controllers whenever this process holds the Lease, until shutdown. While the server is down, it waits.

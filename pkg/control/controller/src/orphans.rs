@@ -1,6 +1,7 @@
-//! Force-deletes the pods that no node will ever confirm, as Kubernetes' pod garbage collector does (pkg/controller/podgc): those
-//! whose Node no longer exists, and terminating ones that have no node, or one that is out of service. A Node that registers again
-//! in time keeps its pods, and so does one that is merely unreachable: they may still be running.
+//! Force-deletes pods whose deletion no node will ever confirm, as Kubernetes' pod garbage collector does
+//! (pkg/controller/podgc): pods whose Node no longer exists, and terminating pods that have no node or an
+//! out-of-service one. A Node that registers again in time keeps its pods, and so does one that is merely
+//! unreachable: they may still be running.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -70,12 +71,12 @@ impl fmt::Display for Plan {
 pub(crate) struct OrphanController {
     nodes: Index<NodeState>,
     pods: Index<PodState>,
-    /// Missing nodes of pods, with the time when they were first missed.
+    /// Missing nodes that pods are bound to, with the time when each was first found missing.
     missing: HashMap<ObjectKey, Instant>,
 }
 
 impl PodState {
-    /// `None` if only finalizers keep the pod.
+    /// `None` if the pod is only waiting for finalizers.
     fn of(pod: &Pod) -> Option<Self> {
         let finished = pod::has_finished(pod);
         if finished && pod.metadata.deletion_grace_period_seconds == Some(0) {
@@ -168,7 +169,7 @@ impl Controller for OrphanController {
         })
     }
 
-    /// Marks the pod as failed first, because no agent is left to report its end.
+    /// Marks the pod as failed first, because no agent is left to report its termination.
     async fn apply(Plan { key, pod, cause }: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
         // The watch may lag behind.
         if let Some(node) = &pod.node {

@@ -53,7 +53,7 @@ async fn send_patch<K: Watched>(
     lenient::request(&api.clone().into_client(), request).await
 }
 
-/// Deletes this object, but not another one with the same name. Ignores that it may already be deleted.
+/// Deletes this object, but not another one with the same name. Succeeds if it is already deleted.
 pub(crate) async fn delete<K: Watched>(
     api: &Api<K>,
     name: &str,
@@ -67,7 +67,7 @@ pub(crate) async fn delete<K: Watched>(
     unless_gone(api.delete(name, &params).await)
 }
 
-/// Ignores that the object no longer exists.
+/// Ignores a NotFound error.
 pub(crate) fn unless_gone<T>(answer: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match answer {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),

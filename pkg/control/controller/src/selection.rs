@@ -25,9 +25,9 @@ const POOL_USAGE: &str = "pool-usage";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
-    /// All, for svcnet's own API server.
+    /// All controllers, for svcnet's own API server.
     All,
-    /// These, in addition to a kube-controller-manager.
+    /// Only these controllers, alongside a kube-controller-manager.
     Only(BTreeSet<&'static str>),
 }
 
@@ -91,7 +91,7 @@ impl FromStr for Selection {
         };
         let names: BTreeSet<&str> = parts.map(known).collect::<Result<_, _>>()?;
         if names.is_empty() {
-            return Err(format!("{text:?} names no controller ({})", NAMES.join(", ")));
+            return Err(format!("{text:?} selects no controller ({})", NAMES.join(", ")));
         }
         Ok(Self::Only(names))
     }

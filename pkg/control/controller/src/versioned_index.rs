@@ -50,7 +50,7 @@ struct Versioned<V> {
 
 pub(crate) struct VersionedIndex<V> {
     index: Index<Versioned<V>>,
-    /// Uids of the objects deleted last, oldest first.
+    /// Uids of recently deleted objects, oldest first.
     deleted: VecDeque<String>,
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 object.kind = "ServiceCIDR",
                 object.name = cidr,
                 reason = "InUse",
-                "the range stays until its addresses are free"
+                "deletion of the range waits until its addresses are released"
             );
         }
         Plan::Finalize {

@@ -8,7 +8,8 @@ use svcnet_api::types::ObjectKey;
 use super::{Cidr, IpAddressView, Plan};
 use crate::versioned_index::Version;
 
-/// `holder` is the Service that has the address, `present` the existing IPAddress of that name.
+/// Plans the IPAddress of an address. `holder` is the Service that has the address, `present` the existing
+/// IPAddress of that name.
 pub(super) fn address(
     address: IpAddr,
     holder: Option<&ObjectKey>,
@@ -20,7 +21,7 @@ pub(super) fn address(
             service: service.clone(),
         });
     };
-    // The owner of an IPAddress is immutable: the next one is created after this one is deleted.
+    // The owner of an IPAddress is immutable, so the object is deleted and then recreated.
     if present.service.is_some() && present.service.as_ref() != holder {
         return Some(Plan::Delete {
             address,

@@ -1,13 +1,14 @@
 //! Maintains IPAddress objects for the ClusterIPs of Services, and finalizes ServiceCIDRs (KEP-1880).
 //!
-//! Services are the source of truth: their addresses are allocated when they are written (`alloc`). This controller
-//! creates the matching IPAddresses shortly afterwards, for clients that expect them, and recreates deleted ones. It
-//! ignores IPAddresses of other owners, such as a gateway; the allocator knows them. A deleted ServiceCIDR is removed when
-//! no address needs it any more, which the allocator verifies.
+//! Services are the source of truth: their addresses are allocated when they are written (`alloc`). This
+//! controller creates the matching IPAddresses shortly afterwards, for clients that expect them, and
+//! recreates deleted ones. It ignores IPAddresses of other owners, such as a gateway; the allocator tracks
+//! those. A deleted ServiceCIDR is removed once no address needs it, which the allocator verifies.
 //!
-//! The objects are stored rather than generated on reading. Otherwise, one write of a Service could cause several events
-//! with the same revision in the watch of another kind, and a client that resumes between them would miss some. And those
-//! of other owners must be stored anyway. A crash between the two writes leaves only the IPAddress to repair.
+//! The objects are stored rather than generated on read. Otherwise, one write of a Service could cause
+//! several events with the same revision in the watch of another kind, and a client that resumes between them
+//! would miss some. IPAddresses of other owners must be stored anyway. A crash between the two writes leaves
+//! only the IPAddress to repair.
 
 mod apply;
 mod desired;
@@ -50,7 +51,7 @@ pub(crate) struct AddressController {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct IpAddressView {
     address: IpAddr,
-    /// The Service that it names; `None` if another owner maintains it.
+    /// The Service that it refers to; `None` if another owner maintains it.
     service: Option<ObjectKey>,
     /// Whether its label is [`MANAGER_FORMER`].
     has_former_label: bool,
@@ -61,9 +62,9 @@ struct IpAddressView {
 struct Cidr {
     nets: Vec<IpNet>,
     is_deleted: bool,
-    /// Its finalizers without ours; `None` if ours has been removed.
+    /// The ServiceCIDR's other finalizers; `None` if ours has been removed.
     other_finalizers: Option<Vec<String>>,
-    /// Whether it has the condition that it is terminating.
+    /// Whether its condition reports that it is terminating.
     is_terminating: bool,
 }
 
@@ -95,7 +96,7 @@ pub(crate) enum Plan {
     Relabel {
         address: IpAddr,
     },
-    /// Its addresses are no longer allocated, but some are in use.
+    /// The range no longer allocates addresses, but some are still in use.
     SetTerminating {
         cidr: String,
     },
@@ -196,7 +197,7 @@ impl Controller for AddressController {
             }
         };
         if is_changed {
-            // This may have released the last address that keeps a deleted range.
+            // This may have released the last address that blocks the removal of a deleted range.
             self.tick(Instant::now(), mark);
         }
     }

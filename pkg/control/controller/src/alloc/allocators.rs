@@ -44,7 +44,7 @@ impl Allocations {
         rest
     }
 
-    /// Their names in a datastore that several servers share.
+    /// The keys of these allocations in a shared datastore.
     pub(super) fn claims(&self) -> Vec<String> {
         let addresses = self.addresses.iter().copied().map(address_claim);
         let ports = self.ports.iter().map(|port| format!("{PORT}{port}"));
@@ -57,12 +57,12 @@ const PORT: &str = "port-";
 const NETWORK: &str = "net-";
 const LISTENING: &str = "listening-";
 
-/// The name of an address in a datastore that several servers share.
+/// The key of an address in a shared datastore.
 pub(super) fn address_claim(address: IpAddr) -> String {
     format!("{ADDRESS}{address}")
 }
 
-/// The same for a network of a ServiceCIDR.
+/// The key of a ServiceCIDR's network in a shared datastore.
 pub(super) fn network_claim(name: &str, net: IpNet) -> String {
     format!("{NETWORK}{}_{}-{name}", net.addr(), net.prefix_len())
 }
@@ -73,7 +73,7 @@ fn network_of(claim: &str) -> Option<(IpNet, Owner)> {
     Some((net, Owner::Object(name.to_string())))
 }
 
-/// The same for the ports that programs of a node listen on, if there are any.
+/// The key, in a shared datastore, of the ports that a node's processes listen on, if there are any.
 pub(super) fn listening_claim(node: &str, ports: &[u16]) -> Option<String> {
     let texts: Vec<String> = ports.iter().map(u16::to_string).collect();
     (!ports.is_empty()).then(|| format!("{LISTENING}{}-{node}", texts.join(".")))
@@ -334,7 +334,7 @@ impl Allocators {
         if !open {
             self.addresses.set_terminating(owner, true);
         } else if let Err(error) = self.addresses.open(owner, net) {
-            tracing::warn!(object.kind = "ServiceCIDR", reason = %error, "cannot allocate from a range of another server");
+            tracing::warn!(object.kind = "ServiceCIDR", reason = %error, "cannot allocate from a range added by another server");
         }
     }
 

@@ -45,8 +45,8 @@ pub(super) fn resolve(
     Ok(())
 }
 
-/// Whether an unchanged Service prefers two families. It then stays unchanged, even if the cluster's families have
-/// changed.
+/// Whether an unchanged Service has `PreferDualStack`. It then stays unchanged, even if the cluster's
+/// families have changed.
 pub(super) fn is_settled(new: &ServiceFields, old: &ServiceFields) -> bool {
     new.policy == Some(FamilyPolicy::Prefer)
         && new.policy == old.policy
@@ -91,7 +91,8 @@ fn release_secondary(
     errors: &mut Vec<FieldError>,
 ) {
     if policy == FamilyPolicy::Single {
-        // With unchanged lists, the new policy alone removes the second entries. The first address never changes.
+        // If the lists are unchanged, the policy change alone removes the second entries. The first address
+        // never changes.
         if new.cluster_ips == old.cluster_ips {
             new.cluster_ips.truncate(1);
         }

@@ -118,7 +118,7 @@ impl ServiceFields {
         Some(fields)
     }
 
-    /// Writes the allocated fields. All others stay.
+    /// Writes the allocated fields, and leaves all others unchanged.
     pub(super) fn write(&self, service: &mut Value) {
         if !service.get("spec").is_some_and(Value::is_object) {
             service["spec"] = json!({});
@@ -204,7 +204,7 @@ impl ServiceFields {
         given.filter(|port| *port != 0).collect()
     }
 
-    /// All node ports, with that of the health check, each once.
+    /// All node ports, including the health check port, without duplicates.
     pub(super) fn held_ports(&self) -> Vec<i64> {
         let mut held = self.held_node_ports();
         if self.needs_health_check() && self.health_check_node_port != 0 {

@@ -22,7 +22,7 @@ pub(super) enum Owner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Network {
     owners: BTreeSet<Owner>,
-    /// Owners that are being deleted: nothing new is allocated from them.
+    /// Owners that are being deleted, from which nothing new is allocated.
     terminating: BTreeSet<Owner>,
     allocator: AddressAllocator,
 }
@@ -45,7 +45,7 @@ impl Network {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Networks {
-    /// In order of creation, those of the command line first.
+    /// The networks in order of creation, starting with those of the command line.
     networks: Vec<Network>,
     /// The number of Services with each address: stored Services may share one. Includes addresses outside all
     /// networks, because a network that contains them may be added.
@@ -105,7 +105,7 @@ impl Networks {
         changed
     }
 
-    /// Removes an owner, and networks without another one.
+    /// Removes an owner, and the networks that have no other owner.
     pub(super) fn close(&mut self, owner: &Owner) {
         for network in &mut self.networks {
             network.owners.remove(owner);

@@ -10,7 +10,7 @@ use super::number_range::{NumberRange, RangeRejection};
 pub(super) struct NodePortAllocator {
     range: NodePortRange,
     numbers: NumberRange,
-    /// Ports that programs of each node listen on.
+    /// The ports that processes on each node listen on.
     reported: BTreeMap<String, Vec<u16>>,
 }
 

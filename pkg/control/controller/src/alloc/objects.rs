@@ -23,7 +23,7 @@ use super::addresses::AddressRangeError;
 use super::allocators::{Allocations, Allocators, address_claim, listening_claim, network_claim};
 use super::networks::Owner;
 
-/// The text of Kubernetes' ServiceCIDR controller.
+/// The message of Kubernetes' ServiceCIDR controller.
 pub(crate) const STILL_IN_USE: &str =
     "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
 
@@ -108,7 +108,7 @@ fn admit_cidr(
             if allocators.addresses.needed_for(&owner).is_some() {
                 return Err(ApiError::conflict(request.kind, request.name, STILL_IN_USE));
             }
-            // No address may need it until the write.
+            // Stop allocating from the range until the write completes.
             let was_open = allocators.addresses.set_terminating(&owner, true);
             return Ok(AllocationChange::Close { owner, was_open });
         }
@@ -231,7 +231,7 @@ pub(super) enum AllocationChange {
 }
 
 impl AllocationChange {
-    /// Its records in a datastore that several servers share.
+    /// The change's records in a shared datastore.
     fn claims(&self, allocators: &Allocators) -> Claims {
         let of = |owner: &Owner, net| match owner {
             Owner::Flag => None,

@@ -30,7 +30,7 @@ pub struct ServiceAllocator {
     warnings: Arc<Mutex<Vec<Restored>>>,
 }
 
-/// A number of a stored Service that is outside the ranges. The Service keeps it.
+/// An address or port of a stored Service that is outside the ranges. The Service keeps it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RestoreWarning {
     /// The range has changed since.
@@ -188,7 +188,7 @@ impl Admission for ServiceAllocator {
             None => None,
         };
         let pending = change.map(|change| Box::new(Pending::new(self.allocators.clone(), change)));
-        // Dropping it releases what a dry run took.
+        // Dropping the reservation releases what a dry run allocated.
         Ok(pending
             .filter(|_| !request.dry_run)
             .map(|pending| pending as Box<dyn Reservation>))
@@ -227,7 +227,7 @@ impl Admission for ServiceAllocator {
                 object.name = meta::name(object),
                 reason = warning.reason(),
                 %warning,
-                "a stored Service has an address or port that the ranges do not allow"
+                "a stored Service has an address or port outside the configured ranges or already in use"
             );
             warnings.push(Restored {
                 namespace: meta::namespace(object).to_string(),

@@ -22,7 +22,7 @@ const MIRRORED_MAX: usize = 1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) family: Family,
-    /// In the Service's order.
+    /// The ports, in the Service's order.
     pub(super) ports: Vec<Port>,
     pub(super) endpoints: Vec<Endpoint>,
 }
@@ -33,7 +33,7 @@ pub(super) enum Desired {
     /// The Service does not exist, or gets no endpoints from this controller.
     Nothing,
     Selected {
-        /// At least one of each family, perhaps without endpoints.
+        /// At least one group per family, possibly without endpoints.
         groups: Vec<Group>,
         labels: Labels,
         owner: OwnerReference,
@@ -55,7 +55,8 @@ pub(super) enum Desired {
     Unchanged { owner: String },
 }
 
-/// From the pods that the Service selects. `hint` assigns topology hints to the endpoints of a family.
+/// The endpoints of the pods that the Service selects. `hint` assigns topology hints to the endpoints of a
+/// family.
 pub(super) fn selected<'a>(
     service: &Service,
     pods: &[&'a Pod],
@@ -122,7 +123,7 @@ pub(super) fn refuses_mirror(endpoints: &Endpoints) -> bool {
     skips.is_some_and(|value| value == "true") || endpoints.annotations.contains_key(ANNOTATION_LEADER)
 }
 
-/// From the Endpoints with the Service's name.
+/// The endpoints mirrored from the Endpoints object with the Service's name.
 pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired {
     let mut groups: BTreeMap<(Family, Vec<Port>), Group> = BTreeMap::new();
     let subsets = endpoints.subsets.iter().filter(|_| !refuses_mirror(endpoints));

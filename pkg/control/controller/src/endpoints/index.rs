@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 #[derive(Debug, Default)]
 pub(super) struct LabelIndex {
-    /// Namespace, `key=value` (a label has no `=`), names.
+    /// Names by namespace, then by `key=value` (a label contains no `=`).
     namespaces: HashMap<String, HashMap<String, HashSet<String>>>,
 }
 

@@ -1,7 +1,8 @@
 //! Writes the EndpointSlices and Endpoints of Services.
 //!
-//! Combines three controllers of Kubernetes, because they read and write the same objects: slices from selectors, the
-//! older Endpoints from selectors, and slices that mirror Endpoints written by users. All of them work by Service.
+//! Combines three Kubernetes controllers, because they read and write the same objects: slices from
+//! selectors, legacy Endpoints from selectors, and slices that mirror user-written Endpoints. All of them are
+//! keyed by Service.
 
 mod apply;
 mod desired;
@@ -95,8 +96,8 @@ impl EndpointsController {
             self.index_service(&key, selector.as_ref());
             let endpoints = self.endpoints.get(&key);
             if let Some(selector) = selector {
-                // A Service with a selector takes over the Endpoints of its predecessor, and one without
-                // takes over those that a user wrote. Those from the predecessor's selector are obsolete.
+                // A Service with a selector adopts the Endpoints of its predecessor, and one without adopts
+                // user-written Endpoints. Endpoints created from the predecessor's selector are obsolete.
                 let from_selector = endpoints.is_some_and(|(_, endpoints)| endpoints.is_managed());
                 if !selector.is_empty() || !from_selector {
                     self.orphans.remove(&key);
@@ -272,7 +273,7 @@ impl EndpointsController {
         }
     }
 
-    /// Records an Event at the Service when it gets topology hints or loses them, as Kubernetes does.
+    /// Records an Event for the Service when it gains or loses topology hints, as Kubernetes does.
     fn report_hints(&mut self, key: &ObjectKey, desired: &Desired) {
         let Desired::Selected {
             hinted: Some(hinted),

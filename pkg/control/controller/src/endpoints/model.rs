@@ -59,7 +59,7 @@ pub(super) struct Service {
     pub(super) ports: Vec<ServicePort>,
 }
 
-/// Which clients an endpoint is for: `trafficDistribution`, or the older annotation, which takes precedence.
+/// Which clients an endpoint is for: `trafficDistribution`, or the legacy annotation, which takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Distribution {
     /// All clients. Also for unknown values.
@@ -177,7 +177,7 @@ pub(super) struct Slice {
     pub(super) ports: Vec<Port>,
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) labels: Labels,
-    /// Without the trigger time, which alone does not justify a write.
+    /// The annotations, except the trigger time, which alone does not justify a write.
     pub(super) annotations: Labels,
     pub(super) owner: Option<OwnerReference>,
 }

@@ -185,7 +185,7 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
 /// Plans the slices of one Service.
 struct Slices<'a> {
     service: &'a ObjectKey,
-    /// Slices that are not assigned yet. The remaining ones are deleted.
+    /// Slices that are not assigned yet. Any that remain are deleted.
     open: BTreeMap<&'a str, (&'a Version, &'a Slice)>,
     /// Slices of the other manager: they are deleted, and their names are not reused.
     foreign: Vec<(&'a str, &'a Version)>,
@@ -346,7 +346,7 @@ fn free_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>
     }
 }
 
-/// FNV-1a with a final mix: the same in every build, and well distributed.
+/// FNV-1a with a final mix: stable across builds, and well distributed.
 fn fnv1a(bytes: &[u8]) -> u64 {
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::model::{Address, Port, Subset};
 
-/// Addresses in one Endpoints object. EndpointSlices have all of them.
+/// Maximum number of addresses in one Endpoints object. EndpointSlices list all of them.
 pub(super) const ADDRESSES_MAX: usize = 1000;
 
 /// One address that serves one port, or none.
@@ -83,7 +83,7 @@ fn shorten<'a>(lists: impl Iterator<Item = &'a mut Vec<Address>>, total: usize, 
     }
     let (mut seen, mut kept) = (0, 0);
     for list in lists {
-        // The share of all lists so far, less what the earlier ones kept, so that rounding errors do not add up.
+        // Use the cumulative share, minus what earlier lists kept, so that rounding errors do not add up.
         seen += list.len();
         let share = seen * limit / total - kept;
         list.truncate(share);

@@ -41,7 +41,7 @@ pub(super) enum NoHints {
     EndpointWithoutZone,
 }
 
-/// The texts are Kubernetes' own.
+/// The messages are those of Kubernetes.
 impl fmt::Display for NoHints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -152,7 +152,7 @@ impl ZoneCapacity {
     }
 }
 
-/// Numbers of endpoints for a zone. All but `desired` are whole.
+/// Endpoint counts for a zone. All but `desired` are integers.
 struct Allocation {
     min: f64,
     max: f64,

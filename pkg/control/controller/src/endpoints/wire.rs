@@ -231,7 +231,7 @@ impl Endpoints {
         }
     }
 
-    /// Whether an endpoint controller made them from a selector.
+    /// Whether an endpoints controller created the object from a selector.
     pub(super) fn is_managed(&self) -> bool {
         self.labels
             .get(LABEL_ENDPOINTS_MANAGED_BY)

@@ -54,7 +54,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             writer.recorder.normal(about, "NodeReady", message);
         }
         Plan::PodNotReady { pod, version } => {
-            let (reason, message) = (REASON_NODE_NOT_READY, "the node does not answer");
+            let (reason, message) = (REASON_NODE_NOT_READY, "the node is not responding");
             let condition = condition("Ready", "False", Some(reason), Some(message));
             let about = reference::<Pod>(&pod, version.uid.as_str());
             writer.recorder.warning(about, reason, "Node is not ready");
@@ -77,7 +77,7 @@ async fn patch_node(
 ) -> Result<(), kube::Error> {
     let nodes: Api<Node> = Api::all(writer.client.clone());
     let condition = condition("Ready", status, Some(reason), Some(message));
-    // A write that was delayed, such as by a paused server, must not undo what a later leader has decided.
+    // A delayed write, for example from a paused server, must not undo a later leader's decision.
     let patch = json!({"metadata": version.precondition(), "status": {"conditions": [condition]}});
     let stored = patch_status(&nodes, node, patch).await?;
     writer.stored(Event::Node, stored);
@@ -98,7 +98,7 @@ async fn patch_pod(
     Ok(())
 }
 
-/// Deletes the statuses of a node's announcements when it is down. It writes them again when it is up.
+/// Deletes the announcement statuses of a node that is down. The node recreates them when it recovers.
 async fn delete_announcements(client: kube::Client, node: &str) {
     let kind = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk(GROUP, VERSION, "ServiceL2Status"),

@@ -1,12 +1,12 @@
-//! Tracks which nodes are up: those that renew their Lease.
+//! Tracks which nodes are up, based on their Lease renewals.
 //!
-//! Only the local clock counts, from the moment when a renewal was observed: clocks of nodes may be wrong, and watches lag
-//! behind. A node is excused for time in which its renewals could not have been observed:
+//! Only the local clock is used, from the moment a renewal is observed: node clocks may be wrong, and watches
+//! lag. A node's deadline is extended by the time in which its renewals could not have been observed:
 //!
 //! - while this process is stopped or starved;
-//! - while the store accepts no writes, which the renewals of the controllers' own Lease show;
-//! - while all other nodes are silent at once, because this host is then more likely to be the one that is cut off. That
-//!   excuse lasts longer if the host receives no packets at all.
+//! - while the store accepts no writes, as shown by the renewals of the controllers' own Lease;
+//! - while all other nodes are silent at once, because this host is then more likely to be the partitioned
+//!   one. This extension lasts longer if the host receives no packets at all.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -22,17 +22,18 @@ const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// How long a node may take to create its first Lease. Leases exist only in memory, so every agent recreates its own after
 /// a server restart.
 const FIRST_LEASE_WITHIN: Duration = Duration::from_secs(20);
-/// How long nodes may take to renew their Leases once the server works again. They try every two seconds, and abandon an
-/// attempt after four.
+/// How long nodes may take to renew their Leases once the server recovers. They retry every two seconds, with
+/// a timeout of four.
 const RENEWED_WITHIN: Duration = Duration::from_secs(6);
 /// Checks run twice a second. A longer gap than this means that this process was not running.
 const PAUSE_MIN: Duration = Duration::from_millis(1500);
-/// The controllers renew their Lease every 2 s. A stall of the store must count before it has cost a node two renewals.
+/// The controllers renew their Lease every 2 s. A store stall must be detected before it costs a node two
+/// renewals.
 const STORE_STALL_MIN: Duration = Duration::from_millis(3500);
 /// The number of nodes whose simultaneous silence is suspicious. A single other node is more likely to have failed.
 const MASS_SILENCE_MIN: usize = 2;
-/// A node is no longer excused once its Lease has been expired for this long, counting only time in which this process and the
-/// store worked.
+/// A node's deadline is no longer extended once its Lease has been expired for this long, counting only time
+/// in which this process and the store were working.
 const EXCUSED_MAX: Duration = Duration::from_secs(18);
 /// Replaces that limit while this host receives no packets. It is finite because all other hosts may have failed, and equals
 /// Kubernetes' default toleration of an unreachable node.
@@ -42,7 +43,7 @@ const CUT_OFF_MAX: Duration = Duration::from_secs(300);
 pub(crate) enum LeaseStatus {
     Alive,
     LeaseExpired,
-    /// It never had a Lease.
+    /// The node never had a Lease.
     NeverRenewed,
     Undecided,
 }
@@ -69,7 +70,7 @@ pub(super) struct Liveness {
     nodes: HashMap<String, Record>,
     last_check: Option<Instant>,
     reception: Reception,
-    /// For how much of the present silence of all nodes this host was cut off.
+    /// How long this host was partitioned during the current silence of all nodes.
     cut_off: Duration,
     /// When the store last accepted a write of this process. `None` without leader election.
     pub(super) store_verified: Option<Instant>,
@@ -133,7 +134,7 @@ impl Liveness {
         self.nodes.remove(node);
     }
 
-    /// `is_new`: the Lease has just been written, rather than found in a list.
+    /// Records a Lease. `is_new` is true if it has just been written, rather than found in a list.
     pub(super) fn lease_seen(&mut self, node: &str, renewal: Renewal, is_new: bool, now: Instant) {
         let record = self.record(node, now);
         match &mut record.last {
@@ -155,7 +156,7 @@ impl Liveness {
         Some(self.nodes.get(node)?.last.as_ref()?.renewal)
     }
 
-    /// A node that is marked as down (`is_suspect`) needs proof: an observed renewal.
+    /// Decides whether a node is up. A node that is marked as down (`is_suspect`) needs an observed renewal.
     pub(super) fn verdict(&self, node: &str, is_suspect: bool, now: Instant) -> LeaseStatus {
         let Some(record) = self.nodes.get(node) else {
             return LeaseStatus::Undecided;
@@ -178,8 +179,8 @@ impl Liveness {
         self.nodes.values_mut().for_each(|record| record.excuse(now));
     }
 
-    /// Excuses the nodes if their renewals may have been missed. Must precede each verdict that marks a node as down. `is_witness`
-    /// selects the nodes whose renewals show that this host is connected.
+    /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each verdict that
+    /// marks a node as down. `is_witness` selects the nodes whose renewals show that this host is connected.
     pub(super) fn check(&mut self, now: Instant, is_witness: impl Fn(&str) -> bool) {
         let since = |at: Instant| now.saturating_duration_since(at);
         let elapsed = self.last_check.replace(now).map_or(Duration::ZERO, since);

@@ -1,10 +1,11 @@
-//! Tells whether packets from other hosts reach this one. If none do, this host is cut off, and the other nodes may be healthy.
+//! Detects whether packets from other hosts reach this one. If none do, this host is partitioned, and the
+//! other nodes may be healthy.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A host that has received no packet for this long counts as cut off.
+/// A host that has received no packet for this long counts as partitioned.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
 /// Links that carry traffic of this host's own processes and pods, or packets from a tunnel over another link.
 const LOCAL_LINK_PREFIXES: [&str; 2] = ["svcnet", "veth"];

@@ -1,7 +1,7 @@
 //! The table of addresses in use, and the rules for sharing one (MetalLB's internal/allocator).
 //!
-//! Services with the same sharing key may share an address if their ports differ, and if they select the same pods or any
-//! node may answer for them.
+//! Services with the same sharing key may share an address if their ports differ, and if they select the same
+//! pods or any node may announce them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -30,7 +30,7 @@ impl fmt::Display for UsedPort {
 pub(super) struct SharingKey {
     /// The annotation `allow-shared-ip`, or empty.
     pub(super) sharing: String,
-    /// The selector, with `externalTrafficPolicy: Local`. Empty if any node may answer.
+    /// The selector, with `externalTrafficPolicy: Local`. Empty if any node may announce the address.
     pub(super) backend: String,
 }
 
@@ -81,7 +81,7 @@ pub(super) enum NotShared {
     Backend { new: String, existing: String },
 }
 
-/// Addresses as Go prints a list of them with %q.
+/// Formats addresses as Go prints a list with %q.
 pub(super) fn listed(addresses: &[IpAddr]) -> String {
     let quoted: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
     format!("[{}]", quoted.join(" "))
@@ -151,7 +151,7 @@ impl Addresses {
         Some(found)
     }
 
-    /// Adds an address of another family, from the pool of those that the Service has.
+    /// Adds an address of the other family, from the pool of the Service's current address.
     pub(super) fn extend(&mut self, service: &ObjectKey, v6: bool, pools: &PoolSet) -> Option<IpAddr> {
         let (mut addresses, usage) = self.of_service.get(service)?.clone();
         let member = pools.of(*addresses.first()?)?;
@@ -175,7 +175,7 @@ impl Addresses {
         true
     }
 
-    /// Whether other Services may now get an address, since the last call.
+    /// Whether an address may have become available to other Services since the last call.
     pub(super) fn take_vacated(&mut self) -> bool {
         std::mem::take(&mut self.has_vacated)
     }

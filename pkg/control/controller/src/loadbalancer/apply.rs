@@ -1,4 +1,4 @@
-//! Writes addresses, or why there are none, to Services, and reports both in Events.
+//! Writes a Service's addresses, or the reason why it has none, and reports both in Events.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         object.ns = plan.service.namespace,
         object.name = plan.service.name,
         addresses,
-        "the Service has new LoadBalancer addresses"
+        "assigned LoadBalancer addresses to the Service"
     );
     if !record.addresses.is_empty() {
         let message = format!("Assigned IP {addresses}");

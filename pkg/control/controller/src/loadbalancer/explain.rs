@@ -1,5 +1,5 @@
-//! Explains why Services have no LoadBalancer address, with the remedy, for `svcnet status` and `svcnet why`. The controller's
-//! own condition and Events use MetalLB's texts, for which users search.
+//! Explains why Services have no LoadBalancer address, with the remedy, for `svcnet status` and `svcnet why`.
+//! The controller's own condition and Events use MetalLB's messages, which users search for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +16,7 @@ use super::pool_warnings::reset;
 use super::pools::PoolSet;
 use super::service::{AddressRequest, LbService, Request};
 
-/// Limit of pools named one by one.
+/// Maximum number of pools that are listed by name.
 const NAMED_MAX: usize = 3;
 
 /// A Service without one or all of its LoadBalancer addresses.
@@ -152,7 +152,8 @@ impl State {
         }
         if let Some(named) = request.pool.as_ref().filter(|named| *named != pool) {
             let cause = format!(
-                "it requests {address} of the pool {pool:?}, but its annotation address-pool names {named:?}"
+                "it requests {address} from the pool {pool:?}, but its address-pool annotation specifies \
+                 {named:?}"
             );
             return Some(explained(cause, "remove one of the two"));
         }
@@ -174,7 +175,8 @@ impl State {
         let pools = match &request.pool {
             Some(name) => match self.pools.get(name) {
                 None => {
-                    let cause = format!("its annotation address-pool names {name:?}, which does not exist");
+                    let cause =
+                        format!("its address-pool annotation specifies {name:?}, which does not exist");
                     let remedy = format!("create the IPAddressPool {name:?}, or correct the annotation");
                     return Some(explained(cause, remedy));
                 }

@@ -84,7 +84,7 @@ pub(crate) struct LoadBalancerController {
     recorder: Recorder,
     /// The `loadBalancerClass` of the Services that get addresses.
     class: Option<String>,
-    /// Whether other controllers write statuses of Services too.
+    /// Whether other controllers also write Service statuses.
     is_guest: bool,
     services: VersionedIndex<LbService>,
     /// The labels of each namespace.
@@ -143,7 +143,7 @@ impl LoadBalancerController {
         let is_invalid = warnings.iter().any(|warning| warning.reason == INVALID);
         metrics::gauge!("svcnet_controller_pools_config_stale").set(f64::from(u8::from(is_invalid)));
         for warning in warnings.difference(&self.reported) {
-            tracing::warn!(source = %warning.about, reason = warning.message, "the configuration of LoadBalancer addresses has a problem");
+            tracing::warn!(source = %warning.about, reason = warning.message, "invalid LoadBalancer address configuration");
             let about = match &warning.about {
                 ReportedObject::Pool(key) => reference::<IPAddressPool>(key, self.configuration.uid(key)),
                 ReportedObject::ConfigMap => {
@@ -417,7 +417,7 @@ impl Controller for LoadBalancerController {
                 let labels = |namespace: &Namespace| namespace.metadata.labels.clone();
                 let updates = self.namespaces.take(change, labels);
                 let changed: HashSet<String> = updates.into_iter().map(|update| update.key.name).collect();
-                // Their new labels may allow or forbid a pool to the namespace's Services.
+                // The namespace's new labels may change which pools its Services can use.
                 let services = self.services.iter().filter(|(key, service)| {
                     !changed.is_empty() && service.is_candidate() && changed.contains(&key.namespace)
                 });
@@ -433,8 +433,8 @@ impl Controller for LoadBalancerController {
         self.mark_dependents(mark);
     }
 
-    /// An address, port or sharing key that one Service releases becomes available to those that wait, the oldest
-    /// first.
+    /// An address, port or sharing key that one Service releases becomes available to waiting Services,
+    /// oldest first.
     fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
         if !self.addresses.take_vacated() {
             return;

@@ -18,7 +18,7 @@ pub(super) struct Pool {
 
 #[derive(Debug, Clone, PartialEq)]
 struct Allocation {
-    /// The lowest comes first.
+    /// Lower values take precedence.
     priority: u64,
     namespaces: Vec<String>,
     namespace_selectors: Vec<LabelSelector>,
@@ -131,7 +131,7 @@ fn buggy_in(range: AddressRange) -> u128 {
     let (IpAddr::V4(first), IpAddr::V4(last)) = (range.first(), range.last()) else {
         return 0;
     };
-    // Below an address, one ends in .0 for each /24 that begins, and one in .255 for each that ends.
+    // Among the addresses below a given one, each started /24 has one .0, and each complete /24 one .255.
     let below = |number: u64| number.div_ceil(256) + number / 256;
     u128::from(below(u64::from(last.to_bits()) + 1) - below(u64::from(first.to_bits())))
 }

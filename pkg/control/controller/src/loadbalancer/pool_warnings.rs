@@ -12,10 +12,10 @@ use super::configuration::Configuration;
 use super::pools::{INVALID, ReportedObject};
 use super::service::LbService;
 
-/// A warning about a pool, the older ConfigMap, or a Service's address.
+/// A warning about a pool, the legacy ConfigMap, or a Service's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
-    /// Starts with the object.
+    /// The message, which starts with the affected object.
     pub text: String,
     /// Whether it breaks something.
     pub is_fault: bool,

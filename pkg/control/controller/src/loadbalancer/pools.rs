@@ -1,8 +1,8 @@
-//! The pools that LoadBalancer addresses come from: all IPAddressPools and the older ConfigMap.
+//! The pools that LoadBalancer addresses come from: all IPAddressPools and the legacy ConfigMap.
 //!
-//! An error in one object does not affect the others. An object that becomes invalid keeps its last valid state. Of two
-//! overlapping pools, the first ([`svcnet_api::metallb::Rank`]) stays in use, and the other is idle: it assigns no new
-//! addresses, but Services keep theirs.
+//! An error in one object does not affect the others. An object that becomes invalid keeps its last valid
+//! state. If two pools overlap, the first ([`svcnet_api::metallb::Rank`]) stays in use, and the other is
+//! idle: it assigns no new addresses, but Services keep theirs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,7 +57,7 @@ pub(super) struct Member {
 }
 
 impl PoolSet {
-    /// `nodes` are the addresses of nodes, which no Service gets.
+    /// Builds the set. `nodes` are the node addresses, which are never assigned to Services.
     pub(super) fn new(
         objects: &Index<Configured<Pool>>,
         config_map: Option<&Configured<Vec<Pool>>>,
@@ -94,7 +94,7 @@ impl PoolSet {
         let effect = if object.valid.is_some() {
             "the last valid configuration stays in use"
         } else {
-            "Services keep their addresses, and get none from it"
+            "Services keep their addresses, but no new ones are assigned from it"
         };
         self.warnings.push(Warning {
             about,
@@ -133,7 +133,9 @@ impl PoolSet {
             self.warnings.push(Warning {
                 about: about.clone(),
                 reason: NODE_ADDRESS,
-                message: format!("{address} is the address of node {node:?}: no Service gets it"),
+                message: format!(
+                    "{address} is the address of node {node:?}: it is not assigned to any Service"
+                ),
             });
         }
         self.pools.push(Member {
@@ -218,8 +220,8 @@ impl PoolSet {
         self.pools.iter()
     }
 
-    /// The pools for a Service that names none, in order of preference: those for certain Services, and those for all. The
-    /// second group counts only if the first has no address.
+    /// The pools for a Service that requests none, in order of preference: restricted pools, then
+    /// unrestricted ones. The second group is used only if the first has no free address.
     pub(super) fn candidates(&self, requester: &Requester<'_>) -> [Vec<&Pool>; 2] {
         let active = self.pools.iter().filter(|member| member.idle.is_none());
         let mut found: Vec<(u64, &Pool)> = active
@@ -237,9 +239,8 @@ fn ignored() -> String {
 
 fn to_be_moved() -> String {
     format!(
-        "svcnet uses this pool only because it is older than the rule that IPAddressPools belong in the \
-            namespace {NAMESPACE_METALLB:?}: create it and its L2Advertisements there, then delete them \
-            here"
+        "svcnet uses this pool only because it predates the requirement to be in the namespace \
+         {NAMESPACE_METALLB:?}: create it and its L2Advertisements there, then delete them here"
     )
 }
 
@@ -354,7 +355,7 @@ mod tests {
                  already defined CIDR \"172.30.0.220-172.30.0.229\" of pool \"first\"; it assigns no new addresses, and \
                   Services keep those they already have from it",
                 "IPAddressPool metallb-system/broken: parsing address pool broken: invalid CIDR \"x\"; Services keep their \
-                 addresses, and get none from it",
+                 addresses, but no new ones are assigned from it",
             ]
         );
         assert!(

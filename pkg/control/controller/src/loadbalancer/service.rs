@@ -43,7 +43,7 @@ pub(super) struct LbService {
 pub(super) enum Request {
     /// The Service has another type or no ClusterIP.
     Nothing,
-    /// `loadBalancerClass` names another implementation.
+    /// `loadBalancerClass` selects another implementation.
     OtherClass,
     Address(AddressRequest),
     Invalid(String),

@@ -21,7 +21,7 @@ use super::pools::{Member, PoolSet};
 use super::service::{LbService, Request};
 use crate::requests::{merge_status, unless_gone};
 
-/// The status of a pool without one: no count is negative.
+/// Placeholder for a pool without a status. Real counts are never negative.
 const UNKNOWN: IPAddressPoolStatus = IPAddressPoolStatus {
     assigned_ipv4: -1,
     assigned_ipv6: -1,
@@ -72,7 +72,7 @@ impl UsageController {
             let (rank, name) = (&member.pool.rank, member.pool.name().to_string());
             self.usage
                 .insert(ObjectKey::new(rank.namespace(), rank.name()), status);
-            // Of two pools with the same name, the first has the addresses.
+            // If two pools have the same name, the addresses count for the first.
             if names.insert(name.clone()) {
                 measure(name, &status);
             }
@@ -127,7 +127,7 @@ fn measure(pool: String, status: &IPAddressPoolStatus) {
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "an IPv6 pool is beyond counting in any case"
+    reason = "the size of an IPv6 pool saturates anyway"
 )]
 fn float(number: i64) -> f64 {
     number as f64

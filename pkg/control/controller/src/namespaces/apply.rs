@@ -1,6 +1,7 @@
 //! Deletes the content of a namespace, and then removes the namespace's finalizer.
 //!
-//! Pods go first (KEP-5080): while one exists, it keeps its NetworkPolicies, Secrets and everything else that it relies on.
+//! Pods are deleted first (KEP-5080), so that they keep their NetworkPolicies, Secrets and other dependencies
+//! for as long as they exist.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
@@ -45,7 +46,7 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
         let patch = json!({"metadata": {"uid": plan.uid}, "status": {"conditions": conditions}});
         merge_status(&namespaces, &plan.namespace, patch).await?;
     }
-    // An error, so that the queue retries: finalizers keep the remaining objects.
+    // Return an error so that the queue retries: the remaining objects have finalizers.
     let message = format!(
         "namespace {} still has content, see its conditions",
         plan.namespace
@@ -79,7 +80,7 @@ fn is_pod(kind: &ApiResource) -> bool {
     kind.group.is_empty() && kind.plural == "pods"
 }
 
-/// Deletes all objects of a kind, and counts those that finalizers keep.
+/// Deletes all objects of a kind, and counts those that finalizers block.
 async fn empty(
     client: &Client,
     namespace: &str,

@@ -13,7 +13,7 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, Scope};
 use tokio::time::Instant;
 
-/// Keeps a namespace until its content is deleted.
+/// Blocks the removal of a namespace until its content is deleted.
 const FINALIZER: &str = "kubernetes";
 
 #[derive(Debug, Clone, PartialEq, Eq)]

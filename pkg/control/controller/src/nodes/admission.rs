@@ -18,7 +18,7 @@ impl PodNetworkAdmission {
         Self { cluster }
     }
 
-    /// Errors of networks that the old Node did not have. Stored ones stay valid if the flag changes.
+    /// Validates the networks that the old Node did not have. Stored ones stay valid if the flag changes.
     fn errors(&self, old: Option<&Value>, new: &Value) -> Vec<FieldError> {
         let path = FieldPath::new("spec");
         let single = (path.child("podCIDR"), &new["spec"]["podCIDR"]);
@@ -43,7 +43,7 @@ impl PodNetworkAdmission {
             .filter(|(_, net)| !self.contains(net))
             .map(|(path, net)| {
                 let why = format!(
-                    "must be within the pod addresses of the cluster, {} (--cluster-cidr)",
+                    "must be within the cluster CIDR, {} (--cluster-cidr)",
                     self.cluster
                 );
                 FieldError::invalid(path, net.to_string(), why)
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(
             errors(None, foreign.clone()),
             [
-                "spec.podCIDRs[0]: Invalid value: \"198.51.100.0/24\": must be within the pod addresses of the cluster, \
+                "spec.podCIDRs[0]: Invalid value: \"198.51.100.0/24\": must be within the cluster CIDR, \
                  10.244.0.0/16,fd00:244::/48 (--cluster-cidr)"
             ]
         );

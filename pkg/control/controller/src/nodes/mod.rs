@@ -45,7 +45,7 @@ pub(crate) struct NodeNetworkController {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Observed {
     pod_cidrs: Vec<IpNet>,
-    /// The networks of its running pods.
+    /// The networks of the node's running pods.
     requested: Vec<IpNet>,
     /// Whether it has the condition that no network is left.
     is_unavailable: bool,
@@ -195,7 +195,7 @@ impl Controller for NodeNetworkController {
             CONDITION,
             "False",
             Some(REASON_ASSIGNED),
-            Some("the node has a pod network"),
+            Some("assigned a pod network to the node"),
         );
         let condition = match write {
             Write::Assign {

@@ -53,7 +53,7 @@ impl NodeNetworks {
         taken.map(|(family, slot)| family.take(slot)).collect()
     }
 
-    /// These networks, if they are a free one of each family.
+    /// Allocates exactly these networks, if they are free and there is one per family.
     pub(super) fn take_again(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
         let mut taken = Vec::new();
         for family in &self.families {

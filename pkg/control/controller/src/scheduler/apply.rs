@@ -71,7 +71,7 @@ async fn set_unschedulable(
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let (parameters, patch) = (PatchParams::default(), Patch::Strategic(patch));
     match pods.patch_status(&pod.name, &parameters, &patch).await {
-        // It is deleted, perhaps replaced.
+        // The pod was deleted, and possibly recreated.
         Err(Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         patched => patched.map(|_| ()),
     }

@@ -1,5 +1,5 @@
-//! Selects a node for a pod: of the suitable nodes, the one with the fewest pods of the same controller, then the fewest pods. Reasons have
-//! the words of kube-scheduler.
+//! Selects a node for a pod: among the feasible nodes, the one with the fewest pods of the same controller,
+//! then the fewest pods. Reasons use kube-scheduler's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,7 +12,7 @@ use super::constraints::{Constraints, Labels, PodFacts, PodTerm, Spreading};
 use super::node::{Candidate, Usage};
 use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 
-/// Nodes with what their pods use, and all pods with their nodes.
+/// Nodes with their resource usage, and all pods with their nodes.
 #[derive(Debug)]
 pub(super) struct Cluster<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Candidate, &'a Usage)>,
@@ -21,13 +21,13 @@ pub(super) struct Cluster<'a> {
     pub(super) namespaces: &'a Index<Labels>,
 }
 
-/// Why a pod has no node.
+/// Why a pod is unschedulable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UnschedulableReason {
     NoKubelet,
-    /// The number of all nodes, and why a claim rules out all of them.
+    /// The total number of nodes, and why a claim rules out all of them.
     Claim(usize, ClaimProblem),
-    /// The number of all nodes, and of those that do not fit for each reason.
+    /// The total number of nodes, and the number that do not fit for each reason.
     NoneFits(usize, BTreeMap<UnfitReason, usize>),
 }
 
@@ -115,7 +115,8 @@ pub(super) fn choose<'a>(
         .ok_or(UnschedulableReason::NoneFits(all, misfits))
 }
 
-/// What the node itself lacks. As in kube-scheduler, only missing resources are listed together.
+/// The reasons why the node itself does not fit. As in kube-scheduler, only insufficient resources are listed
+/// together.
 fn node_misfits(
     pod: &PodFacts,
     constraints: &Constraints,
@@ -159,19 +160,20 @@ fn node_misfits(
     misfits
 }
 
-/// A label of nodes with its value: a zone, or a single node.
+/// A topology domain: a node label with its value, such as a zone or a single node.
 type Domain<'a> = (&'a str, &'a str);
 
-/// What the pod's relations to other pods mean for each domain.
+/// The effect of inter-pod constraints on each topology domain.
 struct Topology<'a> {
     constraints: &'a Constraints,
     pod: &'a PodFacts,
-    /// Domains without the pods that this one avoids, and without those that avoid it.
+    /// Domains excluded by this pod's anti-affinity, and by the anti-affinity of existing pods.
     avoided: BTreeSet<Domain<'a>>,
     avoiding: BTreeSet<Domain<'a>>,
-    /// For each term of the affinity, the domains with such pods. `None` if there are none yet, and the pod itself is one.
+    /// For each affinity term, the domains with matching pods. `None` if there are none yet, and the pod
+    /// itself matches.
     joined: Vec<Option<BTreeSet<Domain<'a>>>>,
-    /// For each spread constraint, the pods in each domain, and the fewest.
+    /// For each spread constraint, the pod count of each domain, and the minimum count.
     spread: Vec<(BTreeMap<&'a str, usize>, usize)>,
 }
 
@@ -199,7 +201,7 @@ impl<'a> Topology<'a> {
         });
         let joined = constraints.together_with.iter().map(|term| {
             let domains = with(term);
-            // The first pod of a group that wants to be together.
+            // The first pod of a group with affinity to itself can run anywhere.
             (!domains.is_empty() || !term.matches(pod, cluster.namespaces)).then_some(domains)
         });
         Self {
@@ -247,7 +249,7 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// The pods in each domain that a constraint counts, and the fewest in any that the pod could run in.
+/// The number of matching pods in each domain, and the minimum among the domains that the pod could run in.
 fn spread<'a>(
     rule: &'a Spreading,
     pod: &PodFacts,

@@ -14,22 +14,22 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) type Labels = BTreeMap<String, String>;
 
-/// What counts of any pod that has a node, or may get one.
+/// The scheduling-relevant properties of a pod that is bound or pending.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct PodFacts {
     pub(super) namespace: String,
     pub(super) labels: Labels,
-    /// The uid of its controller. Empty without one.
+    /// The uid of the pod's controller, or empty.
     pub(super) owner: String,
     pub(super) requests: ResourceAmounts,
     /// Names of the PersistentVolumeClaims.
     pub(super) claims: BTreeSet<String>,
     pub(super) host_ports: Vec<HostPort>,
-    /// Which pods it keeps away from its node, zone and the like.
+    /// The pod's required anti-affinity terms.
     pub(super) apart_from: Vec<PodTerm>,
 }
 
-/// The requirements of a pod without a node.
+/// The requirements of an unscheduled pod.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Constraints {
     pub(super) selector: NodeSelector,
@@ -46,7 +46,7 @@ pub(super) struct HostPort {
     port: i32,
 }
 
-/// A term of an affinity or anti-affinity between pods: which pods, and what their nodes have in common.
+/// A pod affinity or anti-affinity term: the pods that it selects, and its topology key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PodTerm {
     pub(super) topology_key: String,
@@ -117,7 +117,7 @@ impl PodFacts {
     }
 }
 
-/// Whether a pod is this scheduler's to place, and may get a node now.
+/// Whether this scheduler is responsible for the pod, and may bind it now.
 pub(super) fn is_schedulable(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let scheduler = spec.scheduler_name.as_deref().unwrap_or_default();
@@ -201,7 +201,8 @@ fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<Spreading> {
         .collect()
 }
 
-/// `labelSelector` with `matchLabelKeys`: labels that other pods must have like this one, such as the hash of their template.
+/// Combines `labelSelector` with `matchLabelKeys`: labels whose values other pods must share with this one,
+/// such as the template hash.
 fn selector(term: &Value, labels: &Labels) -> Option<LabelSelector> {
     let mut selector = term["labelSelector"].clone();
     selector.as_object()?;

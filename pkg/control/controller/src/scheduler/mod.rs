@@ -1,4 +1,4 @@
-//! Binds pods to nodes with a kubelet, and reports why a pod has no node.
+//! Binds pods to nodes with a kubelet, and reports why a pod is unschedulable.
 //!
 //! While kube-scheduler renews its Lease, it handles all pods.
 
@@ -82,12 +82,12 @@ impl fmt::Display for Plan {
         match self {
             Self::Reserve { pod, node, .. } => write!(f, "reserve the volumes of pod {pod} on {node}"),
             Self::Bind { pod, node, .. } => write!(f, "bind pod {pod} to {node}"),
-            Self::Report { pod, why, .. } => write!(f, "record that pod {pod} has no node: {why}"),
+            Self::Report { pod, why, .. } => write!(f, "mark pod {pod} unschedulable: {why}"),
         }
     }
 }
 
-/// A pod without a node.
+/// An unscheduled pod.
 #[derive(Debug)]
 struct Waiting {
     since: Instant,
@@ -102,10 +102,10 @@ pub(crate) struct SchedulerController {
     waiting: HashMap<ObjectKey, Waiting>,
     /// The node of each pod, including pods that are being bound.
     places: HashMap<ObjectKey, ObjectKey>,
-    /// What the pods on each node use.
+    /// Resource usage by node.
     usage: HashMap<ObjectKey, Usage>,
     storage: Storage,
-    /// Whether the last plan gave up a pod's place, which may make room for others.
+    /// Whether the last plan released a pod's assumed node, which may make room for others.
     has_freed_room: bool,
     /// The labels of the namespaces.
     namespaces: Index<Labels>,
@@ -138,7 +138,7 @@ impl SchedulerController {
         self.places.insert(pod.clone(), node);
     }
 
-    /// Frees what a pod used. Returns whether it had a node.
+    /// Releases a pod's resources. Returns whether it had a node.
     fn displace(&mut self, pod: &ObjectKey, facts: Option<&PodFacts>) -> bool {
         let Some(node) = self.places.remove(pod) else {
             return false;
@@ -189,7 +189,7 @@ impl SchedulerController {
         }
     }
 
-    /// Gives a pod its place, and returns the next write for it.
+    /// Assumes a node for a pod, and returns the next write for it.
     fn schedule(
         &mut self,
         (pod, uid): (&ObjectKey, &str),
@@ -205,7 +205,7 @@ impl SchedulerController {
         let volumes = volumes.map_err(|problem| UnschedulableReason::Claim(self.nodes.len(), problem));
 
         let chosen = volumes.and_then(|volumes| self.choose(pod, facts, constraints, &volumes));
-        // While its volumes are being bound, the pod keeps its place: no other node will do afterwards.
+        // While its volumes are being bound, the pod keeps its assumed node: no other node fits afterwards.
         let (node, reservations) = match chosen {
             Err(why @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(why),
             Err(why) => {
@@ -241,7 +241,7 @@ impl SchedulerController {
         constraints: &Constraints,
         volumes: &PodVolumes<'_>,
     ) -> Result<(String, Vec<Reservation>), UnschedulableReason> {
-        // The pod may have a place from an earlier plan. It does not compete with itself.
+        // The pod may have an assumed node from an earlier plan. Its own usage must not count against it.
         let unused = Usage::default();
         let own_node = self.places.get(pod);
         let mut beside = own_node
@@ -380,7 +380,7 @@ impl Controller for SchedulerController {
 
         let (pod, text) = (pod.clone(), why.to_string());
         waiting.reported = Some(why);
-        // A volume that never comes must not hold room on a node.
+        // A volume that is never provisioned must not keep resources reserved on a node.
         self.storage.cancel(&pod);
         self.has_freed_room |= self.displace(&pod, Some(&facts));
         Some(Plan::Report { pod, uid, why: text })

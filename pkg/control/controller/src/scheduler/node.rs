@@ -1,4 +1,4 @@
-//! Nodes that pods may get, and what their pods use.
+//! Candidate nodes, and their resource usage.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +16,15 @@ const STANDARD_RESOURCES: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "po
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Candidate {
     pub(super) labels: BTreeMap<String, String>,
-    /// Those that prevent scheduling.
+    /// The taints that prevent scheduling.
     pub(super) taints: Vec<Taint>,
-    /// The number of taints that pods without a toleration avoid if they can.
+    /// The number of `PreferNoSchedule` taints.
     pub(super) soft_taints: usize,
     pub(super) is_unschedulable: bool,
     allocatable: ResourceAmounts,
 }
 
-/// What the pods on a node use.
+/// The resource usage of the pods on a node.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Usage {
     pub(super) pods: usize,
@@ -40,7 +40,7 @@ impl Candidate {
         let all = node::taints(node).iter().cloned();
         let (soft, mut taints): (Vec<Taint>, Vec<Taint>) =
             all.partition(|taint| taint.effect == "PreferNoSchedule");
-        // Until a controller has set the taint.
+        // Covers the time until a controller has set the taint.
         let is_ready = node::is_ready(node);
         if !is_ready && taints.is_empty() {
             taints.push(Taint {

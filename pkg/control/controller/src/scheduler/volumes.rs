@@ -1,9 +1,10 @@
-//! Which nodes can reach the volumes of a pod.
+//! Determines which nodes can access the volumes of a pod.
 //!
-//! A pod is bound only after all of its claims are. For a claim that waits for its first consumer, the scheduler first stores its
-//! choice in the API, as kube-scheduler does: it reserves a static volume (`spec.claimRef`), or selects the node for the
-//! provisioner. Each write is conditional on the version that the choice was based on, so of two schedulers, such as the old and
-//! the new leader, only one succeeds. All later pods follow the node affinity of the bound volume.
+//! A pod is bound only after all of its claims are. For a claim that waits for its first consumer, the
+//! scheduler first stores its choice in the API, as kube-scheduler does: it reserves a static volume
+//! (`spec.claimRef`), or selects the node for the provisioner. Each write is conditional on the version that
+//! the choice was based on, so if two schedulers race, such as the old and the new leader, only one succeeds.
+//! All later pods follow the node affinity of the bound volume.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -39,7 +40,7 @@ pub(crate) struct Reservation {
     patch: Value,
 }
 
-/// Why a claim keeps a pod off all nodes.
+/// Why a claim makes a pod unschedulable on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ClaimProblem {
     Missing(String),
@@ -48,14 +49,14 @@ pub(super) enum ClaimProblem {
         claim: String,
         volume: String,
     },
-    /// It does not wait for a consumer, and has no volume.
+    /// The claim has immediate binding, and no volume yet.
     Unbound,
     /// The claim's node is selected, or about to be; the binder or a provisioner acts next.
     Binding(String),
     InExclusiveUse(String),
 }
 
-/// Why a node cannot have the volumes of a pod.
+/// Why a node cannot provide the volumes of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum VolumeConflict {
     Affinity,
@@ -123,7 +124,7 @@ impl Storage {
         self.claims.is_synced() && self.volumes.is_synced() && self.classes.is_synced()
     }
 
-    /// Keeps other pods away from these volumes, and the pod on this node, until the watches report the writes.
+    /// Reserves these volumes, and pins the pod to this node, until the watches report the writes.
     pub(super) fn reserve(&mut self, pod: &ObjectKey, node: &str, reservations: &[Reservation]) {
         if reservations.is_empty() {
             self.cancel(pod);
@@ -137,7 +138,7 @@ impl Storage {
         self.reserving.remove(pod);
     }
 
-    /// `others` are the pods of the namespace that have a place.
+    /// Resolves a pod's claims. `others` are the bound or assumed pods of the namespace.
     pub(super) fn volumes_of<'a>(
         &self,
         pod: &ObjectKey,
@@ -208,7 +209,8 @@ impl Storage {
         let in_flight: Vec<&Reservation> = of_others.filter(|write| self.is_in_flight(write)).collect();
         let volumes = || self.volumes.iter();
 
-        // The first pod with a place decides. If it was created with a node name, the binder follows it.
+        // The first bound or assumed pod determines the node. If it was created with a node name, the binder
+        // uses that.
         let is_decided = is_shared
             || claim.selected_node.is_some()
             || volumes().any(|(_, (_, volume))| claim.accepts_reserved(volume));

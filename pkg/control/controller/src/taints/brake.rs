@@ -1,5 +1,5 @@
-//! Decides which failed nodes get a NoExecute taint, and when. If most nodes fail at once, the cause is more likely the server or
-//! its network, and evicting their pods would turn that into an outage.
+//! Rate-limits the NoExecute taints of failed nodes. If most nodes fail at once, the cause is more likely the
+//! server or its network, and evicting their pods would turn that into an outage.
 //!
 //! The thresholds and rates are the defaults of kube-controller-manager, and apply to each zone.
 
@@ -17,11 +17,11 @@ const SMALL_ZONE_NODES_MAX: usize = 50;
 /// `--node-eviction-rate` and `--secondary-node-eviction-rate`, as the time between two nodes.
 const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_DISRUPTED: Duration = Duration::from_secs(100);
-/// Leases expire and recover seconds apart. Waiting this long (`--node-monitor-period`) keeps the first node of a mass failure, and
-/// the last one to recover, from passing for a single failure.
+/// Leases expire and recover seconds apart. This delay (`--node-monitor-period`) prevents the first node of a
+/// mass failure, or the last one to recover, from being mistaken for a single failure.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// What the brake needs to know of a node.
+/// The node state that eviction rate limiting depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeHealth {
     /// Region and zone; empty without those labels.
@@ -37,9 +37,9 @@ pub(super) struct NodeHealth {
 
 #[derive(Debug, Default)]
 pub(super) struct Brake {
-    /// The failed nodes that are to have a NoExecute taint.
+    /// The failed nodes that should have a NoExecute taint.
     evicting: HashSet<ObjectKey>,
-    /// The failed nodes that are next, and since when.
+    /// The failed nodes that are queued for tainting, and since when.
     queued: HashMap<ObjectKey, Instant>,
     /// When the last node of each zone was tainted.
     last_tainted: HashMap<(String, String), Instant>,
@@ -56,7 +56,8 @@ struct Zone<'a> {
 }
 
 impl Brake {
-    /// Whether a failed node is to have a NoExecute taint. Until the first update, it keeps what a previous leader decided.
+    /// Whether a failed node should have a NoExecute taint. Until the first update, a previous leader's
+    /// decision is kept.
     pub(super) fn allows(&self, node: &ObjectKey, health: &NodeHealth) -> bool {
         self.evicting.contains(node) || (health.is_tainted && !self.has_run)
     }

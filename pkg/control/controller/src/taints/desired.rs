@@ -37,7 +37,7 @@ pub(super) struct NodeState {
     pub(super) health: NodeHealth,
     pub(super) has_kubelet: bool,
     taints: Vec<Taint>,
-    /// The key of the taints that its condition `Ready` calls for.
+    /// The taint key that corresponds to the node's `Ready` condition.
     failure: Option<&'static str>,
     is_cordoned: bool,
 }
@@ -77,7 +77,8 @@ impl NodeState {
         }
     }
 
-    /// The taints that the node should have, if they differ from the current ones. `may_evict` is the verdict of the brake.
+    /// The taints that the node should have, if they differ from the current ones. `may_evict` is the rate
+    /// limiter's decision.
     pub(super) fn desired_taints(&self, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
         let is_desired = |(key, effect): &&(&str, &str)| {
             (Some(*key) == self.failure && (may_evict || *effect != NO_EXECUTE))
@@ -105,8 +106,8 @@ impl NodeState {
     }
 }
 
-/// False for a Pod that only describes something that runs regardless of it: a static pod, a process of `svcnet pod run`, or a
-/// container that a runtime started. Deleting that Pod would stop nothing.
+/// False for a Pod that only mirrors something that runs independently of it: a static pod, a process of
+/// `svcnet pod run`, or a container that a runtime started. Deleting that Pod would stop nothing.
 pub(super) fn is_evictable(pod: &Pod) -> bool {
     let meta = &pod.metadata;
     let is_annotated = |name: &str| {
@@ -127,8 +128,8 @@ pub(super) fn is_evictable(pod: &Pod) -> bool {
     meta.deletion_timestamp.is_none() && !is_description
 }
 
-/// How long a pod stays on a node with these taints; `None` for ever. As in Kubernetes, the first matching toleration of each
-/// taint counts.
+/// How long a pod may stay on a node with these taints; `None` means forever. As in Kubernetes, the first
+/// matching toleration of each taint applies.
 pub(super) fn tolerated_for<'a>(
     tolerations: &[Toleration],
     taints: impl Iterator<Item = &'a Taint>,

@@ -68,7 +68,7 @@ pub(crate) struct TaintController {
     nodes: Index<NodeState>,
     pods: Index<EvictablePod>,
     brake: Brake,
-    /// By the uid of the pod. As in Kubernetes, a new leader starts them again.
+    /// Toleration timers by pod uid. As in Kubernetes, a new leader restarts them.
     timers: HashMap<String, Timer>,
 }
 
@@ -93,10 +93,10 @@ impl EvictablePod {
 }
 
 impl TaintController {
-    /// How long a pod may stay on its node; `None` for ever.
+    /// How long a pod may stay on its node; `None` means forever.
     fn tolerated_for(&self, pod: &EvictablePod) -> Option<Duration> {
         let node = self.nodes.get(&pod.node)?;
-        // On a node without a kubelet, a pod without a controller is a process that works again when the node does.
+        // On a node without a kubelet, a pod without a controller is a process that recovers with the node.
         let failure_evicts = node.health.has_failed
             && self.brake.allows(&pod.node, &node.health)
             && !self.brake.is_total_outage()

@@ -133,7 +133,7 @@ async fn a_pod_that_fits_nowhere_is_placed_once_there_is_room() {
     tokio::time::advance(GRACE).await;
     assert_eq!(
         planned(&mut controller, "b").unwrap(),
-        "record that pod default/b has no node: 0/1 nodes are available: 1 Insufficient cpu."
+        "mark pod default/b unschedulable: 0/1 nodes are available: 1 Insufficient cpu."
     );
     // The clock alone changes nothing.
     let mut marked = Vec::new();
