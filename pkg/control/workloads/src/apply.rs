@@ -1,4 +1,4 @@
-//! Carries out plans.
+//! Applies plans.
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -14,8 +14,8 @@ use crate::kind::{Key, Kind, api_version};
 use crate::operation::{Operation, Plan};
 use crate::view::Event;
 
-/// Requests at the same time for one object. Their number grows from 1 while they succeed, so that a quota or a refusing admission
-/// is met by few requests.
+/// Maximum concurrent requests for one object. Batches start at 1 and grow while they succeed (slow start),
+/// so that few requests hit a quota or an admission denial.
 const PARALLEL_MAX: usize = 32;
 
 pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
@@ -29,7 +29,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     let mut parallel = 1;
     let mut rest = plan.operations.as_slice();
     while let Some(first) = rest.first() {
-        // At least the first one itself.
+        // Includes at least the first operation.
         let alike = rest
             .iter()
             .skip(1)
@@ -39,7 +39,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             + 1;
         let (batch, later) = rest.split_at(alike.min(parallel));
         rest = later;
-        // Each run of similar requests starts slowly.
+        // Slow start begins again for each run of similar requests.
         parallel = if batch.len() < alike {
             (parallel * 2).min(PARALLEL_MAX)
         } else {
@@ -77,7 +77,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     Ok(())
 }
 
-/// The news that the controlled object is gone or being deleted, if it is.
+/// Reads the owner again, and returns an event if it is deleted or terminating.
 async fn ended(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube::Error> {
     let (resource, ObjectKey { namespace, name }) = (plan.key.kind.resource(), &plan.key.object);
     let request = Request::new(path(resource, namespace)).get(name, &GetParams::default());
@@ -106,7 +106,7 @@ fn is_alike(a: &Operation, b: &Operation) -> bool {
     }
 }
 
-/// Returns what the server stored.
+/// Performs one operation, and returns what the server stored.
 async fn carry_out(client: &kube::Client, operation: &Operation) -> Result<Option<Event>, kube::Error> {
     match operation {
         Operation::Create { resource, object, .. } => {
@@ -154,7 +154,7 @@ async fn carry_out(client: &kube::Client, operation: &Operation) -> Result<Optio
             let request = Request::new(path(*resource, &key.namespace))
                 .delete(&key.name, &params)
                 .map_err(kube::Error::BuildRequest)?;
-            // The answer has the object with a time while it is being deleted.
+            // While the object is terminating, the response contains it with its deletion timestamp.
             match client.request::<Value>(request).await {
                 Ok(answer) if answer["metadata"]["deletionTimestamp"].is_string() => {
                     decode(*resource, answer).map(Some)
@@ -166,7 +166,7 @@ async fn carry_out(client: &kube::Client, operation: &Operation) -> Result<Optio
                 Err(error) => Err(error),
             }
         }
-        // Before the first operation.
+        // These write nothing: `apply` confirms first, and `report` records Events.
         Operation::Confirm | Operation::Event { .. } => Ok(None),
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
         return outcome;
     };
     let (wanted, reason) = match size {
-        // A user has turned the workload off.
+        // A user has scaled the workload to zero, which disables autoscaling.
         0 => (0, None),
         size if size > spec.max_replicas => (spec.max_replicas, Some("above Spec.MaxReplicas")),
         size if size < spec.min_replicas => (spec.min_replicas, Some("below Spec.MinReplicas")),
@@ -59,7 +59,7 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
     outcome
 }
 
-/// The workload to scale, and its present size.
+/// The workload to scale, and its current size.
 fn target<'a>(view: &'a View, autoscaler: &Autoscaler) -> Option<(Kind, &'a Meta, i32)> {
     let target = &autoscaler.spec.scale_target_ref;
     let key = ObjectKey::new(&autoscaler.meta.namespace, &target.name);

@@ -14,7 +14,7 @@ use crate::object::status::difference;
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// How long an evicted pod counts as leaving before it is deleted (`DeletionTimeout`).
+/// How long an evicted pod counts as disrupted if it is not deleted (`DeletionTimeout`).
 const EVICTION_MAX: SignedDuration = SignedDuration::from_mins(2);
 
 pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
@@ -47,7 +47,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         conditions: vec![condition(budget, surplus > 0, failure, now)],
     };
     if let Some(patch) = difference(&budget.status, &status) {
-        // Evictions change the same status: a plan for an older one must not undo them.
+        // Evictions change the same status, so a plan based on a stale one must not undo them.
         outcome.add(Operation::exact_status(
             Kind::PodDisruptionBudget,
             &budget.meta,
@@ -61,7 +61,7 @@ fn count(pods: usize) -> i32 {
     i32::try_from(pods).unwrap_or(i32::MAX)
 }
 
-/// The evicted pods that still have to leave.
+/// The evicted pods that have not been deleted yet.
 fn disrupted(
     budget: &Budget,
     pods: &[&PodView],
@@ -84,7 +84,8 @@ fn disrupted(
     disrupted
 }
 
-/// How many pods there should be, and how many of them healthy. Fails with the name of a pod whose controller has no size.
+/// The expected and the desired healthy pod counts. Fails with the name of a pod whose controller has no
+/// scale.
 fn expected(view: &View, budget: &Budget, pods: &[&PodView]) -> Result<(i32, i32), String> {
     let spec = &budget.spec;
     if let Some(most) = &spec.max_unavailable {
@@ -101,7 +102,7 @@ fn expected(view: &View, budget: &Budget, pods: &[&PodView]) -> Result<(i32, i32
     }
 }
 
-/// The sizes of all controllers of these pods together.
+/// The total scale of the controllers of these pods.
 fn scale(view: &View, pods: &[&PodView]) -> Result<i32, String> {
     let mut sizes: BTreeMap<&str, i32> = BTreeMap::new();
     for pod in pods {

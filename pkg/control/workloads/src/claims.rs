@@ -20,7 +20,7 @@ impl Controller<'_> {
         let (mut claimed, mut operations) = (Vec::new(), Vec::new());
         for object in objects.owned_by(&self.meta.uid) {
             let meta = object.meta();
-            // A selector of a terminating controller releases nothing.
+            // A terminating controller releases nothing.
             if self.selector.matches(&meta.labels) || self.meta.is_terminating {
                 claimed.push(object);
             } else {
@@ -41,7 +41,7 @@ impl Controller<'_> {
             if !meta.is_terminating && self.selector.matches(&meta.labels) {
                 let mut adopt = json!({"metadata": {"ownerReferences": [self.reference()]}});
                 if self.kind == Kind::Job {
-                    // A Job counts only pods that wait for it.
+                    // A Job only counts pods that have its finalizer.
                     adopt["metadata"]["finalizers"] = json!([FINALIZER]);
                 }
                 adoptions.push(Operation::patch(resource, meta, adopt));

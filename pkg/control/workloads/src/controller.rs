@@ -20,14 +20,14 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct WorkloadController {
     pub(crate) view: View,
-    /// When to plan objects again without a change.
+    /// When to requeue objects even if nothing changes.
     due: Deadlines<Key, Timestamp>,
     /// The reported errors of undecodable objects.
     reported: HashMap<Key, String>,
 }
 
 impl WorkloadController {
-    /// What an object needs now. `None` if there is nothing to do.
+    /// Plans an object. `None` if there is nothing to do.
     pub(crate) fn plan_at(&mut self, key: &Key, now: Timestamp) -> Option<Plan> {
         self.due.set(key, None);
         let meta = self.view.meta(key);

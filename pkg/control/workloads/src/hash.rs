@@ -3,7 +3,7 @@
 /// The characters of `SafeEncodeString` (apimachinery, util/rand): none of them forms a word.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// A hash of a text. `collisions` counts other objects that had the same name.
+/// Hashes a string for use in a name. `collisions` counts other objects that had the same name.
 pub(crate) fn name_hash(text: &str, collisions: Option<i32>) -> String {
     let mut hash = fnv1a(0x811c_9dc5, text.as_bytes());
     if let Some(collisions) = collisions {
@@ -12,7 +12,8 @@ pub(crate) fn name_hash(text: &str, collisions: Option<i32>) -> String {
     encode(hash)
 }
 
-/// As Kubernetes names ControllerRevisions (`HashControllerRevision`): their data and the decimal digits of the collisions.
+/// The hash in the name of a ControllerRevision, as in Kubernetes (`HashControllerRevision`): it covers the
+/// data and the collision count in decimal.
 pub(crate) fn revision_hash(data: &str, collisions: i32) -> String {
     let hash = fnv1(0x811c_9dc5, data.as_bytes());
     encode(fnv1(hash, collisions.to_string().as_bytes()))

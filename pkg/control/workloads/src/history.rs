@@ -12,7 +12,7 @@ use crate::object::template::Template;
 use crate::operation::{Operation, Outcome};
 use crate::view::objects::Objects;
 
-/// What a controller stores of a template: a patch that brings it back. Go clients such as `kubectl rollout` find the
+/// The stored form of a template: a patch that restores it. Go clients such as `kubectl rollout` find the
 /// current revision by comparing this with their own encoding of the template, byte by byte.
 fn data(template: &Template) -> Value {
     patch(as_go_encodes(template))
@@ -60,16 +60,16 @@ fn as_go_encodes(template: &Template) -> Value {
 
 /// The revisions of a controller.
 pub(crate) struct History<'a> {
-    /// In the order of their numbers.
+    /// The revisions, ordered by number.
     revisions: Vec<&'a Revision>,
 }
 
-/// The revision of the present template.
+/// The revision of the current template.
 pub(crate) enum CurrentRevision<'a> {
     Stored(&'a Revision),
-    /// It is written first.
+    /// The revision has to be written first.
     Pending,
-    /// Another revision has its name.
+    /// The name is taken by another revision.
     Collision,
 }
 
@@ -155,7 +155,7 @@ impl<'a> History<'a> {
             .collect()
     }
 
-    /// Deletes the oldest revisions beyond the limit. Those in use, by name or by hash, do not count.
+    /// Deletes the oldest revisions beyond the limit. Revisions in use, by name or by hash, do not count.
     pub(crate) fn truncate(&self, limit: usize, used: &BTreeSet<&str>, label: &str, outcome: &mut Outcome) {
         let is_unused = |revision: &&&Revision| {
             let hash = revision

@@ -70,7 +70,7 @@ impl Kind {
         }
     }
 
-    /// By the `kind` of an owner reference.
+    /// Looks up the `kind` of an owner reference.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.resource().kind == name)
     }
@@ -90,7 +90,7 @@ const fn resource(
     }
 }
 
-/// As in `apiVersion`.
+/// The resource's `apiVersion`.
 pub(crate) fn api_version(resource: ResourceName) -> String {
     match resource.group {
         "" => resource.version.to_string(),
@@ -98,7 +98,7 @@ pub(crate) fn api_version(resource: ResourceName) -> String {
     }
 }
 
-/// An object that a controller has to bring into its desired state.
+/// Identifies an object to reconcile.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
     pub(crate) kind: Kind,

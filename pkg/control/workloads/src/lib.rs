@@ -1,9 +1,10 @@
-//! The controllers of workloads: Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs, CronJobs and ReplicationControllers, with
-//! the budgets and claims of their pods, and the limits of HorizontalPodAutoscalers.
+//! The workload controllers: Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs, CronJobs and
+//! ReplicationControllers, with the disruption budgets and volume claims of their pods, and the limits of
+//! HorizontalPodAutoscalers.
 //!
-//! They behave as those of kube-controller-manager. Each kind has a module with its fields and a pure function `plan` from the
-//! [`view`] to [operations](operation); [`apply`] carries these out, and its answers are part of the view before the object is planned
-//! again. So a slow watch never leads to a second pod.
+//! They behave like those of kube-controller-manager. Each kind has a module with its fields and a pure
+//! function `plan` from the [`view`] to [operations](operation). [`apply`] performs these, and the responses
+//! are added to the view before the object is planned again, so a slow watch never causes a duplicate pod.
 
 mod apply;
 mod autoscaler;
@@ -40,8 +41,8 @@ use crate::controller::WorkloadController;
 /// The source of the Events.
 const COMPONENT: &str = "svcnet-workloads";
 
-/// Subscribes to what the controllers watch, and returns their work, which lasts until shutdown. While the server is down, they wait
-/// for it.
+/// Subscribes to the controllers' watches, and returns a future that runs them until shutdown. While the
+/// server is down, they wait for it.
 pub fn start(context: &Context) -> BoxFuture<'static, ()> {
     let events = WorkloadController::watch(&context.informers);
     let (client, shutdown, health) = (
@@ -51,7 +52,7 @@ pub fn start(context: &Context) -> BoxFuture<'static, ()> {
     );
     Box::pin(async move {
         let health = health.component("workloads");
-        health.not_ready("waiting for the first lists");
+        health.not_ready("waiting for the initial lists");
         let (recorder, notices) = Recorder::new(COMPONENT);
         let write = shutdown
             .clone()

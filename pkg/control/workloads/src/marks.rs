@@ -1,4 +1,4 @@
-//! Which objects have to be planned again after a change.
+//! Maps a change to the keys of the objects that have to be planned again.
 
 use svcnet_api::types::ObjectKey;
 

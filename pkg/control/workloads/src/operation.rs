@@ -15,9 +15,9 @@ pub(crate) enum Operation {
     /// An existing object is not a failure: the controller plans again once it has observed it.
     Create {
         resource: ResourceName,
-        /// Without `apiVersion` and `kind`.
+        /// The object, without `apiVersion` and `kind`.
         object: Value,
-        /// The start of the Event about it, which the object's name completes. Empty for none.
+        /// Prefix of the Event's message, to which the object's name is appended. Empty for no Event.
         event: &'static str,
     },
     /// A strategic merge patch, or a merge patch of the status, whose lists are replaced.
@@ -33,10 +33,10 @@ pub(crate) enum Operation {
         uid: String,
         event: &'static str,
     },
-    /// The controlled object is not being deleted, or the rest of the plan is void. A user who deletes an object and keeps its
-    /// dependents leaves orphans, and their watch may be ahead of the object's.
+    /// Verifies that the owner is not being deleted, and otherwise aborts the plan. Deleting an object with
+    /// the orphan policy leaves orphans, and their watch may be ahead of the owner's.
     Confirm,
-    /// An Event at the controlled object.
+    /// An Event for the owner.
     Event {
         is_warning: bool,
         reason: &'static str,
@@ -79,7 +79,7 @@ impl Operation {
         }
     }
 
-    /// A change of the state that the controller knows: the server refuses it for any other.
+    /// A patch that is conditional on the observed state: the server rejects it if the object has changed.
     pub(crate) fn patch(resource: ResourceName, meta: &Meta, mut patch: Value) -> Self {
         patch["metadata"]["uid"] = json!(meta.uid);
         patch["metadata"]["resourceVersion"] = json!(meta.revision);
@@ -91,7 +91,7 @@ impl Operation {
         }
     }
 
-    /// Does not need the newest revision, because only one controller writes the status.
+    /// An unconditional status write, for a status that only one controller writes.
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {
         Self::Patch {
             resource: kind.resource(),
@@ -101,7 +101,7 @@ impl Operation {
         }
     }
 
-    /// A status that others write too.
+    /// A conditional status write, for a status that others also write.
     pub(crate) fn exact_status(kind: Kind, meta: &Meta, status: Value) -> Self {
         let mut operation = Self::status(kind, meta, status);
         if let Self::Patch { patch, .. } = &mut operation {
@@ -158,11 +158,11 @@ impl fmt::Display for Operation {
     }
 }
 
-/// What brings one object closer to its desired state.
+/// The operations that bring one object closer to its desired state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Outcome {
     pub(crate) operations: Vec<Operation>,
-    /// When to plan again without a change.
+    /// When to requeue the object even if nothing changes.
     pub(crate) again_at: Option<Timestamp>,
 }
 

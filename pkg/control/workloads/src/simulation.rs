@@ -1,5 +1,5 @@
-//! A cluster in memory, for tests: an API that stores what the controllers write, and kubelets that start and stop pods. Its watch
-//! reports changes late, in their order.
+//! An in-memory cluster for tests: an API that stores what the controllers write, and kubelets that start and
+//! stop pods. Its watch reports changes late, but in order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::kind::{Key, Kind, POD};
 use crate::operation::Operation;
 use crate::view::Event;
 
-/// More steps mean that a controller never rests.
+/// More steps than this mean that a controller does not converge.
 const STEPS_MAX: usize = 2_000;
-/// Steps of all pods.
+/// Maximum number of rounds in which all pods advance.
 const ROUNDS_MAX: usize = 200;
 
 pub(crate) struct Simulation {
@@ -104,7 +104,7 @@ impl Simulation {
         );
         let finalizers = object["metadata"]["finalizers"].as_array().map_or(0, Vec::len);
         let is_over = object["metadata"]["deletionTimestamp"].is_string() && finalizers == 0;
-        // A kubelet has to confirm that a pod on a node has ended.
+        // A kubelet has to confirm the termination of a bound pod.
         let is_gone =
             is_over && (resource != POD || !object["spec"]["nodeName"].is_string() || object["gone"] == true);
         self.watch.push_back(Self::changed(resource, &object, is_gone));
@@ -190,7 +190,7 @@ impl Simulation {
         }
     }
 
-    /// Plans and applies one object. False if none is marked.
+    /// Plans and applies one object. False if none is queued.
     pub(crate) fn step(&mut self) -> bool {
         let (marked, now) = (&mut self.marked, self.now);
         self.controller.tick_at(now, &mut |key| _ = marked.insert(key));
@@ -282,7 +282,7 @@ impl Simulation {
         true
     }
 
-    /// Until nothing is left to do, without any progress of pods.
+    /// Runs the controllers until nothing is left to do, without advancing pods.
     pub(crate) fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.deliver(1);
@@ -301,7 +301,8 @@ impl Simulation {
         self.now += SignedDuration::from_secs(seconds);
     }
 
-    /// A kubelet brings a pod one step further: it gets a node, becomes ready, or ends after its deletion.
+    /// Advances a pod by one step, as a kubelet would: it is bound, becomes ready, or terminates after its
+    /// deletion.
     pub(crate) fn advance_pod(&mut self, name: &str) {
         let key = ObjectKey::new("default", name);
         let Some(mut pod) = self.objects.get(&path(POD, &key)).cloned() else {
@@ -326,7 +327,7 @@ impl Simulation {
         self.store(POD, pod);
     }
 
-    /// A pod ends by itself.
+    /// Makes a pod exit with this code.
     pub(crate) fn end_pod(&mut self, name: &str, exit_code: i32) {
         let now = self.now.to_string();
         self.edit(POD, name, |pod| {

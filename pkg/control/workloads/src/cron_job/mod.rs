@@ -1,4 +1,4 @@
-//! CronJobs: Jobs that start by the clock.
+//! CronJobs: Jobs that start on a schedule.
 
 mod plan;
 #[cfg(test)]

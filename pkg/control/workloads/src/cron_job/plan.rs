@@ -48,7 +48,7 @@ fn reference(job: &Job) -> Reference {
     }
 }
 
-/// The status with the Jobs that run now.
+/// The status with the currently active Jobs.
 fn observed(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Status {
     let mut status = cron.status.clone();
     let is_running = |uid: &str| {
@@ -110,7 +110,7 @@ fn delete(job: &Job, outcome: &mut Outcome) {
     });
 }
 
-/// Starts the Job that is due, and says when the next one is.
+/// Starts the Job that is due, and requeues for the next scheduled time.
 fn start(
     view: &View,
     cron: &CronJob,

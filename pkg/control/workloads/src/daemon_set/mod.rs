@@ -1,4 +1,4 @@
-//! DaemonSets: one pod on each node that suits.
+//! DaemonSets: one pod on each eligible node.
 
 mod nodes;
 mod plan;

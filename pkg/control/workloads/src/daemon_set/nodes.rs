@@ -18,10 +18,10 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// Tolerated by pods in the host's network.
+/// Tolerated by pods with `hostNetwork`.
 const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// What becomes of the pods on a node.
+/// Whether a DaemonSet's pod should run on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Placement {
     Run,
@@ -30,7 +30,7 @@ pub(super) enum Placement {
     Remove,
 }
 
-/// What a template asks of a node.
+/// A template's requirements for a node.
 pub(super) struct NodeConstraints {
     node_name: Option<String>,
     selector: NodeSelector,
@@ -73,7 +73,7 @@ impl NodeConstraints {
     }
 }
 
-/// A `PodSpec` with the tolerations of pods of DaemonSets.
+/// A `PodSpec` with the tolerations that DaemonSet pods get.
 fn with_tolerations(mut spec: Value) -> Value {
     let mut tolerated = TOLERATED.to_vec();
     if spec["hostNetwork"] == true {
@@ -90,7 +90,7 @@ fn with_tolerations(mut spec: Value) -> Value {
     spec
 }
 
-/// Makes the scheduler put a pod on this node.
+/// Pins a pod to this node through its node affinity.
 pub(super) fn bind(pod: &mut Value, node: &str) {
     let spec = &mut pod["spec"];
     *spec = with_tolerations(spec.take());

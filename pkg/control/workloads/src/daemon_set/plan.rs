@@ -95,13 +95,14 @@ struct Rollout<'a> {
     view: &'a View,
     set: &'a DaemonSet,
     hash: &'a str,
-    /// Those of all pods with the present template.
+    /// The revision hashes that identify pods with the current template.
     hashes: BTreeSet<&'a str>,
     now: Timestamp,
 }
 
 impl<'a> Rollout<'a> {
-    /// Every node with its pods, the one that stays first. Deletes pods that wait for a node that no longer exists.
+    /// Groups pods by node, with the pod to keep first. Deletes pods that target a node that no longer
+    /// exists.
     fn by_node(&self, claimed: &[&'a PodView], outcome: &mut Outcome) -> BTreeMap<&'a str, NodePods<'a>> {
         let constraints = NodeConstraints::of(&self.set.spec.template);
         let nodes = self.view.nodes.iter().map(|(key, node)| {
@@ -172,7 +173,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Deletes a pod that failed, later with each failure, as a kubelet may refuse every new one.
+    /// Deletes a failed pod, with back-off, because a kubelet may reject every replacement.
     fn replace_finished(&self, node: &str, pod: &PodView, outcome: &mut Outcome) {
         let at = self.view.pod_failures.retry_at(&self.set.meta, node);
         if let Some(at) = at.filter(|at| *at > self.now) {
@@ -214,7 +215,7 @@ impl<'a> Rollout<'a> {
         pod.is_available(self.set.spec.min_ready_seconds, self.now)
     }
 
-    /// Nodes with two pods, and nodes without a working one, during an update.
+    /// The maximum numbers of surging nodes and of unavailable nodes during an update.
     fn limits(&self, by_node: &BTreeMap<&str, NodePods<'_>>) -> (i32, i32) {
         let nodes = by_node
             .values()
@@ -266,7 +267,7 @@ impl<'a> Rollout<'a> {
             .extend(deleted.map(|pod| Operation::delete_pod(&pod.meta)));
     }
 
-    /// Starts new pods beside old ones, and deletes an old one when its successor works.
+    /// Starts new pods alongside old ones, and deletes an old one when its replacement is available.
     fn surge(&self, by_node: &BTreeMap<&str, NodePods<'_>>, surge: i32, outcome: &mut Outcome) {
         let (mut starting, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
         for (node, on_node) in by_node {

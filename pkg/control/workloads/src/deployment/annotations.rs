@@ -1,4 +1,4 @@
-//! Revisions and sizes that a Deployment records at its ReplicaSets.
+//! The revision and size annotations that a Deployment sets on its ReplicaSets.
 
 use serde_json::{Map, Value, json};
 
@@ -11,7 +11,7 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
-/// Not copied from a Deployment to its ReplicaSets.
+/// Annotations that are not copied from a Deployment to its ReplicaSets.
 const OWN: [&str; 7] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
@@ -28,7 +28,8 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
     set.meta.number(REVISION).unwrap_or_default()
 }
 
-/// The annotations of the newest ReplicaSet that differ from those at `known`, which is `None` for a new one.
+/// The desired annotations of the newest ReplicaSet that differ from those of `known`, which is `None` for a
+/// new one.
 pub(super) fn copied(deployment: &Deployment, known: Option<&Meta>, revision: i64) -> Map<String, Value> {
     let at = |name: &str| known.and_then(|meta| meta.annotation(name));
     let inherited = deployment.meta.annotations.iter();
@@ -39,7 +40,7 @@ pub(super) fn copied(deployment: &Deployment, known: Option<&Meta>, revision: i6
     let before = known.and_then(|meta| meta.number(REVISION));
     if before.is_none_or(|before| before < revision) {
         changed.insert(REVISION.to_string(), json!(revision.to_string()));
-        // The Deployment returned to this ReplicaSet.
+        // The Deployment was rolled back to this ReplicaSet.
         if let Some(before) = before {
             let history = at(REVISION_HISTORY).filter(|history| !history.is_empty());
             changed.insert(REVISION_HISTORY.to_string(), json!(history_with(history, before)));
@@ -60,7 +61,7 @@ fn history_with(history: Option<&str>, revision: i64) -> String {
     format!("{history},{revision}")
 }
 
-/// The numbers by which a later change of `replicas` is told from a rollout.
+/// The annotations that distinguish a later change of `replicas` from a rollout.
 pub(super) fn sizes(deployment: &Deployment) -> Map<String, Value> {
     let replicas = deployment.spec.replicas;
     let most = desired::total_max(&deployment.spec);

@@ -10,18 +10,19 @@ use crate::object::deployment::Spec;
 pub(super) struct Size {
     pub(super) replicas: i32,
     pub(super) available: i32,
-    /// How many pods the whole Deployment might have had when the ReplicaSet got its size.
+    /// The annotation `deployment.kubernetes.io/max-replicas`: the Deployment's maximum pod count when the
+    /// ReplicaSet was last scaled.
     pub(super) total_max: Option<i32>,
 }
 
 impl Size {
-    /// The status may be older than the size: pods that are to be deleted do not count.
+    /// Available pods. The status may lag behind the size, so pods that are about to be deleted do not count.
     fn available(&self) -> i64 {
         self.available.min(self.replicas).into()
     }
 }
 
-/// Pods above `replicas`, and pods that may be missing, during a rollout. One of them is at least 1, or nothing would change.
+/// The resolved `maxSurge` and `maxUnavailable`. One of them is at least 1, or a rollout could not progress.
 pub(super) fn limits(spec: &Spec) -> (i32, i32) {
     if spec.recreates() {
         return (0, 0);
@@ -37,7 +38,7 @@ pub(super) fn limits(spec: &Spec) -> (i32, i32) {
     (surge, unavailable.min(spec.replicas))
 }
 
-/// The most pods during a rollout.
+/// The maximum number of pods during a rollout.
 pub(super) fn total_max(spec: &Spec) -> i32 {
     spec.replicas.saturating_add(limits(spec).0)
 }
@@ -50,7 +51,7 @@ fn replicas(sizes: &[Size]) -> Vec<i64> {
     sizes.iter().map(|size| size.replicas.into()).collect()
 }
 
-/// The size of the newest ReplicaSet: as large as the surge permits beside the old ones.
+/// The size of the newest ReplicaSet: as large as `maxSurge` permits, given the old ones.
 pub(super) fn grown(spec: &Spec, new: Size, old: &[Size]) -> i32 {
     if spec.recreates() || new.replicas >= spec.replicas {
         return spec.replicas;
@@ -59,7 +60,8 @@ pub(super) fn grown(spec: &Spec, new: Size, old: &[Size]) -> i32 {
     saturated(permitted).clamp(new.replicas, spec.replicas)
 }
 
-/// The sizes of the old ReplicaSets, oldest first, so that enough pods stay available. Pods that do not work go first.
+/// The sizes of the old ReplicaSets, oldest first, so that enough pods stay available. Unavailable pods are
+/// removed first.
 pub(super) fn shrunk(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
     let available_min = i64::from(spec.replicas) - i64::from(limits(spec).1);
     let mut sizes = replicas(old);
@@ -82,8 +84,8 @@ pub(super) fn shrunk(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
     sizes.into_iter().map(saturated).collect()
 }
 
-/// The sizes of all ReplicaSets after the user scaled the Deployment in the middle of a rollout: each keeps its share. `sizes` are
-/// those of ReplicaSets with pods, newest last; `pods` is how many the Deployment had.
+/// Proportional scaling: the sizes of all ReplicaSets after the user scaled the Deployment during a rollout.
+/// `sizes` are those of ReplicaSets with pods, newest last; `pods` is how many the Deployment had.
 pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     let total_max = if spec.replicas > 0 {
         i64::from(total_max(spec))
@@ -92,7 +94,7 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     };
     let change = total_max - total(sizes);
 
-    // The largest first. Of two equal ones, the newest grows and the oldest shrinks.
+    // Largest first. On a tie, the newest is scaled up first and the oldest is scaled down first.
     let mut scaled = replicas(sizes);
     let mut order: Vec<usize> = (0..sizes.len()).collect();
     order.sort_by_key(|index| {
@@ -117,7 +119,7 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     scaled.into_iter().map(saturated).collect()
 }
 
-/// By how much a ReplicaSet changes with the Deployment.
+/// A ReplicaSet's share of a change in the Deployment's size.
 fn share(size: &Size, total_max: i64, pods: i32) -> i64 {
     let before = i64::from(size.total_max.filter(|max| *max > 0).unwrap_or(pods)).max(1);
     let replicas = i64::from(size.replicas);

@@ -1,6 +1,8 @@
-//! Deployments: ReplicaSets of successive templates, one of which grows while the others shrink.
+//! Deployments: ReplicaSets of successive templates, one of which is scaled up while the others are scaled
+//! down.
 //!
-//! [`desired`] decides about numbers alone. [`plan`] turns them into writes, and `status` says how far the rollout is.
+//! [`desired`] computes the replica counts, [`plan`] turns them into writes, and `status` reports the
+//! rollout's progress.
 
 mod annotations;
 mod desired;

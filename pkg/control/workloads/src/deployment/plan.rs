@@ -18,9 +18,9 @@ use crate::view::View;
 
 /// The ReplicaSets of a Deployment.
 pub(super) struct Sets<'a> {
-    /// The one with the Deployment's template.
+    /// The ReplicaSet with the Deployment's current template.
     pub(super) new: Option<&'a ReplicaSet>,
-    /// Oldest first.
+    /// The other ReplicaSets, oldest first.
     pub(super) old: Vec<&'a ReplicaSet>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Sets<'a> {
         last.unwrap_or_default().saturating_add(1)
     }
 
-    /// Those that should have pods, newest last.
+    /// The ReplicaSets that should have pods, newest last.
     fn active(&self) -> Vec<&'a ReplicaSet> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
         active.sort_by_key(|set| (set.meta.created, &set.meta.name));
@@ -162,7 +162,7 @@ fn create(
         .get(&ObjectKey::new(&meta.namespace, &name))
         .is_some()
     {
-        // It has another template, or another owner.
+        // The name is taken by a ReplicaSet with another template or owner.
         progress.collided();
         return;
     }
@@ -205,7 +205,7 @@ fn roll(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome:
     }
 }
 
-/// The new pods start when the old ones have ended.
+/// The `Recreate` strategy: new pods start once the old ones have terminated.
 fn recreate(
     view: &View,
     deployment: &Deployment,
@@ -231,7 +231,7 @@ fn recreate(
     }
 }
 
-/// Follows a change of `spec.replicas`.
+/// Applies a change of `spec.replicas`.
 fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outcome: &mut Outcome) {
     let spec = &deployment.spec;
     let latest = sets.new.or(sets.old.last().copied());
@@ -241,7 +241,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
         _ => None,
     };
     if let Some(set) = only {
-        // A new surge alone is recorded with the next size.
+        // A change of `maxSurge` alone is recorded with the next resize.
         if set.spec.replicas != spec.replicas || desired_replicas(set) != Some(spec.replicas) {
             resize(deployment, set, spec.replicas, outcome);
         }
@@ -266,7 +266,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
     }
 }
 
-/// Writes the size of a ReplicaSet and the numbers that go with it, if they differ.
+/// Writes the size of a ReplicaSet and its size annotations, if they differ.
 fn resize(deployment: &Deployment, set: &ReplicaSet, replicas: i32, outcome: &mut Outcome) {
     let before = set.spec.replicas;
     let mut recorded = annotations::sizes(deployment);

@@ -1,4 +1,4 @@
-//! How far a rollout is, and whether it proceeds.
+//! The status of a Deployment: the progress of its rollout.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -43,7 +43,7 @@ impl<'a> Progress<'a> {
         progress
     }
 
-    /// A paused rollout makes no progress, which is no failure.
+    /// A paused rollout makes no progress, which is not a failure.
     fn check_pause(&mut self) {
         let reason = status::find(&self.conditions, PROGRESSING).map(|condition| condition.reason.as_str());
         if self.deployment.spec.progress_deadline_seconds().is_none() || reason == Some(TIMED_OUT) {
@@ -90,7 +90,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// The next name has another hash.
+    /// Records a name collision, so that the next name has another hash.
     pub(super) fn collided(&mut self) {
         self.collision_count = Some(self.collision_count.unwrap_or_default().saturating_add(1));
     }
@@ -189,7 +189,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// A ReplicaSet that cannot create pods says why. The newest one comes first.
+    /// Copies the failure of a ReplicaSet that cannot create pods, preferring the newest one.
     fn report_failures(&mut self, sets: &Sets<'_>) {
         let failure = |set: &ReplicaSet| status::find(&set.status.conditions, REPLICA_FAILURE).cloned();
         match sets
@@ -231,7 +231,7 @@ fn has_progressed(old: &Status, new: &Status) -> bool {
         || new.available_replicas > old.available_replicas
 }
 
-/// When a rollout without further progress has failed.
+/// The progress deadline: when the rollout fails unless it progresses.
 fn deadline(deployment: &Deployment, status: &Status) -> Option<Timestamp> {
     let deadline = deployment.spec.progress_deadline_seconds()?;
     let current = status::find(&status.conditions, PROGRESSING)?;

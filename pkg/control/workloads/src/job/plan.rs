@@ -17,7 +17,7 @@ use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// Pods that one plan deletes (`MaxPodCreateDeletePerSync`).
+/// Maximum number of pods that one plan deletes (`MaxPodCreateDeletePerSync`).
 const BURST: i32 = 500;
 /// Delay before a failed pod is replaced. It doubles with each further failure.
 const BACKOFF_FIRST_SECONDS: i64 = 10;
@@ -89,7 +89,7 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     {
         finish(&target, &mut status, now, &mut outcome);
     }
-    // The counts come before the finalizers, and new pods after both.
+    // Write the counts first, then remove finalizers, then create pods.
     if let Some(patch) = difference(&job.status, &status) {
         outcome.add(Operation::status(Kind::Job, &job.meta, patch));
     }
@@ -129,7 +129,7 @@ fn condition(type_: &str, reason: &str, message: impl Into<String>, now: Timesta
     }
 }
 
-/// Whether the Job has to end, and how.
+/// Whether the Job has to finish, and with which condition.
 fn verdict(job: &Job, pods: &[&PodView], now: Timestamp, outcome: &mut Outcome) -> Option<Condition> {
     let spec = &job.spec;
     let known = [SUCCESS_CRITERIA_MET, FAILURE_TARGET].into_iter();
@@ -225,7 +225,7 @@ fn suspend_or_resume(
     }
 }
 
-/// Creates and deletes pods until their number is right.
+/// Creates and deletes pods to reach the desired number.
 fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, outcome: &mut Outcome) {
     let spec = &job.spec;
     let mut active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
@@ -297,7 +297,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     }
 }
 
-/// When the next pod may start after failures without a success in between.
+/// When the next pod may start after consecutive failures.
 fn backoff(job: &Job, pods: &[&PodView]) -> Option<Timestamp> {
     let end = |pod: &PodView| pod.finished.unwrap_or(pod.meta.created);
     let success = pods
@@ -328,7 +328,7 @@ fn count(status: &mut Status, pods: &[&PodView]) {
     status.terminating = Some(count(&|pod| pod.meta.is_terminating && !pod.is_finished()));
 }
 
-/// All pods have ended and are counted.
+/// Finishes the Job, once all pods have terminated and are counted.
 fn finish(target: &Condition, status: &mut Status, now: Timestamp, outcome: &mut Outcome) {
     let (reason, message) = (target.reason.as_str(), target.message.clone());
     if target.type_ == SUCCESS_CRITERIA_MET {
@@ -344,7 +344,7 @@ fn finish(target: &Condition, status: &mut Status, now: Timestamp, outcome: &mut
     }
 }
 
-/// Reasons of Events are constant texts.
+/// Maps a reason to a static string, as Events require.
 fn failure_reason(reason: &str) -> &'static str {
     match reason {
         "PodFailurePolicy" => "PodFailurePolicy",

@@ -7,11 +7,11 @@ use crate::object::count::sum;
 use crate::object::job::{Failure, Indexes, Job, Status, Uncounted};
 use crate::object::pod::{Phase, PodView};
 
-/// Pods that are added to the status at once.
+/// Maximum number of pods added to the status at once.
 const UNCOUNTED_MAX: usize = 500;
 
 pub(super) struct PodCounts<'a> {
-    /// With the pods that the status does not count yet.
+    /// Succeeded pods, including those that the status does not count yet.
     pub(super) succeeded: i32,
     pub(super) failed: i32,
     pub(super) succeeded_indexes: Indexes,
@@ -20,15 +20,15 @@ pub(super) struct PodCounts<'a> {
     pub(super) index_failures: BTreeMap<i32, i32>,
     /// The message of `podFailurePolicy`, if the Job has failed by it.
     pub(super) policy_failure: Option<String>,
-    /// Pods that have ended, and need the finalizer no longer once they are in `uncounted`.
+    /// Terminated pods, whose finalizer can be removed once they are in `uncounted`.
     pub(super) counted: Vec<&'a PodView>,
     uncounted: Uncounted,
-    /// Of the pods that are counted now: their finalizers are gone.
+    /// Succeeded and failed pods that are added to the counts now, because their finalizers are gone.
     added: (i32, i32),
 }
 
 impl<'a> PodCounts<'a> {
-    /// With `is_over`, pods that still run count as failed.
+    /// Counts a Job's pods. With `is_over`, running pods count as failed.
     pub(super) fn of(job: &Job, pods: &[&'a PodView], is_over: bool) -> Self {
         let (spec, status) = (&job.spec, &job.status);
         let completions = spec.completions.unwrap_or_default();
@@ -92,7 +92,7 @@ impl<'a> PodCounts<'a> {
             return;
         }
         if has_succeeded {
-            // The index says that it has succeeded.
+            // An indexed Job counts successes by index instead.
             if !job.spec.is_indexed() {
                 self.uncounted.succeeded.push(pod.meta.uid.clone());
             }
@@ -121,7 +121,7 @@ impl<'a> PodCounts<'a> {
         }
     }
 
-    /// Whether all pods that have ended are part of the counts.
+    /// Whether all terminated pods are included in the counts.
     pub(super) fn is_counted(&self) -> bool {
         self.counted.is_empty() && self.uncounted == Uncounted::default()
     }

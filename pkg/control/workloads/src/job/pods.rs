@@ -8,7 +8,7 @@ use crate::object::pod::{Phase, PodView};
 use crate::operation::Operation;
 
 pub(super) const ANNOTATION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// How often the index of a pod has failed before it.
+/// How often a pod's index had failed before the pod was created.
 const ANNOTATION_FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const VARIABLE_INDEX: &str = "JOB_COMPLETION_INDEX";
 
@@ -21,7 +21,7 @@ pub(super) fn remove_finalizer(pod: &PodView) -> Operation {
     Operation::patch(POD, &pod.meta, patch)
 }
 
-/// A pod that is being deleted counts as failed: it may never say how it ended.
+/// Whether a pod has failed. A terminating pod counts as failed, because it may never report its outcome.
 pub(super) fn has_failed(job: &Job, pod: &PodView) -> bool {
     let is_deleted = pod.meta.is_terminating && pod.phase != Phase::Succeeded;
     pod.phase == Phase::Failed || is_deleted && !job.spec.replaces_failed_only()
@@ -35,7 +35,7 @@ pub(super) fn index_of(job: &Job, pod: &PodView) -> Option<i32> {
         .then_some(index)
 }
 
-/// How often the index has failed, with this pod.
+/// How often the index has failed, including this pod.
 pub(super) fn failures(job: &Job, pod: &PodView) -> i32 {
     let before = pod.meta.number(ANNOTATION_FAILURES).unwrap_or_default();
     i32::try_from(before)
@@ -43,7 +43,7 @@ pub(super) fn failures(job: &Job, pod: &PodView) -> i32 {
         .saturating_add(i32::from(has_failed(job, pod)))
 }
 
-/// `index` comes with the number of its failures.
+/// Creates a pod. `index` is its completion index and that index's failure count.
 pub(super) fn create(job: &Job, index: Option<(i32, i32)>) -> Operation {
     let mut pod = job
         .spec

@@ -42,7 +42,7 @@ pub(crate) struct Status {
     pub(crate) conditions: Vec<BudgetCondition>,
 }
 
-/// `metav1.Condition`, whose empty fields are written too.
+/// `metav1.Condition`, whose empty fields are serialized too.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BudgetCondition {

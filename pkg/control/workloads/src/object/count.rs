@@ -1,4 +1,4 @@
-//! Numbers of pods that users give as a number or as a percentage.
+//! Pod counts that users specify as an integer or a percentage.
 
 use serde::Deserialize;
 
@@ -16,7 +16,8 @@ pub(crate) enum Rounding {
 }
 
 impl IntOrPercent {
-    /// Of `total`, at least 0. As `GetScaledValueFromIntOrPercent` of apimachinery.
+    /// Resolves the count against `total`, to at least 0, like `GetScaledValueFromIntOrPercent` of
+    /// apimachinery.
     pub(crate) fn of(&self, total: i32, round: Rounding) -> i32 {
         let number = match self {
             Self::Int(number) => i64::from(*number),
@@ -33,7 +34,7 @@ impl IntOrPercent {
     }
 }
 
-/// A sum that saturates. Users and nodes can write any number into a spec or a status.
+/// A saturating sum. Users and nodes can write any number into a spec or a status.
 pub(crate) fn sum(counts: impl IntoIterator<Item = i32>) -> i32 {
     saturated(counts.into_iter().map(i64::from).sum())
 }

@@ -40,7 +40,7 @@ pub(crate) struct Status {
     pub(crate) last_successful_time: Option<Time>,
 }
 
-/// A Job that runs.
+/// A reference to an active Job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Reference {

@@ -60,7 +60,7 @@ pub(crate) struct Status {
     pub(crate) number_available: i32,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) number_unavailable: i32,
-    /// Names of ControllerRevisions that were taken.
+    /// The number of ControllerRevision name collisions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) collision_count: Option<i32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

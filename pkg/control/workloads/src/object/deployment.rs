@@ -14,7 +14,7 @@ use crate::object::status::{Condition, is_zero};
 use crate::object::template::Template;
 use crate::object::{FromObject, decode, spec_and_status};
 
-/// The label that tells the pods of one template from those of another.
+/// The label that distinguishes the pods of different templates.
 pub(crate) const LABEL_HASH: &str = "pod-template-hash";
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -28,7 +28,7 @@ pub(crate) struct Deployment {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Spec {
     pub(crate) replicas: i32,
-    /// As the user wrote it.
+    /// The selector as the user wrote it.
     #[serde(rename = "selector")]
     pub(crate) given_selector: Value,
     #[serde(skip)]
@@ -73,7 +73,7 @@ pub(crate) struct Status {
     pub(crate) unavailable_replicas: i32,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) conditions: Vec<Condition>,
-    /// Names of ReplicaSets that were taken.
+    /// The number of ReplicaSet name collisions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) collision_count: Option<i32>,
 }
@@ -109,7 +109,7 @@ impl Spec {
         self.strategy.type_ == "Recreate"
     }
 
-    /// The greatest number stands for none, as in Kubernetes.
+    /// The progress deadline. As in Kubernetes, the maximum value means none.
     pub(crate) fn progress_deadline_seconds(&self) -> Option<i32> {
         self.progress_deadline_seconds
             .filter(|seconds| *seconds != i32::MAX)

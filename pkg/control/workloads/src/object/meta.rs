@@ -18,7 +18,7 @@ pub(crate) struct Meta {
     pub(crate) revision: String,
     pub(crate) generation: i64,
     pub(crate) created: Timestamp,
-    /// Being deleted.
+    /// Whether the object is being deleted.
     pub(crate) is_terminating: bool,
     pub(crate) labels: Labels,
     pub(crate) annotations: Labels,

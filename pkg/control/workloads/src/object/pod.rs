@@ -1,4 +1,4 @@
-//! Pods, reduced to what decides about their number.
+//! Pods, reduced to the fields that the workload controllers read.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(crate) const ANNOTATION_DELETION_COST: &str = "controller.kubernetes.io/pod-
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// In the order in which pods are deleted first.
+    /// Variants are ordered by deletion priority.
     #[default]
     Pending,
     Unknown,
@@ -29,21 +29,21 @@ pub(crate) struct PodView {
     pub(crate) meta: Meta,
     /// Empty until the pod has a node.
     pub(crate) node: String,
-    /// The node that a pod of a DaemonSet waits for.
+    /// The node that an unscheduled DaemonSet pod targets.
     pub(crate) target_node: String,
     pub(crate) phase: Phase,
     pub(crate) ready_since: Option<Timestamp>,
     /// Names of the PersistentVolumeClaims that the pod mounts.
     pub(crate) claims: Vec<String>,
-    /// Of the container that was restarted most.
+    /// The highest restart count of any container.
     pub(crate) restarts: i32,
-    /// Of all containers together.
+    /// The total restart count of all containers.
     pub(crate) restarts_total: i32,
-    /// When the last container ended, if the pod has.
+    /// When the last container exited, if the pod has finished.
     pub(crate) finished: Option<Timestamp>,
-    /// Exit codes of ended containers, by name. Only of failed pods.
+    /// Exit codes of terminated containers, by name. Only set for failed pods.
     pub(crate) exit_codes: BTreeMap<String, i32>,
-    /// Types of the conditions that are true or have another status, of failed pods.
+    /// The status of each condition, by type. Only set for failed pods.
     pub(crate) conditions: BTreeMap<String, String>,
 }
 
@@ -137,7 +137,7 @@ impl PodView {
         self.ready_since.is_some()
     }
 
-    /// When the pod has been ready for long enough. `None` if it is not ready.
+    /// When the pod becomes available (`minReadySeconds`). `None` if it is not ready.
     pub(crate) fn available_at(&self, min_ready_seconds: i32) -> Option<Timestamp> {
         let seconds = jiff::SignedDuration::from_secs(i64::from(min_ready_seconds.max(0)));
         self.ready_since
@@ -153,7 +153,7 @@ impl PodView {
     }
 }
 
-/// The only node that the required affinity of a pod admits by name.
+/// The single node that a pod's required node affinity selects by name.
 pub(crate) fn target_node(spec: &PodSpec) -> Option<String> {
     let terms =
         "/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0";

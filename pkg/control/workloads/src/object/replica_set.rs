@@ -68,7 +68,7 @@ impl FromObject for ReplicaSet {
         let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
         let selector = object.fields.get("spec").and_then(|spec| spec.get("selector"));
 
-        // A ReplicationController has the labels themselves.
+        // A ReplicationController's selector is a plain map of labels.
         let labels = selector.and_then(|selector| Labels::deserialize(selector).ok());
         let kind = if let Some(labels) = labels.filter(|labels| !labels.is_empty()) {
             spec.selector = Selector::of_labels(&labels);

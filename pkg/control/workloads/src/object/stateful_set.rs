@@ -50,7 +50,7 @@ pub(crate) struct UpdateStrategy {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct RollingUpdate {
-    /// Pods with lower numbers keep the old template.
+    /// Pods with lower ordinals keep the old template.
     pub(crate) partition: i32,
     pub(crate) max_unavailable: Option<IntOrPercent>,
 }
@@ -85,7 +85,7 @@ pub(crate) struct Status {
     pub(crate) current_revision: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) update_revision: String,
-    /// Names of ControllerRevisions that were taken.
+    /// The number of ControllerRevision name collisions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) collision_count: Option<i32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -120,7 +120,7 @@ impl Spec {
         self.update_strategy.type_ == "OnDelete"
     }
 
-    /// The numbers of the pods.
+    /// The ordinals of the pods.
     pub(crate) fn ordinals(&self) -> std::ops::Range<i32> {
         let start = self.ordinals.start;
         start..start.saturating_add(self.replicas.max(0))
@@ -161,7 +161,7 @@ impl StatefulSet {
         }
     }
 
-    /// The number of a pod, if the set can have created it.
+    /// The ordinal of a pod, if its name matches the set.
     pub(crate) fn ordinal(&self, pod: &str) -> Option<i32> {
         let digits = pod.strip_prefix(&self.meta.name)?.strip_prefix('-')?;
         let is_number = !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());

@@ -52,8 +52,8 @@ pub(crate) fn find<'a>(conditions: &'a [Condition], type_: &str) -> Option<&'a C
     conditions.iter().find(|condition| condition.type_ == type_)
 }
 
-/// Adds or replaces a condition. One with the same status and reason stays as it is, and the time of the last transition stays with
-/// the status.
+/// Adds or replaces a condition. One with the same status and reason is left unchanged, and the last
+/// transition time only changes with the status.
 pub(crate) fn set(conditions: &mut Vec<Condition>, mut new: Condition) {
     if let Some(old) = find(conditions, &new.type_) {
         if old.status == new.status && old.reason == new.reason {
@@ -80,7 +80,7 @@ pub(crate) fn difference<S: Serialize + PartialEq>(old: &S, new: &S) -> Option<V
     Some(merge_patch(&fields(old), fields(new)))
 }
 
-/// Says what is gone: a merge patch keeps the fields that it does not name, at any depth.
+/// Sets removed fields to null: a merge patch keeps the fields that it omits, at any depth.
 pub(crate) fn merge_patch(old: &Value, new: Value) -> Value {
     let (Value::Object(old), Value::Object(new)) = (old, &new) else {
         return new;
@@ -94,7 +94,7 @@ pub(crate) fn merge_patch(old: &Value, new: Value) -> Value {
     Value::Object(patch)
 }
 
-/// For `skip_serializing_if`: Go leaves these fields out.
+/// For `skip_serializing_if`: Go omits these fields.
 pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

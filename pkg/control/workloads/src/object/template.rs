@@ -1,4 +1,4 @@
-//! Pod templates as text: a controller passes them on, and compares them.
+//! Pod templates as JSON strings: controllers only copy and compare them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,12 +9,15 @@ use svcnet_api::read::pod_template::remove_unset;
 
 use super::meta::Labels;
 
-/// Pods that one plan creates (`burstReplicas` and `MaxPodCreateDeletePerSync` in Kubernetes).
+/// Maximum number of pods that one plan creates (`burstReplicas` and `MaxPodCreateDeletePerSync` in
+/// Kubernetes).
 const BURST_MAX: usize = 500;
-/// The JSON of the pods that one plan creates, in bytes. A plan holds a copy of the template for each.
+/// Maximum JSON size of the pods that one plan creates, in bytes. A plan holds a copy of the template for
+/// each.
 const BURST_BYTES_MAX: usize = 512 << 10;
 
-/// A `PodTemplateSpec` in JSON with sorted keys and without unset fields, so that equal templates have equal texts.
+/// A `PodTemplateSpec` in JSON with sorted keys and without unset fields, so that equal templates are equal
+/// strings.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Template(Arc<str>);
 

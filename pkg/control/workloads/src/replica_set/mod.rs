@@ -1,4 +1,4 @@
-//! ReplicaSets and ReplicationControllers: a number of equal pods.
+//! ReplicaSets and ReplicationControllers: a number of identical pods.
 
 mod plan;
 mod ranking;

@@ -1,4 +1,4 @@
-//! Creates and deletes pods until their number is right, and counts them in the status.
+//! Creates and deletes pods to reach the desired number, and counts them in the status.
 
 use jiff::Timestamp;
 use serde_json::json;
@@ -12,7 +12,7 @@ use crate::operation::{Operation, Outcome};
 use crate::view::View;
 use svcnet_api::types::ObjectKey;
 
-/// Pods that one plan deletes (`burstReplicas`).
+/// Maximum number of pods that one plan deletes (`burstReplicas`).
 const BURST: usize = 500;
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
@@ -25,13 +25,13 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
         kind: set.kind,
         object: ObjectKey::new(&set.meta.namespace, &set.meta.name),
     });
-    // It has no effect once enough pods exist, for example after the user wants fewer.
+    // A creation failure is irrelevant once enough pods exist, for example after a scale-down.
     let refusal = refusal.filter(|_| active.len() < desired_pods(set));
     let desired = desired_status(set, &active, refusal.map(String::as_str), now);
     if let Some(patch) = difference(&set.status, &desired) {
         outcome.add(Operation::status(set.kind, &set.meta, patch));
     }
-    // The status comes first: it says why pods cannot be created.
+    // The status is written first, because it reports why pods cannot be created.
     if !set.meta.is_terminating {
         scale(view, set, &active, now, &mut outcome);
     }

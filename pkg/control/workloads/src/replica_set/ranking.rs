@@ -1,4 +1,5 @@
-//! Which pods are deleted first when a ReplicaSet shrinks: `ActivePodsWithRanks` of kube-controller-manager.
+//! Which pods are deleted first when a ReplicaSet is scaled down: `ActivePodsWithRanks` of
+//! kube-controller-manager.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::HashMap;
@@ -26,7 +27,7 @@ pub(super) fn first_deleted<'a>(
     pods
 }
 
-/// Less means deleted earlier.
+/// Orders pods by deletion priority: lesser ones are deleted first.
 fn order(a: &PodView, b: &PodView, together: &dyn Fn(&PodView) -> usize, now: Timestamp) -> Ordering {
     let has_node = |pod: &PodView| !pod.node.is_empty();
     has_node(a)
@@ -41,11 +42,11 @@ fn order(a: &PodView, b: &PodView, together: &dyn Fn(&PodView) -> usize, now: Ti
         })
         .then_with(|| Reverse(a.restarts).cmp(&Reverse(b.restarts)))
         .then_with(|| age(a.meta.created, now).cmp(&age(b.meta.created, now)))
-        // Random, but always the same.
+        // An arbitrary but stable tie-breaker.
         .then_with(|| a.meta.uid.cmp(&b.meta.uid))
 }
 
-/// On a logarithmic scale, so that pods of about the same age are chosen at random.
+/// A pod's age on a logarithmic scale, so that pods of similar age are chosen at random.
 fn age(since: Timestamp, now: Timestamp) -> u32 {
     let seconds = now.as_second().saturating_sub(since.as_second()).max(0);
     u64::BITS - u64::try_from(seconds).unwrap_or_default().leading_zeros()

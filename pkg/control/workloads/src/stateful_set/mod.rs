@@ -1,4 +1,4 @@
-//! StatefulSets: numbered pods with their own names and claims, which start and end in order.
+//! StatefulSets: numbered pods with their own names and claims, which start and terminate in order.
 
 mod plan;
 mod pods;

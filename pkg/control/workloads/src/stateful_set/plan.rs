@@ -109,7 +109,7 @@ impl Rollout<'_> {
         is_running(pod) && pod.is_available(self.set.spec.min_ready_seconds, self.now)
     }
 
-    /// Creates missing pods, and replaces those that have ended. False while later steps have to wait.
+    /// Creates missing pods, and replaces terminated ones. False while later steps have to wait.
     fn complete(&self, outcome: &mut Outcome) -> bool {
         let is_parallel = self.set.spec.is_parallel();
         let mut is_complete = true;
@@ -160,13 +160,13 @@ impl Rollout<'_> {
         missing.take(burst).chain(existing).collect()
     }
 
-    /// The template of a new pod: below the partition, the old one.
+    /// The revision for a new pod: the old one below the partition.
     fn revision(&self, ordinal: i32) -> &Revision {
         let is_old = !self.set.spec.updates_on_delete() && ordinal < self.set.spec.partition();
         if is_old { self.current } else { self.update }
     }
 
-    /// Deletes pods beyond `replicas`, the last one first. False while an update has to wait.
+    /// Deletes pods beyond `replicas`, highest ordinal first. False while an update has to wait.
     fn shrink(&self, outcome: &mut Outcome) -> bool {
         let wanted = self.set.spec.ordinals();
         let surplus: Vec<_> = self
@@ -197,7 +197,7 @@ impl Rollout<'_> {
         true
     }
 
-    /// Deletes pods of an old template, the last one first, as many as may be unavailable.
+    /// Deletes pods of an old template, highest ordinal first, up to `maxUnavailable`.
     fn update(&self, outcome: &mut Outcome) {
         let update = &self.set.spec.update_strategy.rolling_update;
         let first = self.set.spec.partition();

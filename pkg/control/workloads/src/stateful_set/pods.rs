@@ -52,7 +52,7 @@ pub(super) fn delete(view: &View, set: &StatefulSet, pod: &Meta, is_surplus: boo
         && deletes_claims
         && let Some(ordinal) = set.ordinal(&pod.name)
     {
-        // The garbage collector deletes them with the pod.
+        // The garbage collector deletes the claims with the pod.
         let owner = controller_reference("v1", "Pod", pod);
         own_claims(view, set, ordinal, Some((&pod.uid, owner)), outcome);
     }
@@ -79,7 +79,7 @@ fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&Value, &str
     })
 }
 
-/// The volumes of the template, with those of the claims in place of others of the same name.
+/// The template's volumes, with claim volumes replacing any of the same name.
 fn volumes(set: &StatefulSet, ordinal: i32, given: Value) -> Value {
     let claims: Vec<_> = claims(set, ordinal).collect();
     let own = claims

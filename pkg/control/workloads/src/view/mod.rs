@@ -1,4 +1,4 @@
-//! What the controllers know: compact copies of workloads, their pods and the nodes.
+//! The controllers' cache: compact copies of workloads, their pods and the nodes.
 
 pub(crate) mod objects;
 mod pod_failures;
@@ -34,12 +34,12 @@ pub(crate) enum Event {
     Watched(Kind, Change<WholeObject>),
     WatchedPod(Change<Pod>),
     WatchedNode(Change<Node>),
-    /// The answer to a write. True if it created the object.
+    /// The response to a write. True if it created the object.
     Stored(Kind, Box<WholeObject>, bool),
     StoredPod(Box<Pod>, bool),
     /// The server no longer has the object with this uid.
     Gone(ResourceName, ObjectKey, String),
-    /// Why the last pod of an object could not be created, if so.
+    /// Why the last pod creation for an object failed, if it did.
     Refused(Key, Option<String>),
 }
 
@@ -62,11 +62,11 @@ impl Event {
     }
 }
 
-/// An object whose state differs from the one before.
+/// An object whose state has changed.
 #[derive(Debug)]
 pub(crate) enum ObjectChange {
     Object(Key, Option<Owner>),
-    /// The pod before.
+    /// A changed pod, with its previous state.
     Pod(ObjectKey, Option<Box<PodView>>),
     Nodes,
 }
@@ -115,7 +115,7 @@ macro_rules! with_objects {
 }
 
 impl View {
-    /// Takes an event, and returns what changed.
+    /// Applies an event, and returns what changed.
     pub(crate) fn take(&mut self, event: Event, now: Timestamp) -> Vec<ObjectChange> {
         match event {
             Event::Watched(kind, change) => with_objects!([&mut] self, kind, |objects| {
@@ -162,7 +162,7 @@ impl View {
                 }
             },
             Event::Refused(key, refusal) => {
-                // Only the presence counts: each message has another generated name.
+                // Compare only the presence, because each message contains a different generated name.
                 let differs = match refusal {
                     Some(refusal) => self.refusals.insert(key.clone(), refusal).is_none(),
                     None => self.refusals.remove(&key).is_some(),
@@ -181,7 +181,7 @@ impl View {
 
     /// Tracks which controllers have pods that keep failing.
     pub(crate) fn count_pod_failures(&mut self, changed: &ObjectChange, now: Timestamp) {
-        // Pods that had already failed when they were first listed say nothing about the present.
+        // Pods that had already failed when they were first listed are not new failures.
         let ObjectChange::Pod(key, Some(old)) = changed else {
             return;
         };
@@ -259,7 +259,7 @@ fn store<V: Entry>(
     }
 }
 
-/// The objects that differ, with their states before.
+/// Applies a change, and returns the changed objects with their previous states.
 fn take<K: kube::Resource, V: Entry>(
     objects: &mut Objects<V>,
     change: Change<K>,

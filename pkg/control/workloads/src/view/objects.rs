@@ -1,7 +1,8 @@
-//! The objects of one kind, by name and by owner. The newest state wins, in whatever order states become known.
+//! The objects of one kind, by name and by owner. The newest state wins, in whatever order states arrive.
 //!
-//! Answers to writes are observed before the watch reports them, so a slow watch never makes a controller create an object twice.
-//! A list that was read before such a write lacks the new object: that object stays until the watch had time to report it.
+//! Responses to writes are observed before the watch reports them, so a slow watch never makes a controller
+//! create an object twice. A list that was read before such a write lacks the new object, so the object is
+//! kept until the watch has had time to report it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -11,23 +12,23 @@ use svcnet_api::types::ObjectKey;
 use crate::object::Entry;
 use crate::object::meta::Meta;
 
-/// Remembered deletions.
+/// The number of deletions to remember.
 const DELETED_MAX: usize = 512;
-/// How long an object that a list lacks may still be new.
+/// How long a created object may be missing from a stale list.
 const GRACE: SignedDuration = SignedDuration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Objects<V> {
     entries: BTreeMap<ObjectKey, V>,
-    /// By uid.
+    /// Dependents by the uid of their owner.
     by_owner: HashMap<String, BTreeSet<ObjectKey>>,
-    /// Without a controller.
+    /// Objects without a controller.
     orphans: BTreeSet<ObjectKey>,
-    /// Uids of the objects deleted last, oldest first.
+    /// Uids of recently deleted objects, oldest first.
     deleted: VecDeque<String>,
-    /// Created by this process, with the time of the answer.
+    /// Objects that this process created, with the time of the response.
     created: Vec<(Timestamp, ObjectKey)>,
-    /// Created objects that a list lacked, until the watch reports them or the time is over.
+    /// Created objects that a list lacked, until the watch reports them or the grace period expires.
     unconfirmed: Vec<(Timestamp, ObjectKey)>,
     is_synced: bool,
 }
@@ -47,7 +48,7 @@ impl<V> Default for Objects<V> {
 }
 
 impl<V: Entry> Objects<V> {
-    /// The object before, if the new state differs from it.
+    /// Stores a state, and returns the previous object if it differs.
     pub(crate) fn apply(&mut self, key: &ObjectKey, object: V) -> Option<Option<V>> {
         let meta = object.meta();
         if self.deleted.contains(&meta.uid) {
@@ -73,7 +74,7 @@ impl<V: Entry> Objects<V> {
         Some(before)
     }
 
-    /// The answer to a creation.
+    /// Stores the response to a creation.
     pub(crate) fn created(&mut self, key: &ObjectKey, object: V, now: Timestamp) -> Option<Option<V>> {
         self.created.push((now, key.clone()));
         self.apply(key, object)

@@ -14,7 +14,8 @@ const DELAY_MAX_SECONDS: i64 = 15 * 60;
 /// A series of failures is forgotten after this time without another one.
 const SERIES_TTL: SignedDuration = SignedDuration::from_secs(2 * DELAY_MAX_SECONDS);
 
-/// By the uid of the controller and a slot: the node for a DaemonSet, the pod's name for a StatefulSet, otherwise empty.
+/// Failure series by the uid of the controller and a slot: the node for a DaemonSet, the pod's name for a
+/// StatefulSet, otherwise empty.
 #[derive(Debug, Default)]
 pub(crate) struct PodFailures(HashMap<(String, String), Series>);
 

@@ -17,7 +17,8 @@ use crate::object::volume::{Claim, Volume};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// How long a volume stays after its claim, so that its node can see that the directory is no longer needed.
+/// How long a volume is kept after its claim is deleted, so that its node can see that the directory is no
+/// longer needed.
 const RELEASED: SignedDuration = SignedDuration::from_mins(5);
 
 /// How often to check whether pods still use the volume of a deleted claim.
@@ -31,7 +32,7 @@ fn consumer_node<'a>(view: &'a View, claim: &ObjectKey) -> Option<&'a str> {
     pod.map(|pod| pod.node.as_str())
 }
 
-/// Follows the claim of a volume.
+/// Plans a volume according to the state of its claim.
 pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let reference = volume.spec.claim.as_ref().filter(|to| !to.uid.is_empty());
@@ -50,7 +51,7 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
                 return outcome;
             }
         }
-        // The directory of a claim that is deleted too early stays until its pods have ended.
+        // The directory of a prematurely deleted claim is kept until its pods have terminated.
         (Some(to), None) if consumer_node(view, &to.key).is_some() => {
             outcome.again_at(now.saturating_add(USED).unwrap_or(now));
             Phase::Bound

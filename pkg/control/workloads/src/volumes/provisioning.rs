@@ -20,7 +20,7 @@ pub(super) const WAITING: &str = "waiting for first consumer to be created befor
 const ANNOTATION_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const ANNOTATION_PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
 
-/// Creates the StorageClass that users look for, unless it exists.
+/// Creates the default StorageClass, unless it exists.
 pub(crate) async fn create_class(client: &kube::Client) {
     let class = json!({
         "metadata": {"name": BUILT_IN_CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
@@ -112,7 +112,7 @@ fn annotate(claim: &Claim, annotations: Value) -> Operation {
     Operation::patch(Kind::PersistentVolumeClaim.resource(), &claim.meta, patch)
 }
 
-/// The name follows from the claim's uid, so a claim never gets two.
+/// Creates a volume. Its name is derived from the claim's uid, so a claim never gets two.
 fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operation {
     let (name, meta) = (format!("pvc-{}", claim.meta.uid), &claim.meta);
     if view.volumes.get(&ObjectKey::new("", &name)).is_some() {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-/// The ends of disjoint, non-adjacent ranges by their starts. One short text can name 2^31 indexes.
+/// The ends of disjoint, non-adjacent ranges, keyed by their starts. A short string can describe 2^31
+/// indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Indexes(BTreeMap<i32, i32>);
 
 impl Indexes {
-    /// Those below `completions`.
+    /// Parses a set, keeping the indexes below `completions`.
     pub(crate) fn parse(text: &str, completions: i32) -> Self {
         let mut indexes = Self::default();
         for part in text.split(',') {
@@ -64,7 +65,7 @@ impl Indexes {
         self.0.iter().map(|(start, end)| end - start).sum()
     }
 
-    /// How many are in both.
+    /// The number of indexes in both sets.
     pub(crate) fn common(&self, other: &Self) -> i32 {
         other.len() - (self.union(other).len() - self.len())
     }
@@ -78,7 +79,7 @@ impl fmt::Display for Indexes {
             write!(f, "{separator}{first}")?;
             match last - first {
                 0 => {}
-                // As Kubernetes writes two neighbours.
+                // Kubernetes writes two adjacent indexes as a list, not a range.
                 1 => write!(f, ",{last}")?,
                 _ => write!(f, "-{last}")?,
             }

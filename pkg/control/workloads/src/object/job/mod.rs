@@ -26,9 +26,9 @@ pub(crate) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 pub(crate) const COMPLETE: &str = "Complete";
 pub(crate) const FAILED: &str = "Failed";
 pub(crate) const SUSPENDED: &str = "Suspended";
-/// The Job will be complete when its pods have ended.
+/// The Job will be complete once its pods have terminated.
 pub(crate) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
-/// The Job will have failed when its pods have ended.
+/// The Job will be marked as failed once its pods have terminated.
 pub(crate) const FAILURE_TARGET: &str = "FailureTarget";
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -85,7 +85,7 @@ pub(crate) struct Status {
     pub(crate) conditions: Vec<Condition>,
 }
 
-/// Uids of pods that have ended and still have the finalizer.
+/// Uids of terminated pods that still have the finalizer.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Uncounted {
@@ -122,7 +122,7 @@ impl Spec {
         self.completion_mode == "Indexed"
     }
 
-    /// Whether a pod is replaced only when it has ended, not when it is being deleted.
+    /// Whether a pod is replaced only once it has terminated, not while it is terminating.
     pub(crate) fn replaces_failed_only(&self) -> bool {
         self.pod_replacement_policy == "Failed"
     }
@@ -150,14 +150,14 @@ impl Job {
         }
     }
 
-    /// The condition of a Job that is over.
+    /// The terminal condition of a finished Job.
     pub(crate) fn end(&self) -> Option<&Condition> {
         let ends = [COMPLETE, FAILED].into_iter();
         let mut found = ends.filter_map(|type_| status::find(&self.status.conditions, type_));
         found.find(|condition| condition.is_true())
     }
 
-    /// `Complete` or `Failed`, if the Job is over.
+    /// `Complete` or `Failed`, if the Job has finished.
     pub(crate) fn result(&self) -> Option<&str> {
         self.end().map(|condition| condition.type_.as_str())
     }

@@ -47,7 +47,7 @@ pub(crate) enum Failure {
 }
 
 impl FailurePolicy {
-    /// The first rule that matches decides.
+    /// Evaluates a failed pod. The first matching rule applies.
     pub(crate) fn judge(&self, pod: &PodView) -> Failure {
         for (index, rule) in self.rules.iter().enumerate() {
             let Some(reason) = rule.matches(pod) else { continue };
@@ -107,7 +107,7 @@ pub(crate) struct SuccessRule {
 }
 
 impl SuccessPolicy {
-    /// The rule that the indexes which have succeeded fulfil.
+    /// The rule that the succeeded indexes satisfy.
     pub(crate) fn met_by(&self, succeeded: &Indexes, completions: i32) -> Option<usize> {
         self.rules.iter().position(|rule| {
             let listed = rule
