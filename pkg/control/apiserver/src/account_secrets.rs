@@ -22,7 +22,7 @@ const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
 /// Fills in tokens until shutdown.
-pub(crate) async fn keep(server: Arc<Server>) {
+pub(crate) async fn run(server: Arc<Server>) {
     let kinds = ["secrets", "serviceaccounts"].map(|plural| by_resource("", "v1", plural));
     if let [Some(secrets), Some(accounts)] = kinds {
         let tokens = TokenSecrets {
@@ -117,7 +117,7 @@ impl TokenSecrets<'_> {
         if ![uid, ""].contains(&annotations.text(ACCOUNT_UID)) {
             return;
         }
-        let Some(token) = accounts::lasting_token(self.server, &account, &secret) else {
+        let Some(token) = accounts::long_lived_token(self.server, &account, &secret) else {
             return;
         };
         let request = WriteRequest::internal("update", self.secrets, namespace, name);

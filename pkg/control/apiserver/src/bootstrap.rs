@@ -19,9 +19,9 @@ use crate::pki;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 use crate::server::Server;
 
-const REPAIR_EVERY: Duration = Duration::from_secs(5);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between scans for expired objects and tokens.
-const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for removing a stopping server from the endpoints of the Service `kubernetes`.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the server keeps accepting connections after that, while the nodes' proxies remove its endpoint.
@@ -99,9 +99,9 @@ pub(crate) async fn repair(server: &Server, port: u16) {
 }
 
 /// Repairs and expires objects until shutdown.
-pub(crate) async fn keep(server: Arc<Server>, port: u16) {
-    let mut repair_tick = tokio::time::interval(REPAIR_EVERY);
-    let mut expire_tick = tokio::time::interval(EXPIRE_EVERY);
+pub(crate) async fn run(server: Arc<Server>, port: u16) {
+    let mut repair_tick = tokio::time::interval(REPAIR_INTERVAL);
+    let mut expire_tick = tokio::time::interval(EXPIRY_INTERVAL);
     let servers = &server.registry.servers;
     let mut advertised = servers.advertised.subscribe();
     let mut records = None;

@@ -20,7 +20,7 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reconciles after each change of a role or of a ClusterRoleBinding, until shutdown.
-pub(crate) async fn keep(registry: Arc<Registry>, shutdown: CancellationToken) {
+pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     let keeping = async {
         loop {

@@ -245,7 +245,7 @@ impl Bench {
         let info = request_info::parse(&Method::GET, path, &mut Query::parse(query));
         let info = info.ok().flatten();
         if let Some(info) = info.as_ref().filter(|info| info.verb != "watch") {
-            same_way_back(info);
+            check_round_trip(info);
             _ = Options::of("create", false, &Query::parse(query), &HeaderMap::new());
             _ = Options::of("patch", true, &Query::parse(query), &HeaderMap::new());
         }
@@ -319,7 +319,7 @@ impl Bench {
 }
 
 /// Checks that the path built from a parsed request parses back to the same request.
-fn same_way_back(info: &RequestInfo) {
+fn check_round_trip(info: &RequestInfo) {
     let RequestInfo {
         kind,
         namespace,

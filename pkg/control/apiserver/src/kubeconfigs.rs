@@ -11,7 +11,7 @@ use crate::pki::{self, ClientName, write_kubeconfig};
 use crate::server::Server;
 
 /// Upper bound between checks for certificate expiry.
-const CHECK_EVERY_MAX: Duration = Duration::from_secs(12 * 60 * 60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// Delay after a failed renewal.
 const RETRY: Duration = Duration::from_secs(10);
@@ -81,8 +81,9 @@ impl Kubeconfigs {
     }
 
     /// Renews the certificates of the server and its clients until shutdown.
-    pub(crate) async fn keep(self, server: Arc<Server>) {
-        let every = (server.config.certificates_last / 12).clamp(Duration::from_millis(200), CHECK_EVERY_MAX);
+    pub(crate) async fn run(self, server: Arc<Server>) {
+        let every =
+            (server.config.certificates_last / 12).clamp(Duration::from_millis(200), CHECK_INTERVAL_MAX);
         let mut failing = false;
         let mut revocations = server.tokens.changes();
         let mut advertised = server.registry.servers.advertised.subscribe();

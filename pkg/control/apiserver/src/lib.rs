@@ -177,15 +177,15 @@ impl ApiServer {
     /// None at present: failures at run time are logged and shown at `/readyz`.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let server = self.server.clone();
-        let bootstrap = tokio::spawn(bootstrap::keep(server.clone(), self.kubeconfigs.port()));
-        let renewer = tokio::spawn(self.kubeconfigs.clone().keep(server.clone()));
+        let bootstrap = tokio::spawn(bootstrap::run(server.clone(), self.kubeconfigs.port()));
+        let renewer = tokio::spawn(self.kubeconfigs.clone().run(server.clone()));
         let collector = garbage_collector::run(server.registry.clone(), server.shutdown.clone());
         let collector = tokio::spawn(collector);
-        let publisher = tokio::spawn(namespace_objects::keep(server.clone()));
-        let tokens = tokio::spawn(account_secrets::keep(server.clone()));
-        let quotas = tokio::spawn(quota::keep(server.registry.clone(), server.shutdown.clone()));
+        let publisher = tokio::spawn(namespace_objects::run(server.clone()));
+        let tokens = tokio::spawn(account_secrets::run(server.clone()));
+        let quotas = tokio::spawn(quota::run(server.registry.clone(), server.shutdown.clone()));
         let compactor = tokio::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
-        let roles = tokio::spawn(default_roles::keep(
+        let roles = tokio::spawn(default_roles::run(
             server.registry.clone(),
             server.shutdown.clone(),
         ));

@@ -20,10 +20,10 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
                            the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of \
                            Kubernetes clusters.";
 /// Maximum delay before a changed or deleted object is repaired. New namespaces get theirs immediately.
-const REPAIR_EVERY: Duration = Duration::from_secs(5);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Publishes until shutdown.
-pub(crate) async fn keep(server: Arc<Server>) {
+pub(crate) async fn run(server: Arc<Server>) {
     let Some(namespaces) = by_resource("", "v1", "namespaces") else {
         return;
     };
@@ -40,7 +40,7 @@ pub(crate) async fn keep(server: Arc<Server>) {
         };
         tokio::select! {
             () = changed => {}
-            () = tokio::time::sleep(REPAIR_EVERY) => {}
+            () = tokio::time::sleep(REPAIR_INTERVAL) => {}
             () = server.shutdown.cancelled() => {}
         }
     }

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use crate::addresses::AddressController;
 use crate::config::Config;
 use crate::endpoints::EndpointsController;
-use crate::life::NodeLifeController;
 use crate::loadbalancer::{LoadBalancerController, UsageController};
 use crate::namespaces::NamespaceController;
+use crate::node_lifecycle::NodeLifecycleController;
 use crate::nodes::NodeNetworkController;
 use crate::orphans::OrphanController;
 use crate::scheduler::SchedulerController;
@@ -86,7 +86,7 @@ impl Controllers {
         all.add(EndpointsController::new(recorder.clone()));
         all.add(AddressController::default());
         all.add(node_networks);
-        all.add(NodeLifeController::new(&context.node_name, renewals));
+        all.add(NodeLifecycleController::new(&context.node_name, renewals));
         all.add(OrphanController::default());
         all.add(TaintController::default());
         all.add(SchedulerController::default());
@@ -118,7 +118,7 @@ impl Controllers {
     }
 
     /// Adds a task that is stopped with the controllers.
-    pub(crate) fn accompany(&mut self, work: BoxFuture<'static, ()>) {
+    pub(crate) fn add_task(&mut self, work: BoxFuture<'static, ()>) {
         self.controllers.push(work);
     }
 

@@ -84,7 +84,7 @@ impl LeaderTerm {
         let mut controllers =
             Controllers::with_renewals(config.clone(), &context, Some(candidate.renewals()))?;
         if let Some(companion) = companion {
-            controllers.accompany(companion(&context));
+            controllers.add_task(companion(&context));
         }
         Ok(Self { controllers, stop })
     }

@@ -19,7 +19,7 @@ use svcnet_runtime::{Index, Informers};
 use tokio::time::Instant;
 
 use crate::pods::{self, Event, node_of};
-use crate::requests::{condition, delete, patch_status, unless_gone};
+use crate::requests::{condition, delete, ignore_not_found, patch_status};
 
 /// How long a Node may be missing before its pods are deleted (`quarantineTime`).
 const QUARANTINE: Duration = Duration::from_secs(40);
@@ -188,7 +188,7 @@ impl Controller for OrphanController {
                 let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
                 patch["status"]["conditions"] = json!([condition]);
             }
-            unless_gone(patch_status(&pods, &key.name, patch).await)?;
+            ignore_not_found(patch_status(&pods, &key.name, patch).await)?;
         }
 
         let now = DeleteParams::default().grace_period(0);

@@ -64,11 +64,11 @@ pub(crate) async fn delete<K: Watched>(
         uid: Some(uid.to_string()),
         resource_version: None,
     });
-    unless_gone(api.delete(name, &params).await)
+    ignore_not_found(api.delete(name, &params).await)
 }
 
 /// Ignores a NotFound error.
-pub(crate) fn unless_gone<T>(answer: Result<T, kube::Error>) -> Result<(), kube::Error> {
+pub(crate) fn ignore_not_found<T>(answer: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match answer {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         answer => answer.map(drop),

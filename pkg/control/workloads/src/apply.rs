@@ -21,7 +21,7 @@ const PARALLEL_MAX: usize = 32;
 pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let about = about(&plan.key, &plan.uid);
     if plan.operations.contains(&Operation::Confirm)
-        && let Some(newer) = ended(&plan, &writer.client).await?
+        && let Some(newer) = owner_deletion(&plan, &writer.client).await?
     {
         writer.stored.push(newer);
         return Ok(());
@@ -34,7 +34,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             .iter()
             .skip(1)
             .take(PARALLEL_MAX)
-            .take_while(|next| is_alike(first, next))
+            .take_while(|next| is_same_batch(first, next))
             .count()
             + 1;
         let (batch, later) = rest.split_at(alike.min(parallel));
@@ -46,7 +46,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             1
         };
         let client = &writer.client;
-        let answers = join_all(batch.iter().map(|operation| carry_out(client, operation))).await;
+        let answers = join_all(batch.iter().map(|operation| execute(client, operation))).await;
         let mut failure = None;
         for (operation, answer) in batch.iter().zip(answers) {
             match answer {
@@ -78,14 +78,14 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 }
 
 /// Reads the owner again, and returns an event if it is deleted or terminating.
-async fn ended(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube::Error> {
+async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube::Error> {
     let (resource, ObjectKey { namespace, name }) = (plan.key.kind.resource(), &plan.key.object);
     let request = Request::new(path(resource, namespace)).get(name, &GetParams::default());
     let request = request.map_err(kube::Error::BuildRequest)?;
     match client.request::<Value>(request).await {
         Ok(object) if object["metadata"]["uid"] == plan.uid.as_str() => {
-            let is_ending = object["metadata"]["deletionTimestamp"].is_string();
-            is_ending.then(|| decode(resource, object)).transpose()
+            let is_terminating = object["metadata"]["deletionTimestamp"].is_string();
+            is_terminating.then(|| decode(resource, object)).transpose()
         }
         Err(kube::Error::Api(status)) if status.code != 404 => Err(kube::Error::Api(status)),
         Ok(_) | Err(kube::Error::Api(_)) => Ok(Some(Event::Gone(
@@ -97,7 +97,7 @@ async fn ended(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube
     }
 }
 
-fn is_alike(a: &Operation, b: &Operation) -> bool {
+fn is_same_batch(a: &Operation, b: &Operation) -> bool {
     match (a, b) {
         (Operation::Create { resource: a, .. }, Operation::Create { resource: b, .. })
         | (Operation::Delete { resource: a, .. }, Operation::Delete { resource: b, .. })
@@ -107,7 +107,7 @@ fn is_alike(a: &Operation, b: &Operation) -> bool {
 }
 
 /// Performs one operation, and returns what the server stored.
-async fn carry_out(client: &kube::Client, operation: &Operation) -> Result<Option<Event>, kube::Error> {
+async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<Event>, kube::Error> {
     match operation {
         Operation::Create { resource, object, .. } => {
             let mut object = object.clone();
@@ -122,7 +122,7 @@ async fn carry_out(client: &kube::Client, operation: &Operation) -> Result<Optio
                     let name = object["metadata"]["name"].as_str().unwrap_or_default();
                     let request =
                         Request::new(self::path(*resource, namespace)).get(name, &GetParams::default());
-                    unless_gone(send(client, *resource, request).await)
+                    ignore_not_found(send(client, *resource, request).await)
                 }
                 created => created.map(|created| Some(created.into_created())),
             }
@@ -142,7 +142,7 @@ async fn carry_out(client: &kube::Client, operation: &Operation) -> Result<Optio
             } else {
                 path.patch(&key.name, &params, &Patch::Strategic(patch))
             };
-            unless_gone(send(client, *resource, request).await)
+            ignore_not_found(send(client, *resource, request).await)
         }
         Operation::Delete {
             resource, key, uid, ..
@@ -192,7 +192,7 @@ fn decode(resource: ResourceName, object: Value) -> Result<Event, kube::Error> {
     Ok(event)
 }
 
-fn unless_gone(answer: Result<Event, kube::Error>) -> Result<Option<Event>, kube::Error> {
+fn ignore_not_found(answer: Result<Event, kube::Error>) -> Result<Option<Event>, kube::Error> {
     match answer {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         answer => answer.map(Some),

@@ -13,7 +13,7 @@ use crate::object::Entry;
 use crate::operation::{Operation, Outcome, Plan};
 use crate::view::{Event, View};
 use crate::{
-    apply, autoscaler, budget, cron_job, daemon_set, deployment, job, marks, replica_set, stateful_set,
+    apply, autoscaler, budget, cron_job, daemon_set, deployment, job, replica_set, stateful_set, triggers,
     volumes,
 };
 
@@ -67,13 +67,13 @@ impl WorkloadController {
     pub(crate) fn observe_at(&mut self, event: Event, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.take(event, now) {
             self.view.count_pod_failures(&changed, now);
-            marks::affected(&self.view, changed, mark);
+            triggers::affected(&self.view, changed, mark);
         }
     }
 
     pub(crate) fn tick_at(&mut self, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.expire(now) {
-            marks::affected(&self.view, changed, mark);
+            triggers::affected(&self.view, changed, mark);
         }
         while let Some(key) = self.due.pop_due(now) {
             mark(key);

@@ -20,13 +20,13 @@ mod hash;
 mod history;
 mod job;
 mod kind;
-mod marks;
 mod object;
 mod operation;
 mod replica_set;
 #[cfg(test)]
 mod simulation;
 mod stateful_set;
+mod triggers;
 mod view;
 mod volumes;
 

@@ -12,7 +12,7 @@ pub(crate) const TOKEN: &str = "token";
 /// The subresource with the output of containers, which may contain secrets.
 pub(crate) const LOG: &str = "log";
 /// The remaining subresources that give access to the inside of a pod.
-pub(super) const INTO_PODS: [&str; 3] = ["attach", "exec", "portforward"];
+pub(super) const POD_SESSIONS: [&str; 3] = ["attach", "exec", "portforward"];
 pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
 
 /// A request for a resource. The resource need not be served: reviews ask about `nodes/metrics` and about the kinds of add-ons.
@@ -88,8 +88,8 @@ impl<'a> Attributes<'a> {
 }
 
 /// Whether the subresource gives access to the inside of a pod or to a node.
-pub(crate) fn leads_inside(subresource: &str) -> bool {
-    subresource == PROXY || INTO_PODS.contains(&subresource)
+pub(crate) fn is_pod_or_node_access(subresource: &str) -> bool {
+    subresource == PROXY || POD_SESSIONS.contains(&subresource)
 }
 
 /// The node whose agent a request queries, by port-forwarding to the pseudo-Pod `agent:NODE`.
@@ -101,5 +101,5 @@ pub(crate) fn agent_of<'a>(wanted: &Attributes<'a>) -> Option<&'a str> {
 
 /// Whether requests for the subresource are exempt from the request timeout.
 pub(crate) fn is_long_running(subresource: &str) -> bool {
-    leads_inside(subresource) || subresource == LOG
+    is_pod_or_node_access(subresource) || subresource == LOG
 }

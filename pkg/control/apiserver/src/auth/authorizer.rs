@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason};
 use svcnet_store::Store;
 
-use super::attributes::{Attributes, INTO_PODS, agent_of};
+use super::attributes::{Attributes, POD_SESSIONS, agent_of};
 use super::identity::{Role, User};
 use super::node::{self, NodeAuthorizer};
 use super::rbac::{self, PolicyRule, Rbac};
@@ -58,7 +58,7 @@ impl Authorizer {
 
         let mut wanted = *wanted;
         // A WebSocket into a pod starts with a GET, but is not a read (pkg/registry/core/pod/rest/subresources.go).
-        if INTO_PODS.contains(&wanted.subresource) {
+        if POD_SESSIONS.contains(&wanted.subresource) {
             wanted.verb = "create";
         }
         let decided = self.decide(user, &wanted);

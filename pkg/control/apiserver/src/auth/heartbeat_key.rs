@@ -20,7 +20,7 @@ const RECORD: &str = "heartbeat:generations";
 /// Seconds until nodes sign with a new key: several fetch intervals.
 const SIGNS_AFTER: i64 = 300;
 /// Seconds until the previous key is refused.
-const ENDS_AFTER: i64 = 600;
+const PREVIOUS_EXPIRES_AFTER: i64 = 600;
 /// Retries when other servers revoke at the same time.
 const TRIES: usize = 10;
 
@@ -38,7 +38,7 @@ impl Generations {
     /// The generations whose signatures are accepted.
     fn accepted(&self, now: i64) -> Vec<i64> {
         let next = self.0.iter().skip(1).map(Some).chain([None]);
-        let good = |next: Option<&i64>| next.is_none_or(|next| next + ENDS_AFTER > now);
+        let good = |next: Option<&i64>| next.is_none_or(|next| next + PREVIOUS_EXPIRES_AFTER > now);
         let pairs = self.0.iter().zip(next);
         pairs
             .filter(|(_, next)| good(*next))
@@ -118,7 +118,7 @@ mod tests {
                 let known = history.iter().rev().find(|(from, _)| *from <= at);
                 known.unwrap().1.clone()
             };
-            for now in (begun - 10..begun + 4 * distance + 2 * ENDS_AFTER).step_by(7) {
+            for now in (begun - 10..begun + 4 * distance + 2 * PREVIOUS_EXPIRES_AFTER).step_by(7) {
                 for (signer, reader) in [(0, ASKED_EVERY), (ASKED_EVERY, 0), (60, 30)] {
                     let signed = told(now - signer).signing(now - signer);
                     let accepted = told(now - reader).accepted(now - reader);
@@ -140,10 +140,10 @@ mod tests {
             (0, vec![0, 1000])
         );
         assert_eq!(generations.signing(1000 + SIGNS_AFTER), 1000);
-        assert_eq!(generations.accepted(1000 + ENDS_AFTER), [1000]);
+        assert_eq!(generations.accepted(1000 + PREVIOUS_EXPIRES_AFTER), [1000]);
         assert_eq!(
-            generations.renewed(1000 + ENDS_AFTER).0,
-            [1000, 1000 + ENDS_AFTER]
+            generations.renewed(1000 + PREVIOUS_EXPIRES_AFTER).0,
+            [1000, 1000 + PREVIOUS_EXPIRES_AFTER]
         );
         assert_eq!(generations.renewed(1000).0, [0, 1000, 1001]);
     }

@@ -30,7 +30,7 @@ impl Tokens {
     }
 
     /// Records whether a node joined with the server's token.
-    pub(crate) async fn note_joined(&self, node: &str, with_server_token: bool) {
+    pub(crate) async fn record_join(&self, node: &str, with_server_token: bool) {
         let name = format!("{PREFIX}{node}");
         let recorded = self.records.get::<Value>(&name);
         let done = match (with_server_token, recorded) {
@@ -55,7 +55,7 @@ impl Tokens {
     /// Clears the records of nodes that joined with the server token, after it was rotated.
     pub(super) async fn forget_server_token(&self) {
         for node in self.joined_with_server_token() {
-            self.note_joined(&node, false).await;
+            self.record_join(&node, false).await;
         }
     }
 }

@@ -18,7 +18,9 @@ mod revoked;
 mod signing_key;
 mod tokens;
 
-pub(crate) use attributes::{Attributes, LOG, PROXY, TOKEN, agent_of, is_long_running, leads_inside};
+pub(crate) use attributes::{
+    Attributes, LOG, PROXY, TOKEN, agent_of, is_long_running, is_pod_or_node_access,
+};
 pub(crate) use authenticate::{Caller, authenticate};
 pub(crate) use authorizer::Authorizer;
 pub(crate) use identity::{Account, NODE_PREFIX, Role, TokenHeld, User, account_user, from_certificate};

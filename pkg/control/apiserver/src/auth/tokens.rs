@@ -29,7 +29,7 @@ pub(crate) const COLLECTION: &str = "tokens.svcnet.io";
 /// Id of the server's own join token.
 pub(crate) const SERVER_ID: &str = "server";
 /// How long an expired token is still listed.
-const SHOWN_AFTER_END: Duration = Duration::from_secs(24 * 60 * 60);
+const EXPIRED_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// Limit on the number of tokens, which keeps the list manageable.
 const TOKENS_MAX: usize = 10_000;
 /// Longest sleep until a token expires. Longer waits are repeated sleeps.
@@ -130,7 +130,7 @@ impl Tokens {
                 record.and_then(|(record, _)| record["hash"].as_str().map(str::to_string))
             }
         };
-        good.is_some_and(|good| same(&good, &hash(text)))
+        good.is_some_and(|good| constant_time_eq(&good, &hash(text)))
     }
 
     pub(crate) fn holder(&self, text: &str) -> TokenCheck {
@@ -143,7 +143,7 @@ impl Tokens {
             return TokenCheck::Unknown;
         };
         let token = self.records.get::<Token>(id).map(|(token, _)| token);
-        let Some(token) = token.filter(|token| same(&token.hash, &hash(secret))) else {
+        let Some(token) = token.filter(|token| constant_time_eq(&token.hash, &hash(secret))) else {
             return TokenCheck::Unknown;
         };
         match token.expires {
@@ -164,7 +164,7 @@ impl Tokens {
         let token = wanted.check(id, hash(&secret))?;
         let created = self.records.put(&token.id, &json!(token), None).await;
         created.map_err(ApiError::internal)?;
-        let mut answer = token.shown();
+        let mut answer = token.listing();
         let plain = format!("{}.{secret}", token.id);
         // A joining node identifies the cluster by the hash of its CA.
         answer["token"] = match token.role {
@@ -183,7 +183,7 @@ impl Tokens {
             "description": "in DATA-DIR/token of the server", "nodes": self.joined_with_server_token(),
         });
         let items: Vec<Value> = std::iter::once(server)
-            .chain(all.iter().map(Token::shown))
+            .chain(all.iter().map(Token::listing))
             .collect();
         json!({"items": items})
     }
@@ -231,7 +231,7 @@ impl Tokens {
     }
 
     /// Returns once the token has expired or is revoked.
-    pub(crate) async fn ended(&self, held: &TokenHeld) {
+    pub(crate) async fn invalidated(&self, held: &TokenHeld) {
         let Some(mut changes) = self.changes() else { return };
         while held.claims.is_some() || self.records.get::<Token>(&held.id).is_some() {
             let left = held.expires.map_or(WAIT_MAX, until);
@@ -250,7 +250,7 @@ impl Tokens {
         for token in self.all() {
             let over = token
                 .expires
-                .is_some_and(|end| end + SHOWN_AFTER_END < Timestamp::now());
+                .is_some_and(|end| end + EXPIRED_RETENTION < Timestamp::now());
             if over && let Err(error) = self.revoke(&token.id, authority).await {
                 tracing::warn!(token = token.id, reason = %error, "cannot delete an expired token");
                 return;
@@ -301,7 +301,7 @@ impl Token {
     }
 
     /// The token as listed, without its hash.
-    fn shown(&self) -> Value {
+    fn listing(&self) -> Value {
         json!({
             "id": self.id, "role": self.role, "user": self.user, "node": self.node,
             "created": self.created, "expires": self.expires, "description": self.description,
@@ -388,7 +388,7 @@ fn hash(secret: &str) -> String {
 }
 
 /// Compares two hashes in constant time.
-fn same(a: &str, b: &str) -> bool {
+fn constant_time_eq(a: &str, b: &str) -> bool {
     let differ = a
         .bytes()
         .zip(b.bytes())
@@ -442,8 +442,8 @@ mod tests {
 
     #[test]
     fn whole_hashes_are_compared() {
-        assert!(same(&hash("a"), &hash("a")));
-        assert!(!same(&hash("a"), &hash("b")));
-        assert!(!same(&hash("a"), ""));
+        assert!(constant_time_eq(&hash("a"), &hash("a")));
+        assert!(!constant_time_eq(&hash("a"), &hash("b")));
+        assert!(!constant_time_eq(&hash("a"), ""));
     }
 }

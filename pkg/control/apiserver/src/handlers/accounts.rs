@@ -24,12 +24,12 @@ use crate::object::{self, meta_text};
 use crate::server::Server;
 
 /// Default lifetime of a token.
-const LASTS: i64 = 3600;
-const LASTS_MIN: i64 = 600;
-const LASTS_MAX: i64 = 1 << 32;
+const DEFAULT_TTL_SECONDS: i64 = 3600;
+const TTL_SECONDS_MIN: i64 = 600;
+const TTL_SECONDS_MAX: i64 = 1 << 32;
 /// kube-apiserver extends a pod's token of exactly this lifetime to a year, for programs that read the file only once
 /// (`--service-account-extend-token-expiration`). The kubelet still replaces it hourly.
-const EXTENDED: (i64, i64) = (3607, 365 * 24 * 3600);
+const EXTENDED_TTL_SECONDS: (i64, i64) = (3607, 365 * 24 * 3600);
 /// How often a watch or session checks the pod or Secret that its token is bound to. These change too often to check at each change.
 const BOUND_OBJECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The claim with the number of the latest revocation of the pod's node.
@@ -73,11 +73,15 @@ pub(super) fn issuer(server: &Server) -> String {
 
 /// Authenticates a bearer token for this API.
 pub(super) fn holder(server: &Server, token: &str) -> TokenCheck {
-    holder_for(server, token, &[issuer(server)]).0
+    authenticate_for_audiences(server, token, &[issuer(server)]).0
 }
 
 /// Authenticates a token for one of these audiences, and returns the audiences that match.
-pub(super) fn holder_for(server: &Server, token: &str, wanted: &[String]) -> (TokenCheck, Vec<String>) {
+pub(super) fn authenticate_for_audiences(
+    server: &Server,
+    token: &str,
+    wanted: &[String],
+) -> (TokenCheck, Vec<String>) {
     let Some(claims) = server.signing_key.verify(token) else {
         // Tokens of users and nodes are only valid for this API.
         let own = issuer(server);
@@ -237,13 +241,13 @@ pub(super) fn issue(
     let account = stored(server, "ServiceAccount", namespace, name);
     let (_, account) = account.ok_or_else(|| ApiError::not_found(kind, name))?;
     let spec = &request["spec"];
-    let lasts = spec["expirationSeconds"].as_i64().unwrap_or(LASTS);
-    if lasts < LASTS_MIN {
-        let why = format!("{lasts}: may not specify a duration less than 10 minutes");
+    let ttl_seconds = spec["expirationSeconds"].as_i64().unwrap_or(DEFAULT_TTL_SECONDS);
+    if ttl_seconds < TTL_SECONDS_MIN {
+        let why = format!("{ttl_seconds}: may not specify a duration less than 10 minutes");
         return Err(invalid("expirationSeconds", why));
     }
-    if lasts > LASTS_MAX {
-        let why = format!("{lasts}: may not specify a duration larger than 2^32 seconds");
+    if ttl_seconds > TTL_SECONDS_MAX {
+        let why = format!("{ttl_seconds}: may not specify a duration larger than 2^32 seconds");
         return Err(invalid("expirationSeconds", why));
     }
     let audiences: Vec<String> = match spec.list("audiences") {
@@ -256,7 +260,7 @@ pub(super) fn issue(
 
     let now = Timestamp::now().as_second();
     let mut claims = json!({
-        "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": audiences, "iat": now, "nbf": now, "exp": now + lasts,
+        "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": audiences, "iat": now, "nbf": now, "exp": now + ttl_seconds,
         "jti": uuid::Uuid::new_v4().to_string(), OBJECTS: {"namespace": namespace, "serviceaccount": reference(&account)},
     });
     let bound = &spec["boundObjectRef"];
@@ -270,19 +274,19 @@ pub(super) fn issue(
     if !server.tokens.is_current(user) {
         return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
     }
-    if lasts == EXTENDED.0 && claims[OBJECTS].has("pod") && audiences == [issuer(server)] {
-        claims[OBJECTS]["warnafter"] = (now + lasts).into();
-        claims["exp"] = (now + EXTENDED.1).into();
+    if ttl_seconds == EXTENDED_TTL_SECONDS.0 && claims[OBJECTS].has("pod") && audiences == [issuer(server)] {
+        claims[OBJECTS]["warnafter"] = (now + ttl_seconds).into();
+        claims["exp"] = (now + EXTENDED_TTL_SECONDS.1).into();
     }
 
     let token = server.signing_key.sign(&claims);
     let token = token.ok_or_else(|| ApiError::internal("the random number generator failed"))?;
-    let end = Timestamp::from_second(now + lasts).unwrap_or(Timestamp::MAX);
+    let end = Timestamp::from_second(now + ttl_seconds).unwrap_or(Timestamp::MAX);
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     request["kind"] = "TokenRequest".into();
     request["metadata"] = json!({"name": name, "namespace": namespace, "creationTimestamp": object::now()});
     request["spec"]["audiences"] = json!(audiences);
-    request["spec"]["expirationSeconds"] = lasts.into();
+    request["spec"]["expirationSeconds"] = ttl_seconds.into();
     request["status"] =
         json!({"token": token, "expirationTimestamp": end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});
     Ok(request)
@@ -290,7 +294,7 @@ pub(super) fn issue(
 
 /// A token that is valid as long as its account and the Secret that contains it exist. `None` if the random
 /// number generator fails.
-pub(crate) fn lasting_token(server: &Server, account: &Value, secret: &Value) -> Option<String> {
+pub(crate) fn long_lived_token(server: &Server, account: &Value, secret: &Value) -> Option<String> {
     let (namespace, name) = (meta_text(account, "namespace"), meta_text(account, "name"));
     let objects =
         json!({"namespace": namespace, "serviceaccount": reference(account), "secret": reference(secret)});

@@ -11,7 +11,7 @@ use crate::registry::Registry;
 
 /// The warning for a Pod that awaits scheduling. kube-apiserver has no such warning, because it expects a
 /// scheduler.
-const RUNS_NOWHERE: &str = "svcnet runs no containers: this Pod stays Pending. Containers are started by a kubelet (`install.sh server \
+const NO_KUBELET_WARNING: &str = "svcnet runs no containers: this Pod stays Pending. Containers are started by a kubelet (`install.sh server \
                             --with-kubelet`), or by containerd, CRI-O or podman, whose Pods appear by themselves. To run a process as a pod: `svcnet pod run NAME`, in a \
                             lab `svcnet lab pod run NAME --node n2`";
 
@@ -30,5 +30,5 @@ pub(super) fn warning(registry: &Registry, kind: &Kind, new: &[u8]) -> Option<St
     let is_kubelet = |node: Value| wellknown::is_kubelet(text(&node, "/status/nodeInfo/kubeletVersion"));
     let waits = text(&pod, "/spec/nodeName").is_empty();
     let mut nodes = registry.objects(by_resource("", "v1", "nodes"), None);
-    (waits && !nodes.any(is_kubelet)).then(|| RUNS_NOWHERE.to_string())
+    (waits && !nodes.any(is_kubelet)).then(|| NO_KUBELET_WARNING.to_string())
 }

@@ -206,8 +206,8 @@ async fn limit(
 ) -> Result<Response, ErrorResponse> {
     let client = caller.impersonator.as_ref().unwrap_or(&caller.user);
     let info = request.extensions().get::<RequestInfo>();
-    let lasts = |info: &RequestInfo| info.verb == "watch" || auth::is_long_running(&info.subresource);
-    let what = match info.is_some_and(lasts) {
+    let is_unbounded = |info: &RequestInfo| info.verb == "watch" || auth::is_long_running(&info.subresource);
+    let what = match info.is_some_and(is_unbounded) {
         true => RequestKind::Watch,
         false => RequestKind::Request,
     };

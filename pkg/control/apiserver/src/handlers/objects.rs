@@ -123,8 +123,8 @@ impl Call {
             .authorize(&self.user, &info.attributes())?;
         let is_proxy = info.subresource == PROXY;
         // Browsers fetch many files through the proxies of pods and Services.
-        if auth::leads_inside(&info.subresource) && !(is_proxy && info.kind.namespaced) {
-            self.trail.set_acting();
+        if auth::is_pod_or_node_access(&info.subresource) && !(is_proxy && info.kind.namespaced) {
+            self.trail.set_side_effects();
         }
         let mut request = Request::new(body);
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
@@ -292,7 +292,7 @@ impl Call {
         }
         warnings.extend(self.admission.take_warnings());
         let code = if creates { 201 } else { 200 };
-        let mut response = read::shown(info.kind, code, &done.object, &self.query, self.form)?;
+        let mut response = read::render(info.kind, code, &done.object, &self.query, self.form)?;
         notes(&mut response).warnings = warnings;
         Ok(response)
     }
@@ -372,15 +372,15 @@ impl Call {
         let kind = self.info.kind;
         let how = patch::PatchKind::of(request_body::media_type(&self.headers))?;
         let options = self.options(how == patch::PatchKind::Apply)?;
-        let (patch, doubts) = patch::parse(how, body)?;
+        let (patch, strict_errors) = patch::parse(how, body)?;
         if how == patch::PatchKind::Apply {
-            return self.apply(&patch, &doubts, &options).await;
+            return self.apply(&patch, &strict_errors, &options).await;
         }
         let mut warnings = Vec::new();
         let done = self.server.registry.modify(self.request(&options), |current| {
             let served = kind.is_view().then(|| kind.to_served(current.clone()));
             let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
-            warnings = decode::examined(kind, &mut new, &doubts, options.validation)
+            warnings = decode::check_schema(kind, &mut new, &strict_errors, options.validation)
                 .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
             warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
             Ok(kind.to_stored(new))
@@ -389,13 +389,18 @@ impl Call {
         self.written(&done, warnings)
     }
 
-    async fn apply(&self, patch: &Value, doubts: &[String], options: &Options) -> Result<Response, ApiError> {
+    async fn apply(
+        &self,
+        patch: &Value,
+        strict_errors: &[String],
+        options: &Options,
+    ) -> Result<Response, ApiError> {
         let served = self.info.kind;
         patch::check_applied(served, patch)?;
         // Errors name the fields of the kind that the client has applied.
         managed::check(served, patch)?;
         let patch = served.to_stored(patch.clone());
-        let (done, warnings) = self.merge_applied(&patch, doubts, options).await?;
+        let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
         self.written(&done, warnings)
     }
 
@@ -403,7 +408,7 @@ impl Call {
     async fn merge_applied(
         &self,
         patch: &Value,
-        doubts: &[String],
+        strict_errors: &[String],
         options: &Options,
     ) -> Result<(WriteResult, Vec<String>), ApiError> {
         let kind = self.info.kind.stored();
@@ -421,16 +426,17 @@ impl Call {
             };
             let mut new = managed::apply(writer, current, patch, options.force)?;
             decode::checked(kind, &mut new, &[], FieldValidation::Ignore)?;
-            match doubts {
-                [doubt, ..] if options.validation == FieldValidation::Strict => {
-                    let why = format!("error strict decoding YAML: error converting YAML to JSON: {doubt}");
+            match strict_errors {
+                [strict_error, ..] if options.validation == FieldValidation::Strict => {
+                    let why =
+                        format!("error strict decoding YAML: error converting YAML to JSON: {strict_error}");
                     Err(ApiError::bad_request(why))
                 }
                 _ => Ok(new),
             }
         };
         let warns = options.validation == FieldValidation::Warn;
-        let warnings = doubts.iter().filter(|_| warns);
+        let warnings = strict_errors.iter().filter(|_| warns);
         let warnings = warnings.map(|d| format!("error converting YAML to JSON: {d}"));
         let registry = &self.server.registry;
         for _ in 0..APPLY_TRIES {

@@ -134,7 +134,7 @@ pub(crate) fn get(
     reached_revision(registry, query)?;
     let entry = registry.get(info.kind, &info.namespace, &info.name);
     let entry = entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
-    shown(info.kind, 200, &entry.value, query, form)
+    render(info.kind, 200, &entry.value, query, form)
 }
 
 /// A stored object in the form of a kind, which may be a view of the stored one.
@@ -147,7 +147,7 @@ pub(crate) fn served(kind: &Kind, stored: Bytes) -> Bytes {
 }
 
 /// A stored object in the representation that the client requests.
-pub(crate) fn shown(
+pub(crate) fn render(
     kind: &Kind,
     code: u16,
     stored: &Bytes,

@@ -248,15 +248,17 @@ fn token(server: &Server, _: &Caller, question: &Value) -> Result<Value, Problem
     if wanted.is_empty() {
         wanted.push(accounts::issuer(server));
     }
-    Ok(match accounts::holder_for(server, token, &wanted) {
-        (TokenCheck::Good(user), audiences) => {
-            json!({"authenticated": true, "user": user_info(&user), "audiences": audiences})
-        }
-        (TokenCheck::Expired(..), _) => {
-            json!({"user": {}, "error": "[invalid bearer token, token has expired]"})
-        }
-        (TokenCheck::Unknown, _) => json!({"user": {}, "error": "invalid bearer token"}),
-    })
+    Ok(
+        match accounts::authenticate_for_audiences(server, token, &wanted) {
+            (TokenCheck::Good(user), audiences) => {
+                json!({"authenticated": true, "user": user_info(&user), "audiences": audiences})
+            }
+            (TokenCheck::Expired(..), _) => {
+                json!({"user": {}, "error": "[invalid bearer token, token has expired]"})
+            }
+            (TokenCheck::Unknown, _) => json!({"user": {}, "error": "invalid bearer token"}),
+        },
+    )
 }
 
 fn self_access(server: &Server, caller: &Caller, question: &Value) -> Result<Value, Problem> {

@@ -22,7 +22,7 @@ use crate::object;
 use crate::server::Server;
 
 /// Interval of bookmarks, which tell the client the revision that it has reached.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(10);
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum duration of a watch for which the client sets no limit (kube-apiserver's --min-request-timeout).
 const TIMEOUT_MIN_SECS: u64 = 1800;
 /// Chunks queued for a slow client. Further changes wait in the store's history.
@@ -117,7 +117,7 @@ pub(crate) fn watch(
             tokio::select! {
                 // A change that follows a revocation must not be delivered.
                 biased;
-                () = ended(&server, &client.user) => {}
+                () = invalidated(&server, &client.user) => {}
                 () = watch.follow(&server, deadline, &sender) => {}
             }
         }
@@ -165,7 +165,7 @@ impl Watch {
     }
 
     async fn follow(&mut self, server: &Server, deadline: Instant, sender: &Sender) {
-        let mut bookmarks = interval_at(Instant::now() + BOOKMARK_EVERY, BOOKMARK_EVERY);
+        let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut mark_due = false;
         loop {
@@ -316,10 +316,10 @@ impl Sender {
 }
 
 /// Returns once the user's token or certificate has expired or is revoked.
-pub(super) async fn ended(server: &Server, user: &User) {
+pub(super) async fn invalidated(server: &Server, user: &User) {
     match &user.token {
         Some(token) => tokio::select! {
-            () = server.tokens.ended(token) => {}
+            () = server.tokens.invalidated(token) => {}
             () = accounts::invalidated(server, token) => {}
         },
         None => server.tokens.certificate_revoked(user).await,

@@ -29,23 +29,23 @@ use crate::auth::{self, Tokens, User};
 use crate::pki::{Authority, Serving};
 
 /// Timeout for the TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving the headers of a request.
-const HEAD_MAX: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the headers of an HTTP/2 request: selectors may be long (Go's
 /// `http.DefaultMaxHeaderBytes`).
 const HEADERS_MAX: u32 = 1 << 20;
 /// Interval of pings on idle HTTP/2 connections.
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Detects a dead client after two minutes, even on an idle connection.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15))
     .with_retries(4);
 /// Upper bound between checks for certificate expiry.
-const CHECK_EVERY_MAX: Duration = Duration::from_secs(60 * 60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// Timeout for draining in-flight requests at shutdown.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The server state that connections share.
 #[derive(Debug, Clone)]
@@ -135,7 +135,10 @@ pub(crate) async fn serve(
         _ = listener.await;
     }
     connections.close();
-    if tokio::time::timeout(DRAIN_MAX, connections.wait()).await.is_err() {
+    if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait())
+        .await
+        .is_err()
+    {
         tracing::info!("closed connections with requests in flight");
     }
 }
@@ -191,7 +194,7 @@ async fn serve_connection(
     {
         tracing::warn!(address = %reached.ip(), reason = %error, "the server's certificate lacks an address of this host");
     }
-    let mut stream = match tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await {
+    let mut stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             tracing::debug!(src.addr = %from, reason = %error, "TLS handshake failed");
@@ -225,7 +228,7 @@ async fn expired(until: Option<i64>) {
         return std::future::pending().await;
     };
     while let Ok(left @ 1..) = u64::try_from(until - jiff::Timestamp::now().as_second()) {
-        tokio::time::sleep(Duration::from_secs(left).min(CHECK_EVERY_MAX)).await;
+        tokio::time::sleep(Duration::from_secs(left).min(CHECK_INTERVAL_MAX)).await;
     }
 }
 
@@ -237,11 +240,11 @@ where
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_MAX);
+        .header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .keep_alive_interval(PING_EVERY)
+        .keep_alive_interval(PING_INTERVAL)
         .max_header_list_size(HEADERS_MAX)
         .max_concurrent_streams(1000);
     let Frontend {

@@ -15,10 +15,10 @@ use svcnet_api::{ApiError, Reason};
 /// kube-apiserver's limit for JSON, in bytes.
 const BODY_MAX: usize = 3 << 20;
 /// Timeout for receiving a body.
-const BODY_TIME_MAX: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much of an unread body is drained before the client is disconnected.
-const UNWANTED_MAX: usize = 8 << 20;
-const UNWANTED_TIME_MAX: Duration = Duration::from_secs(5);
+const DRAIN_BYTES_MAX: usize = 8 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, up to the limits.
 pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
@@ -26,7 +26,7 @@ pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Err(too_large());
     }
-    let collected = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_MAX).collect()).await;
+    let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await;
     let collected =
         collected.map_err(|_| ApiError::new(Reason::Timeout, "timed out reading the request body"))?;
     match collected {
@@ -99,13 +99,13 @@ impl Drop for RequestBody {
     fn drop(&mut self) {
         let rest = self.0.take().filter(|body| !body.is_end_stream());
         if let (Some(rest), Ok(runtime)) = (rest, tokio::runtime::Handle::try_current()) {
-            runtime.spawn(tokio::time::timeout(UNWANTED_TIME_MAX, discard(rest)));
+            runtime.spawn(tokio::time::timeout(DRAIN_TIMEOUT, discard(rest)));
         }
     }
 }
 
 async fn discard(mut body: Incoming) {
-    let mut left = UNWANTED_MAX;
+    let mut left = DRAIN_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let read = frame.data_ref().map_or(0, Bytes::len);
         let Some(less) = left.checked_sub(read) else {

@@ -31,9 +31,9 @@ const PROTOCOL: HeaderName = HeaderName::from_static("sec-websocket-protocol");
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Interval of pings, as over HTTP/2.
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long to wait for the client's closing frame.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Control frames that await a response. A client that sends more has to wait.
 const CONTROLS_MAX: usize = 4;
 
@@ -162,7 +162,7 @@ async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, conte
         if let Ok(true) = send(&mut writer, framing, content, &mut asked).await {
             // The client closes the connection after its own closing frame.
             let closed = async { while !matches!(asked.recv().await, None | Some(Control::Close(_))) {} };
-            _ = timeout(CLOSE_MAX, closed).await;
+            _ = timeout(CLOSE_TIMEOUT, closed).await;
         }
         _ = writer.shutdown().await;
     };
@@ -179,7 +179,7 @@ async fn send<W: AsyncWrite + Unpin>(
     mut content: Body,
     asked: &mut mpsc::Receiver<Control>,
 ) -> io::Result<bool> {
-    let mut pings = interval_at(Instant::now() + PING_EVERY, PING_EVERY);
+    let mut pings = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -41,18 +41,18 @@ fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     match serde_saphyr::from_str(text) {
         Ok(value) => Ok((value, Vec::new())),
         Err(error) => {
-            let Some(doubt) = key_twice(&error) else {
+            let Some(strict_error) = duplicate_key_error(&error) else {
                 return Err(wrong(error));
             };
             let lenient = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
             let value = serde_saphyr::from_str_with_options(text, lenient).map_err(wrong)?;
-            Ok((value, vec![doubt]))
+            Ok((value, vec![strict_error]))
         }
     }
 }
 
 /// Go's message about a duplicate key.
-fn key_twice(error: &serde_saphyr::Error) -> Option<String> {
+fn duplicate_key_error(error: &serde_saphyr::Error) -> Option<String> {
     match error.without_snippet() {
         serde_saphyr::Error::DuplicateMappingKey { key, location } => {
             let key = key.as_deref().unwrap_or_default();
@@ -91,7 +91,7 @@ pub(crate) fn object(
         let why = format!("the object provided is unrecognized (must be of type {kind}): {why} ({summary})");
         ApiError::bad_request(why)
     };
-    let (mut value, doubts) = value(media, body).map_err(|error| match error.reason {
+    let (mut value, strict_errors) = value(media, body).map_err(|error| match error.reason {
         Reason::BadRequest => unrecognized(&error.message),
         _ => error,
     })?;
@@ -119,7 +119,7 @@ pub(crate) fn object(
     }
     fields.insert("apiVersion".to_string(), kind.api_version().into());
     fields.insert("kind".to_string(), kind.kind.into());
-    let warnings = checked(kind, &mut value, &doubts, validation)?;
+    let warnings = checked(kind, &mut value, &strict_errors, validation)?;
     Ok((value, warnings))
 }
 
@@ -170,17 +170,17 @@ fn summary(body: &[u8]) -> String {
 pub(crate) fn checked(
     kind: &'static Kind,
     value: &mut Value,
-    doubts: &[String],
+    strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
-    examined(kind, value, doubts, validation).map_err(|why| schema::encode_error(kind, &why))
+    check_schema(kind, value, strict_errors, validation).map_err(|why| schema::encode_error(kind, &why))
 }
 
 /// Like [`checked`], but fails with the bare reason.
-pub(crate) fn examined(
+pub(crate) fn check_schema(
     kind: &'static Kind,
     value: &mut Value,
-    doubts: &[String],
+    strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, String> {
     let check = schema::check(kind, value);
@@ -189,8 +189,8 @@ pub(crate) fn examined(
     }
     let warnings = match validation {
         FieldValidation::Ignore => Vec::new(),
-        FieldValidation::Warn => check.warnings(doubts),
-        FieldValidation::Strict => check.strict_error(doubts).map_or(Ok(Vec::new()), Err)?,
+        FieldValidation::Warn => check.warnings(strict_errors),
+        FieldValidation::Strict => check.strict_error(strict_errors).map_or(Ok(Vec::new()), Err)?,
     };
     schema::prune(kind, value);
     match value.get_mut("metadata") {

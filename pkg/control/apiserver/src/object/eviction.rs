@@ -35,7 +35,7 @@ pub(crate) fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Resul
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
         ));
     }
-    if !is_ready(pod) && spares_unready(&budget) {
+    if !is_ready(pod) && may_evict_unready(&budget) {
         return Ok(Decision::Free);
     }
     take_one(&budget, pod)?;
@@ -49,7 +49,7 @@ fn is_ready(pod: &Value) -> bool {
 }
 
 /// Whether unready pods can be evicted without being counted: always, or while enough others are ready.
-fn spares_unready(budget: &Value) -> bool {
+fn may_evict_unready(budget: &Value) -> bool {
     let count = |name: &str| budget["status"][name].as_i64().unwrap_or_default();
     let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
     text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || desired > 0 && healthy >= desired

@@ -28,7 +28,7 @@ use super::clock::{self, Clock, PRESENT_MIN, Reading, TimeSource};
 use super::{files, hex, lost_ca};
 
 /// Error context for failures to generate a key or a signature.
-pub(super) const MAKE: &str = "cannot create a certificate";
+pub(super) const CREATE_FAILED: &str = "cannot create a certificate";
 
 /// The name under which the server stores its client certificate for kubelets.
 pub(crate) const KUBELET_CLIENT: &str = "kubelet-client";
@@ -90,11 +90,11 @@ impl std::fmt::Debug for Authority {
 
 impl Authority {
     /// Loads the CA from a directory, or creates one.
-    pub(crate) fn open(dir: &Path, lasts: Duration) -> anyhow::Result<Self> {
-        Self::open_with(dir, lasts, clock::system_time())
+    pub(crate) fn open(dir: &Path, lifetime: Duration) -> anyhow::Result<Self> {
+        Self::open_with(dir, lifetime, clock::system_time())
     }
 
-    pub(super) fn open_with(dir: &Path, lasts: Duration, time: TimeSource) -> anyhow::Result<Self> {
+    pub(super) fn open_with(dir: &Path, lifetime: Duration, time: TimeSource) -> anyhow::Result<Self> {
         if !Self::exists(dir)? {
             Self::make(dir, time().0)?;
         }
@@ -104,22 +104,22 @@ impl Authority {
             pem,
             der,
             dir: dir.to_path_buf(),
-            lifetime: i64::try_from(lasts.as_secs()).unwrap_or(CA_LIFETIME),
-            clock: Clock::open(dir, lasts, last_made(dir).unwrap_or(0), time),
+            lifetime: i64::try_from(lifetime.as_secs()).unwrap_or(CA_LIFETIME),
+            clock: Clock::open(dir, lifetime, last_issued(dir).unwrap_or(0), time),
         })
     }
 
     /// Whether a directory contains a CA. Fails if it is damaged, or has signed certificates and is missing.
     pub(crate) fn exists(dir: &Path) -> anyhow::Result<bool> {
         // A key without a certificate is left over from a crash during the first start.
-        if files::read(&dir.join("ca.crt"))?.is_none() && last_made(dir).is_none() {
+        if files::read(&dir.join("ca.crt"))?.is_none() && last_issued(dir).is_none() {
             return Ok(false);
         }
         load(dir).map(|_| true)
     }
 
     fn make(dir: &Path, now: i64) -> anyhow::Result<()> {
-        let key = KeyPair::generate().context(MAKE)?;
+        let key = KeyPair::generate().context(CREATE_FAILED)?;
         let mut params = CertificateParams::default();
         params
             .distinguished_name
@@ -132,7 +132,7 @@ impl Authority {
         ];
         let end = now.max(PRESENT_MIN) + CA_LIFETIME;
         Period { now, start: 0, end }.apply(&mut params);
-        let pem = params.self_signed(&key).context(MAKE)?.pem();
+        let pem = params.self_signed(&key).context(CREATE_FAILED)?.pem();
         files::write_private(&dir.join("ca.key"), &key.serialize_pem())?;
         files::write_private(&dir.join("ca.crt"), &pem)
     }
@@ -218,7 +218,7 @@ impl Authority {
         params: &CertificateParams,
         key: &impl PublicKeyData,
     ) -> anyhow::Result<String> {
-        Ok(params.signed_by(key, &self.issuer).context(MAKE)?.pem())
+        Ok(params.signed_by(key, &self.issuer).context(CREATE_FAILED)?.pem())
     }
 
     /// Signs a node's request, using only its public key. `after` is the number of the node's latest
@@ -253,17 +253,17 @@ impl Authority {
         let period = self.period(verified_by, after);
         let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = kept
-            && self.is_good(&cert, period, |c| {
+            && self.is_reusable(&cert, period, |c| {
                 let common = c.subject().iter_common_name().next();
                 let groups = c.subject().iter_organization().filter_map(|o| o.as_str().ok());
                 common.and_then(|n| n.as_str().ok()) == Some(name.user)
                     && issued_after(groups) >= after
-                    && fits(c, &key)
+                    && key_matches(c, &key)
             })
         {
             return Ok((cert, key));
         }
-        let key = KeyPair::generate().context(MAKE)?;
+        let key = KeyPair::generate().context(CREATE_FAILED)?;
         let cert = self.sign(&client(name, after, period), &key)?;
         files::write_private(&key_path, &key.serialize_pem())?;
         files::write_private(&cert_path, &cert)?;
@@ -272,7 +272,7 @@ impl Authority {
 
     /// Whether a stored certificate is signed by this CA, has the desired content, and need not be replaced
     /// by one for `period`.
-    pub(super) fn is_good(
+    pub(super) fn is_reusable(
         &self,
         pem: &str,
         period: Period,
@@ -323,7 +323,7 @@ fn load(dir: &Path) -> anyhow::Result<(String, CertificateDer<'static>, Issuer<'
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|_| invalid())?;
     let key = KeyPair::from_pem(&key_pem)
         .map_err(|_| lost_ca(&key_path, "does not contain a valid private key"))?;
-    if !fits(&certificate, &key_pem) {
+    if !key_matches(&certificate, &key_pem) {
         return Err(lost_ca(&key_path, "is not the key of ca.crt"));
     }
     let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid())?;
@@ -346,7 +346,7 @@ fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> Certifica
 }
 
 /// Whether a private key matches a certificate.
-pub(super) fn fits(certificate: &X509Certificate<'_>, key: &str) -> bool {
+pub(super) fn key_matches(certificate: &X509Certificate<'_>, key: &str) -> bool {
     let public = &certificate.public_key().subject_public_key.data;
     KeyPair::from_pem(key).is_ok_and(|key| key.public_key_raw() == &**public)
 }
@@ -362,7 +362,7 @@ pub(crate) fn issued_after<'a>(mut groups: impl Iterator<Item = &'a str>) -> Opt
 }
 
 /// When the newest certificate in a directory was issued.
-fn last_made(dir: &Path) -> Option<i64> {
+fn last_issued(dir: &Path) -> Option<i64> {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let made = files.filter_map(|file| {
         let pem = std::fs::read(file.path()).ok()?;

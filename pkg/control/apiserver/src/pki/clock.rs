@@ -145,7 +145,11 @@ impl Clock {
     pub(super) fn extended(&self, issued: i64, mut expiry: i64) -> i64 {
         for Jump { from, to } in self.state().history.jumps.iter().copied() {
             // After a restart, `from` is the saved time, which lags.
-            let lag = if from == PRESENT_MIN { 0 } else { self.save_every() };
+            let lag = if from == PRESENT_MIN {
+                0
+            } else {
+                self.save_interval()
+            };
             if issued <= from.saturating_add(lag) && from < expiry {
                 expiry = expiry.max(to.saturating_add(expiry.saturating_sub(from).min(self.lifetime)));
             }
@@ -164,7 +168,7 @@ impl Clock {
     }
 
     /// The save interval: a month with the default lifetime, so that an idle server rarely writes.
-    fn save_every(&self) -> i64 {
+    fn save_interval(&self) -> i64 {
         self.jump_min() / 2
     }
 
@@ -172,7 +176,7 @@ impl Clock {
         let history = &state.history;
         let is_current = |saved: &History| {
             saved.jumps == history.jumps
-                && (0..self.save_every()).contains(&history.latest.saturating_sub(saved.latest))
+                && (0..self.save_interval()).contains(&history.latest.saturating_sub(saved.latest))
         };
         if state.saved.as_ref().is_some_and(is_current) {
             return;

@@ -141,10 +141,10 @@ impl ClusterKeys {
         let refused = if first.is_some() { WRONG_TOKEN } else { NO_TOKEN };
         let texts = first.into_iter().chain(Token::prepared(&path)?);
         let secrets = texts.map(|text| Token::secret_of(&text).to_string()).collect();
-        if let Some(found) = opened(secrets, sealed)? {
+        if let Some(found) = decrypt_with_any(secrets, sealed)? {
             return Ok(found);
         }
-        opened(self.shared_secrets().await?, sealed)?.context(refused)
+        decrypt_with_any(self.shared_secrets().await?, sealed)?.context(refused)
     }
 
     /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to the datastore, because
@@ -256,7 +256,7 @@ impl ClusterKeys {
         let there = there.ok_or_else(|| damaged("they are missing"))?;
         let mut known = vec![before.to_string()];
         known.extend(self.shared_secrets().await?);
-        let (before, keys) = opened(known, &there)?.context(WRONG_TOKEN)?;
+        let (before, keys) = decrypt_with_any(known, &there)?.context(WRONG_TOKEN)?;
         let sealed = sealed(after, &keys)?;
         self.share_secrets(&[after, &before]).await?;
         ensure!(self.values.put(NAME, sealed.into(), Some(&there)).await?, BUSY);
@@ -265,7 +265,7 @@ impl ClusterKeys {
 }
 
 /// The first of the secrets that decrypts the keys.
-fn opened(secrets: Vec<String>, sealed: &[u8]) -> anyhow::Result<Option<(String, Keys)>> {
+fn decrypt_with_any(secrets: Vec<String>, sealed: &[u8]) -> anyhow::Result<Option<(String, Keys)>> {
     for secret in secrets {
         match passphrase::open(&secret, NAME, sealed) {
             Ok(plain) => return Ok(Some((secret, serde_json::from_slice(&plain).map_err(damaged)?))),

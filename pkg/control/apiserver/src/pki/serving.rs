@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use svcnet_runtime::clock::SERVER_NAME;
 use x509_parser::extensions::GeneralName;
 
-use super::authority::{Authority, MAKE, Period, VerifiedBy, fits};
+use super::authority::{Authority, CREATE_FAILED, Period, VerifiedBy, key_matches};
 use super::{damaged, files};
 use crate::config::Config;
 
@@ -159,7 +159,11 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
     let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
     let period = authority.period(VerifiedBy::Peers, None);
     let (cert, key) = match kept {
-        Some(kept) if authority.is_good(&kept.0, period, |c| names(c) == *sans && fits(c, &kept.1)) => kept,
+        Some(kept)
+            if authority.is_reusable(&kept.0, period, |c| names(c) == *sans && key_matches(c, &kept.1)) =>
+        {
+            kept
+        }
         _ => {
             let (cert, key) = make(authority, sans, period)?;
             files::write_private(&key_path, &key)?;
@@ -177,7 +181,7 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
 }
 
 fn make(authority: &Authority, sans: &BTreeSet<String>, period: Period) -> anyhow::Result<(String, String)> {
-    let key = KeyPair::generate().context(MAKE)?;
+    let key = KeyPair::generate().context(CREATE_FAILED)?;
     let mut params = CertificateParams::default();
     params
         .distinguished_name

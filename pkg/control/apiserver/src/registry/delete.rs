@@ -192,11 +192,11 @@ impl Registry {
     ) -> Result<WriteResult, ApiError> {
         for _ in 0..GUARD_TRIES {
             match self.delete_once(&request, options).await {
-                Err(Stop::Overtaken) => self.catch_up().await?,
+                Err(Stop::Conflict) => self.catch_up().await?,
                 done => return done.map_err(Stop::into_error),
             }
         }
-        Err(Stop::Overtaken.into_error())
+        Err(Stop::Conflict.into_error())
     }
 
     async fn delete_once(

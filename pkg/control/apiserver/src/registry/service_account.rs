@@ -15,7 +15,7 @@ pub(crate) const DEFAULT: &str = "default";
 const PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Lifetime of a token. The kubelet renews it before it expires.
-const LASTS: u32 = 3607;
+const TOKEN_TTL_SECONDS: u32 = 3607;
 
 /// Applies the ServiceAccount to a new Pod: its token and its image pull Secrets.
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
@@ -94,7 +94,7 @@ fn mount(spec: &mut Value) {
     let namespace =
         json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
     let sources = json!([
-        {"serviceAccountToken": {"expirationSeconds": LASTS, "path": "token"}},
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_TTL_SECONDS, "path": "token"}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [namespace]}},
     ]);

@@ -24,7 +24,7 @@ const MANAGER: &str = "svcnet";
 /// contention.
 pub(super) const GUARD_TRIES: usize = 100;
 /// Maximum delay after a conflict with another server's write.
-const OVERTAKEN_PAUSE_MAX: Duration = Duration::from_millis(5);
+const CONFLICT_DELAY_MAX: Duration = Duration::from_millis(5);
 pub(super) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
@@ -202,7 +202,7 @@ impl Registry {
                 return Err(ApiError::already_exists(request.kind, &request.name));
             }
             match self.finish(request, None, new.clone(), key, guards).await {
-                Err(Stop::Overtaken) => self.catch_up().await?,
+                Err(Stop::Conflict) => self.catch_up().await?,
                 done => return done.map_err(Stop::into_error),
             }
         }
@@ -220,11 +220,11 @@ impl Registry {
     ) -> Result<WriteResult, ApiError> {
         for _ in 0..GUARD_TRIES {
             match self.modify_once(&request, &mut change).await {
-                Err(Stop::Overtaken) => self.catch_up().await?,
+                Err(Stop::Conflict) => self.catch_up().await?,
                 done => return done.map_err(Stop::into_error),
             }
         }
-        Err(Stop::Overtaken.into_error())
+        Err(Stop::Conflict.into_error())
     }
 
     async fn modify_once(
@@ -373,7 +373,7 @@ impl Registry {
     /// Waits until this server has observed the conflicting write, before the next attempt.
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
         if self.store.is_shared() {
-            tokio::time::sleep(OVERTAKEN_PAUSE_MAX.mul_f64(rand::random())).await;
+            tokio::time::sleep(CONFLICT_DELAY_MAX.mul_f64(rand::random())).await;
         }
         self.store.sync().await.map(|_| ()).map_err(unavailable)
     }
@@ -404,12 +404,12 @@ impl Registry {
 
     fn stop(&self, request: &WriteRequest, operation: Operation, error: CommitError) -> Stop {
         let refused = match error {
-            CommitError::Guard { .. } => return Stop::Overtaken,
+            CommitError::Guard { .. } => return Stop::Conflict,
             CommitError::Conflict { .. } if operation == Operation::Create => {
                 ApiError::already_exists(request.kind, &request.name)
             }
             // The conflict is with another server: this server's writers hold the object's lock.
-            CommitError::Conflict { .. } if self.store.is_shared() => return Stop::Overtaken,
+            CommitError::Conflict { .. } if self.store.is_shared() => return Stop::Conflict,
             CommitError::Conflict { .. } => ApiError::conflict(request.kind, &request.name, MODIFIED),
             CommitError::Disk(_) => ApiError::internal(error),
             CommitError::Unavailable(_) => ApiError::new(Reason::ServiceUnavailable, error.to_string()),
@@ -429,14 +429,14 @@ pub(crate) fn unavailable(error: SyncError) -> ApiError {
 pub(super) enum Stop {
     Refused(ApiError),
     /// A concurrent write won: retry.
-    Overtaken,
+    Conflict,
 }
 
 impl Stop {
     pub(super) fn into_error(self) -> ApiError {
         match self {
             Self::Refused(error) => error,
-            Self::Overtaken => ApiError::new(
+            Self::Conflict => ApiError::new(
                 Reason::ServiceUnavailable,
                 "the object was changed by another write; try again",
             ),

@@ -12,7 +12,7 @@ use svcnet_runtime::controller::Writer;
 
 use super::{Event, LABEL_FAMILY, LABEL_MANAGED_BY, MANAGER, Plan};
 use crate::alloc::STILL_IN_USE;
-use crate::requests::{condition, delete, merge, patch_status, unless_gone};
+use crate::requests::{condition, delete, ignore_not_found, merge, patch_status};
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let addresses: Api<IPAddress> = Api::all(writer.client.clone());
@@ -28,7 +28,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         }
         Plan::Relabel { address } => {
             let patch = json!({"metadata": {"labels": {LABEL_MANAGED_BY: MANAGER}}});
-            unless_gone(merge(&addresses, &address.to_string(), patch).await)?;
+            ignore_not_found(merge(&addresses, &address.to_string(), patch).await)?;
         }
         Plan::SetTerminating { cidr } => {
             let condition = condition("Ready", "False", Some("Terminating"), Some(STILL_IN_USE));
@@ -49,7 +49,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         } => {
             let mut metadata = version.precondition();
             metadata["finalizers"] = json!(finalizers);
-            unless_gone(merge(&cidrs, &cidr, json!({"metadata": metadata})).await)?;
+            ignore_not_found(merge(&cidrs, &cidr, json!({"metadata": metadata})).await)?;
         }
     }
     Ok(())

@@ -139,7 +139,10 @@ impl Allocators {
                     .addresses
                     .take_any(family, rand::random())
                     .map_err(|refusal| {
-                        Failure::Internal(format!("failed to allocate a serviceIP: {}", no_number(refusal)))
+                        Failure::Internal(format!(
+                            "failed to allocate a serviceIP: {}",
+                            exhausted_message(refusal)
+                        ))
                     })?;
                 taken.addresses.push(address);
                 new.cluster_ips.push(address.to_string());
@@ -240,7 +243,7 @@ impl Allocators {
             let given = self.ports.take_any(rand::random()).map_err(|refusal| {
                 Failure::Internal(format!(
                     "failed to allocate a HealthCheck NodePort 0: {}",
-                    no_number(refusal)
+                    exhausted_message(refusal)
                 ))
             })?;
             taken.ports.push(given);
@@ -259,7 +262,10 @@ impl Allocators {
 
     fn any_node_port(&mut self) -> Result<i64, Failure> {
         self.ports.take_any(rand::random()).map_err(|refusal| {
-            Failure::Internal(format!("failed to allocate a nodePort: {}", no_number(refusal)))
+            Failure::Internal(format!(
+                "failed to allocate a nodePort: {}",
+                exhausted_message(refusal)
+            ))
         })
     }
 
@@ -358,6 +364,6 @@ fn list(nets: &[IpNet]) -> String {
 }
 
 /// A request for any number only fails if all are taken.
-fn no_number(_: RangeRejection) -> &'static str {
+fn exhausted_message(_: RangeRejection) -> &'static str {
     "range is full"
 }

@@ -108,7 +108,7 @@ impl PoolSet {
         let standing = pool.rank.standing();
         let (reason, message) = match (standing, &idle) {
             (NamespaceEffect::Ignored, _) => (WRONG_NAMESPACE, ignored()),
-            (NamespaceEffect::Older, None) => (WRONG_NAMESPACE, to_be_moved()),
+            (NamespaceEffect::Older, None) => (WRONG_NAMESPACE, wrong_namespace_warning()),
             (NamespaceEffect::Older, Some(why)) => (
                 WRONG_NAMESPACE,
                 format!("{why}; delete this one once its Services work with the other"),
@@ -237,7 +237,7 @@ fn ignored() -> String {
     format!("this pool has no effect: svcnet uses only IPAddressPools in the namespace {NAMESPACE_METALLB:?}")
 }
 
-fn to_be_moved() -> String {
+fn wrong_namespace_warning() -> String {
     format!(
         "svcnet uses this pool only because it predates the requirement to be in the namespace \
          {NAMESPACE_METALLB:?}: create it and its L2Advertisements there, then delete them here"

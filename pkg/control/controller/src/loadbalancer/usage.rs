@@ -19,7 +19,7 @@ use super::Event;
 use super::configuration::Configuration;
 use super::pools::{Member, PoolSet};
 use super::service::{LbService, Request};
-use crate::requests::{merge_status, unless_gone};
+use crate::requests::{ignore_not_found, merge_status};
 
 /// Placeholder for a pool without a status. Real counts are never negative.
 const UNKNOWN: IPAddressPoolStatus = IPAddressPoolStatus {
@@ -196,7 +196,7 @@ impl Controller for UsageController {
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
         let pools: Api<IPAddressPool> = Api::namespaced(writer.client.clone(), &plan.pool.namespace);
         let patch = json!({"status": plan.status});
-        unless_gone(merge_status(&pools, &plan.pool.name, patch).await)
+        ignore_not_found(merge_status(&pools, &plan.pool.name, patch).await)
     }
 
     fn tick(&mut self, _: Instant, mark: Mark<'_, ObjectKey>) {

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::conditions::RemainingContent;
 use super::{FINALIZER, Plan};
-use crate::requests::{merge_status, unless_gone};
+use crate::requests::{ignore_not_found, merge_status};
 
 /// Objects in one page of a list.
 const PAGE: u32 = 500;
@@ -129,7 +129,7 @@ async fn finalize(namespaces: &Api<Namespace>, mut namespace: Namespace) -> Resu
     }
     let (name, params) = (namespace.name_any(), PostParams::default());
     let answer = namespaces.replace_subresource("finalize", &name, &params, &namespace);
-    unless_gone(answer.await)?;
+    ignore_not_found(answer.await)?;
     tracing::info!(
         object.kind = "Namespace",
         object.name = name,

@@ -164,7 +164,7 @@ impl Controller for NodeNetworkController {
         let (version, node) = self.nodes.get(key)?;
         let write = if node.pod_cidrs.is_empty() {
             let nets = self.assigned.get(key).cloned();
-            let nets = nets.or_else(|| self.networks.take_again(&node.requested));
+            let nets = nets.or_else(|| self.networks.take_exact(&node.requested));
             match nets.or_else(|| self.networks.take()) {
                 Some(nets) => {
                     self.assigned.insert(key.clone(), nets.clone());

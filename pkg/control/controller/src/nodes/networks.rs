@@ -54,7 +54,7 @@ impl NodeNetworks {
     }
 
     /// Allocates exactly these networks, if they are free and there is one per family.
-    pub(super) fn take_again(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
+    pub(super) fn take_exact(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
         let mut taken = Vec::new();
         for family in &self.families {
             let is_free = |net: &&IpNet| {
@@ -184,15 +184,15 @@ mod tests {
         let nets = |texts: [&str; 2]| texts.map(|text| text.parse::<IpNet>().unwrap());
         // Bridges list the families in any order.
         let asked = nets(["fd00:244:0:7::/64", "10.244.7.0/24"]);
-        let again = all.take_again(&asked).unwrap();
+        let again = all.take_exact(&asked).unwrap();
         assert_eq!(texts(Some(again)), ["10.244.7.0/24", "fd00:244:0:7::/64"]);
-        assert_eq!(all.take_again(&asked), None, "another node has them");
+        assert_eq!(all.take_exact(&asked), None, "another node has them");
         assert_eq!(
-            all.take_again(&nets(["10.244.8.0/25", "fd00:244:0:8::/64"])),
+            all.take_exact(&nets(["10.244.8.0/25", "fd00:244:0:8::/64"])),
             None
         );
-        assert_eq!(all.take_again(&nets(["10.99.8.0/24", "fd00:244:0:8::/64"])), None);
-        assert_eq!(all.take_again(&asked[..1]), None);
+        assert_eq!(all.take_exact(&nets(["10.99.8.0/24", "fd00:244:0:8::/64"])), None);
+        assert_eq!(all.take_exact(&asked[..1]), None);
         assert_eq!(texts(all.take()), ["10.244.0.0/24", "fd00:244::/64"]);
     }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Taint;
 use svcnet_api::selector::tolerates;
 use svcnet_runtime::Index;
 
-use super::constraints::{Constraints, Labels, PodFacts, PodTerm, Spreading};
+use super::constraints::{Constraints, Labels, PodFacts, PodTerm, SpreadConstraint};
 use super::node::{Candidate, Usage};
 use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 
@@ -41,7 +41,7 @@ pub(super) enum UnfitReason {
     AntiAffinity,
     Affinity,
     SpreadingLabel,
-    Spreading,
+    SpreadConstraint,
     OthersAntiAffinity,
     Taint,
     Unschedulable,
@@ -60,7 +60,7 @@ impl fmt::Display for UnfitReason {
             Self::SpreadingLabel => {
                 "node(s) didn't match pod topology spread constraints (missing required label)"
             }
-            Self::Spreading => "node(s) didn't match pod topology spread constraints",
+            Self::SpreadConstraint => "node(s) didn't match pod topology spread constraints",
             Self::OthersAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Unschedulable => "node(s) were unschedulable",
@@ -88,9 +88,9 @@ pub(super) fn choose<'a>(
     let mut misfits: BTreeMap<UnfitReason, usize> = BTreeMap::new();
     let mut best: Option<((usize, usize, usize), &str)> = None;
     for (name, node, usage) in &cluster.nodes {
-        let mut found = node_misfits(pod, constraints, (name, node, usage));
+        let mut found = node_unfit_reasons(pod, constraints, (name, node, usage));
         if found.is_empty() {
-            found.extend(topology.misfit(node));
+            found.extend(topology.unfit_reason(node));
         }
         if found.is_empty() {
             let conflict = volumes.reservations_on(name, &node.labels).err();
@@ -117,7 +117,7 @@ pub(super) fn choose<'a>(
 
 /// The reasons why the node itself does not fit. As in kube-scheduler, only insufficient resources are listed
 /// together.
-fn node_misfits(
+fn node_unfit_reasons(
     pod: &PodFacts,
     constraints: &Constraints,
     (name, node, usage): (&str, &Candidate, &Usage),
@@ -195,7 +195,7 @@ impl<'a> Topology<'a> {
                 .collect()
         };
         let avoiding = cluster.pods.iter().flat_map(|(node, other)| {
-            let terms = other.apart_from.iter();
+            let terms = other.anti_affinity.iter();
             let terms = terms.filter(|term| term.matches(pod, cluster.namespaces));
             terms.filter_map(|term| domain(node, &term.topology_key))
         });
@@ -207,7 +207,7 @@ impl<'a> Topology<'a> {
         Self {
             constraints,
             pod,
-            avoided: pod.apart_from.iter().flat_map(with).collect(),
+            avoided: pod.anti_affinity.iter().flat_map(with).collect(),
             avoiding: avoiding.collect(),
             joined: joined.collect(),
             spread: constraints
@@ -219,7 +219,7 @@ impl<'a> Topology<'a> {
     }
 
     /// Why the pod cannot be in the domains of a node.
-    fn misfit(&self, node: &Candidate) -> Option<UnfitReason> {
+    fn unfit_reason(&self, node: &Candidate) -> Option<UnfitReason> {
         let is_in = |domains: &BTreeSet<Domain<'a>>| {
             domains
                 .iter()
@@ -232,7 +232,7 @@ impl<'a> Topology<'a> {
             let itself = usize::from(rule.counts(&self.pod.namespace, self.pod));
             let count = counts.get(domain.as_str()).copied().unwrap_or_default() + itself;
             if count > fewest + rule.skew_max {
-                return Some(UnfitReason::Spreading);
+                return Some(UnfitReason::SpreadConstraint);
             }
         }
         let terms = self.constraints.together_with.iter().zip(&self.joined);
@@ -251,7 +251,7 @@ impl<'a> Topology<'a> {
 
 /// The number of matching pods in each domain, and the minimum among the domains that the pod could run in.
 fn spread<'a>(
-    rule: &'a Spreading,
+    rule: &'a SpreadConstraint,
     pod: &PodFacts,
     constraints: &Constraints,
     cluster: &Cluster<'a>,

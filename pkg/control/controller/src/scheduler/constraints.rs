@@ -26,7 +26,7 @@ pub(super) struct PodFacts {
     pub(super) claims: BTreeSet<String>,
     pub(super) host_ports: Vec<HostPort>,
     /// The pod's required anti-affinity terms.
-    pub(super) apart_from: Vec<PodTerm>,
+    pub(super) anti_affinity: Vec<PodTerm>,
 }
 
 /// The requirements of an unscheduled pod.
@@ -35,7 +35,7 @@ pub(super) struct Constraints {
     pub(super) selector: NodeSelector,
     pub(super) tolerations: Vec<Toleration>,
     pub(super) together_with: Vec<PodTerm>,
-    pub(super) spreading: Vec<Spreading>,
+    pub(super) spreading: Vec<SpreadConstraint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(super) struct PodTerm {
 
 /// A topology spread constraint that must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Spreading {
+pub(super) struct SpreadConstraint {
     pub(super) topology_key: String,
     pub(super) skew_max: usize,
     pub(super) domains_min: usize,
@@ -86,7 +86,7 @@ impl PodTerm {
     }
 }
 
-impl Spreading {
+impl SpreadConstraint {
     /// Whether the constraint of a pod in `namespace` counts another pod.
     pub(super) fn counts(&self, namespace: &str, pod: &PodFacts) -> bool {
         pod.namespace == namespace && selects(self.selector.as_ref(), &pod.labels)
@@ -104,13 +104,13 @@ impl PodFacts {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         let mut owners = pod.metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true));
-        let apart_from = terms(&spec, "podAntiAffinity", &namespace, &labels);
+        let anti_affinity = terms(&spec, "podAntiAffinity", &namespace, &labels);
         Self {
             owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(),
             requests: requests.clone(),
             claims: spec.claims().map(str::to_string).collect(),
             host_ports: host_ports(&spec),
-            apart_from,
+            anti_affinity,
             namespace,
             labels,
         }
@@ -187,12 +187,12 @@ fn terms(spec: &PodSpec, affinity: &str, namespace: &str, labels: &Labels) -> Ve
     required.into_iter().flatten().map(term).collect()
 }
 
-fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<Spreading> {
+fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> {
     let constraints = spec.topology_spread_constraints.iter().flatten();
     let required = constraints.filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule");
     let number = |value: &Value| value.as_u64().and_then(|number| usize::try_from(number).ok());
     required
-        .map(|constraint| Spreading {
+        .map(|constraint| SpreadConstraint {
             topology_key: constraint["topologyKey"].as_str().unwrap_or_default().to_string(),
             skew_max: number(&constraint["maxSkew"]).unwrap_or(1),
             domains_min: number(&constraint["minDomains"]).unwrap_or(1),
@@ -255,7 +255,7 @@ mod tests {
                 .unwrap()
                 .extend(more.as_object().unwrap().clone());
             let spec = json!({"containers": [], "affinity": {"podAntiAffinity": {REQUIRED: [term]}}});
-            facts(spec).apart_from.remove(0)
+            facts(spec).anti_affinity.remove(0)
         };
         let namespace = json!({"metadata": {"name": "b", "labels": {"team": "x"}}});
         let namespace: Namespace = serde_json::from_value(namespace).unwrap();

@@ -101,7 +101,7 @@ pub(crate) struct SchedulerController {
     pods: Index<PodState>,
     waiting: HashMap<ObjectKey, Waiting>,
     /// The node of each pod, including pods that are being bound.
-    places: HashMap<ObjectKey, ObjectKey>,
+    assignments: HashMap<ObjectKey, ObjectKey>,
     /// Resource usage by node.
     usage: HashMap<ObjectKey, Usage>,
     storage: Storage,
@@ -133,14 +133,14 @@ impl PodState {
 }
 
 impl SchedulerController {
-    fn place(&mut self, pod: &ObjectKey, node: ObjectKey, facts: &PodFacts) {
+    fn assume(&mut self, pod: &ObjectKey, node: ObjectKey, facts: &PodFacts) {
         self.usage.entry(node.clone()).or_default().add(facts);
-        self.places.insert(pod.clone(), node);
+        self.assignments.insert(pod.clone(), node);
     }
 
     /// Releases a pod's resources. Returns whether it had a node.
-    fn displace(&mut self, pod: &ObjectKey, facts: Option<&PodFacts>) -> bool {
-        let Some(node) = self.places.remove(pod) else {
+    fn unassign(&mut self, pod: &ObjectKey, facts: Option<&PodFacts>) -> bool {
+        let Some(node) = self.assignments.remove(pod) else {
             return false;
         };
         if let (Some(usage), Some(facts)) = (self.usage.get_mut(&node), facts) {
@@ -156,12 +156,12 @@ impl SchedulerController {
         let mut is_room = false;
         for Update { key, old } in self.pods.take(change, PodState::of) {
             self.storage.cancel(&key);
-            is_room |= self.displace(&key, old.as_ref().map(|old| &old.facts));
+            is_room |= self.unassign(&key, old.as_ref().map(|old| &old.facts));
             match self.pods.get(&key).cloned() {
                 Some(PodState {
                     facts,
                     place: Placement::On(node),
-                }) => self.place(&key, node, &facts),
+                }) => self.assume(&key, node, &facts),
                 Some(_) => {
                     self.waiting.entry(key.clone()).or_insert_with(|| Waiting {
                         since: Instant::now(),
@@ -197,7 +197,7 @@ impl SchedulerController {
         constraints: &Constraints,
     ) -> Result<Plan, UnschedulableReason> {
         let others = self
-            .places
+            .assignments
             .keys()
             .filter(|other| *other != pod && other.namespace == pod.namespace);
         let others = others.filter_map(|other| Some(&self.pods.get(other)?.facts));
@@ -210,15 +210,18 @@ impl SchedulerController {
             Err(why @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(why),
             Err(why) => {
                 self.storage.cancel(pod);
-                self.has_freed_room |= self.displace(pod, Some(facts));
+                self.has_freed_room |= self.unassign(pod, Some(facts));
                 return Err(why);
             }
             Ok(chosen) => chosen,
         };
 
-        self.has_freed_room |= self.places.get(pod).is_some_and(|before| before.name != node);
-        self.displace(pod, Some(facts));
-        self.place(pod, node_key(&node), facts);
+        self.has_freed_room |= self
+            .assignments
+            .get(pod)
+            .is_some_and(|before| before.name != node);
+        self.unassign(pod, Some(facts));
+        self.assume(pod, node_key(&node), facts);
         self.storage.reserve(pod, &node, &reservations);
 
         let (pod, uid) = (pod.clone(), uid.to_string());
@@ -243,7 +246,7 @@ impl SchedulerController {
     ) -> Result<(String, Vec<Reservation>), UnschedulableReason> {
         // The pod may have an assumed node from an earlier plan. Its own usage must not count against it.
         let unused = Usage::default();
-        let own_node = self.places.get(pod);
+        let own_node = self.assignments.get(pod);
         let mut beside = own_node
             .and_then(|node| self.usage.get(node))
             .cloned()
@@ -261,7 +264,7 @@ impl SchedulerController {
             .nodes
             .iter()
             .map(|(key, node)| (key.name.as_str(), node, usage(key)));
-        let pods = self.places.iter().filter(|(other, _)| *other != pod);
+        let pods = self.assignments.iter().filter(|(other, _)| *other != pod);
         let pods = pods.filter_map(|(pod, node)| Some((node.name.as_str(), &self.pods.get(pod)?.facts)));
         let cluster = Cluster {
             nodes: nodes.collect(),
@@ -382,7 +385,7 @@ impl Controller for SchedulerController {
         waiting.reported = Some(why);
         // A volume that is never provisioned must not keep resources reserved on a node.
         self.storage.cancel(&pod);
-        self.has_freed_room |= self.displace(&pod, Some(&facts));
+        self.has_freed_room |= self.unassign(&pod, Some(&facts));
         Some(Plan::Report { pod, uid, why: text })
     }
 
@@ -392,7 +395,10 @@ impl Controller for SchedulerController {
 
     fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
         if std::mem::take(&mut self.has_freed_room) {
-            let unplaced = self.waiting.keys().filter(|pod| !self.places.contains_key(pod));
+            let unplaced = self
+                .waiting
+                .keys()
+                .filter(|pod| !self.assignments.contains_key(pod));
             unplaced.for_each(|pod| mark(pod.clone()));
         }
     }

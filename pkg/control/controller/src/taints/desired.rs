@@ -10,7 +10,7 @@ use svcnet_api::selector::tolerates;
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 
-use super::brake::NodeHealth;
+use super::limiter::NodeHealth;
 use crate::versioned_index::Version;
 
 const LABEL_REGION: &str = "topology.kubernetes.io/region";

@@ -4,8 +4,8 @@
 //! An eviction is a graceful deletion. The pod stays until its node confirms, so an unreachable node never causes a second copy of
 //! a StatefulSet's pod.
 
-mod brake;
 mod desired;
+mod limiter;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,10 +23,10 @@ use svcnet_runtime::events::reference;
 use svcnet_runtime::{Index, Informers};
 use tokio::time::Instant;
 
-use self::brake::Brake;
 use self::desired::NodeState;
+use self::limiter::EvictionLimiter;
 use crate::pods::{self, Event, Key, node_of};
-use crate::requests::{condition, delete, merge, patch_status, unless_gone};
+use crate::requests::{condition, delete, ignore_not_found, merge, patch_status};
 use crate::versioned_index::Version;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -67,7 +67,7 @@ struct EvictablePod {
 pub(crate) struct TaintController {
     nodes: Index<NodeState>,
     pods: Index<EvictablePod>,
-    brake: Brake,
+    limiter: EvictionLimiter,
     /// Toleration timers by pod uid. As in Kubernetes, a new leader restarts them.
     timers: HashMap<String, Timer>,
 }
@@ -98,8 +98,8 @@ impl TaintController {
         let node = self.nodes.get(&pod.node)?;
         // On a node without a kubelet, a pod without a controller is a process that recovers with the node.
         let failure_evicts = node.health.has_failed
-            && self.brake.allows(&pod.node, &node.health)
-            && !self.brake.is_total_outage()
+            && self.limiter.allows(&pod.node, &node.health)
+            && !self.limiter.is_total_outage()
             && (pod.has_controller || node.has_kubelet);
 
         let taints = node.no_execute_taints();
@@ -107,15 +107,15 @@ impl TaintController {
         desired::tolerated_for(&pod.tolerations, taints)
     }
 
-    fn update_brake(&mut self, now: Instant, mark: Mark<'_, Key>) {
-        let was_engaged = self.brake.is_engaged();
+    fn update_limiter(&mut self, now: Instant, mark: Mark<'_, Key>) {
+        let was_engaged = self.limiter.is_engaged();
         let nodes = || self.nodes.iter().map(|(key, node)| (key, &node.health));
         let before: Vec<bool> = nodes()
-            .map(|(key, health)| self.brake.allows(key, health))
+            .map(|(key, health)| self.limiter.allows(key, health))
             .collect();
-        self.brake.update(nodes(), now);
+        self.limiter.update(nodes(), now);
 
-        match (was_engaged, self.brake.is_engaged()) {
+        match (was_engaged, self.limiter.is_engaged()) {
             (false, true) => tracing::warn!(
                 "most nodes are not ready, so their pods are not evicted: check this server's network"
             ),
@@ -126,7 +126,7 @@ impl TaintController {
         }
 
         for ((key, node), allowed) in self.nodes.iter().zip(before) {
-            if self.brake.allows(key, &node.health) != allowed {
+            if self.limiter.allows(key, &node.health) != allowed {
                 mark(Key::Node(key.clone()));
             }
         }
@@ -192,7 +192,7 @@ impl Controller for TaintController {
                 Some(Plan::Taint {
                     node: key.clone(),
                     version: node.version.clone(),
-                    taints: node.desired_taints(self.brake.allows(key, &node.health), Timestamp::now())?,
+                    taints: node.desired_taints(self.limiter.allows(key, &node.health), Timestamp::now())?,
                 })
             }
             Key::Pod(key) => {
@@ -224,7 +224,7 @@ impl Controller for TaintController {
                 // The patch replaces the whole list, so it must apply to the state that the list was computed
                 // from.
                 let patch = json!({"metadata": version.precondition(), "spec": {"taints": taints}});
-                unless_gone(merge::<Node>(&Api::all(client), &node.name, patch).await)
+                ignore_not_found(merge::<Node>(&Api::all(client), &node.name, patch).await)
             }
             Plan::Evict { pod, uid, node } => {
                 tracing::info!(
@@ -244,7 +244,7 @@ impl Controller for TaintController {
                 );
                 let condition = condition("DisruptionTarget", "True", Some(reason), Some(message));
                 let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
-                unless_gone(patch_status(&pods, &name, patch).await)?;
+                ignore_not_found(patch_status(&pods, &name, patch).await)?;
                 delete(&pods, &name, &uid, DeleteParams::default()).await?;
                 writer.recorder.normal(about, "TaintManagerEviction", text);
                 Ok(())
@@ -254,7 +254,7 @@ impl Controller for TaintController {
 
     fn tick(&mut self, now: Instant, mark: Mark<'_, Key>) {
         if self.is_synced() {
-            self.update_brake(now, mark);
+            self.update_limiter(now, mark);
             self.update_timers(now, mark);
         }
     }

@@ -12,7 +12,7 @@ const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 /// Annotations that are not copied from a Deployment to its ReplicaSets.
-const OWN: [&str; 7] = [
+const NOT_COPIED: [&str; 7] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
@@ -34,7 +34,7 @@ pub(super) fn copied(deployment: &Deployment, known: Option<&Meta>, revision: i6
     let at = |name: &str| known.and_then(|meta| meta.annotation(name));
     let inherited = deployment.meta.annotations.iter();
     let mut changed: Map<String, Value> = inherited
-        .filter(|(name, value)| !OWN.contains(&name.as_str()) && at(name) != Some(value))
+        .filter(|(name, value)| !NOT_COPIED.contains(&name.as_str()) && at(name) != Some(value))
         .map(|(name, value)| (name.clone(), json!(value)))
         .collect();
     let before = known.and_then(|meta| meta.number(REVISION));

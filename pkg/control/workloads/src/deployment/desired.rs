@@ -52,7 +52,7 @@ fn replicas(sizes: &[Size]) -> Vec<i64> {
 }
 
 /// The size of the newest ReplicaSet: as large as `maxSurge` permits, given the old ones.
-pub(super) fn grown(spec: &Spec, new: Size, old: &[Size]) -> i32 {
+pub(super) fn scaled_up(spec: &Spec, new: Size, old: &[Size]) -> i32 {
     if spec.recreates() || new.replicas >= spec.replicas {
         return spec.replicas;
     }
@@ -62,7 +62,7 @@ pub(super) fn grown(spec: &Spec, new: Size, old: &[Size]) -> i32 {
 
 /// The sizes of the old ReplicaSets, oldest first, so that enough pods stay available. Unavailable pods are
 /// removed first.
-pub(super) fn shrunk(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
+pub(super) fn scaled_down(spec: &Spec, new: Size, old: &[Size]) -> Vec<i32> {
     let available_min = i64::from(spec.replicas) - i64::from(limits(spec).1);
     let mut sizes = replicas(old);
     let mut surplus = total(old) + new.available() - available_min;

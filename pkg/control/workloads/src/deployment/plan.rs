@@ -169,7 +169,7 @@ fn create(
     let template = spec.template.with_label(LABEL_HASH, &hash);
     let mut selector = spec.given_selector.clone();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
-    let replicas = desired::grown(spec, Size::default(), &sizes(&sets.old));
+    let replicas = desired::scaled_up(spec, Size::default(), &sizes(&sets.old));
     let revision = sets.next_revision();
     let mut annotations = annotations::copied(deployment, None, revision);
     annotations.extend(annotations::sizes(deployment));
@@ -193,12 +193,12 @@ fn create(
 /// One step of a rolling update: first the new ReplicaSet grows, then the old ones shrink.
 fn roll(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome: &mut Outcome) {
     let (spec, old_sizes) = (&deployment.spec, sizes(old));
-    let grown = desired::grown(spec, size(new), &old_sizes);
-    if grown != new.spec.replicas {
-        resize(deployment, new, grown, outcome);
+    let scaled_up = desired::scaled_up(spec, size(new), &old_sizes);
+    if scaled_up != new.spec.replicas {
+        resize(deployment, new, scaled_up, outcome);
         return;
     }
-    for (set, replicas) in old.iter().zip(desired::shrunk(spec, size(new), &old_sizes)) {
+    for (set, replicas) in old.iter().zip(desired::scaled_down(spec, size(new), &old_sizes)) {
         if replicas != set.spec.replicas {
             resize(deployment, set, replicas, outcome);
         }

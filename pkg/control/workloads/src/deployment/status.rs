@@ -101,7 +101,7 @@ impl<'a> Progress<'a> {
         let mut new = self.counted(sets);
         if is_rollout {
             self.conditions = std::mem::take(&mut new.conditions);
-            self.judge(&new, sets);
+            self.evaluate(&new, sets);
             self.report_failures(sets);
             new.conditions = std::mem::take(&mut self.conditions);
             if let Some(at) = deadline(deployment, &new) {
@@ -143,7 +143,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    fn judge(&mut self, new: &Status, sets: &Sets<'_>) {
+    fn evaluate(&mut self, new: &Status, sets: &Sets<'_>) {
         let (deployment, now) = (self.deployment, self.now);
         let Some(deadline) = deployment.spec.progress_deadline_seconds() else {
             status::remove(&mut self.conditions, PROGRESSING);

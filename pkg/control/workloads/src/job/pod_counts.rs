@@ -74,7 +74,7 @@ impl<'a> PodCounts<'a> {
     fn add(&mut self, job: &Job, pod: &'a PodView, is_over: bool) {
         let index = index_of(job, pod);
         let is_valid = !job.spec.is_indexed() || index.is_some();
-        let failure = (has_failed(job, pod)).then(|| job.spec.pod_failure_policy.judge(pod));
+        let failure = (has_failed(job, pod)).then(|| job.spec.pod_failure_policy.evaluate(pod));
         if let Some(index) = index {
             self.add_index(job, pod, index, failure.as_ref());
         }

@@ -37,7 +37,7 @@ fn follow_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     let was_bound = matches!(claim.spec.phase, Phase::Bound | Phase::Lost);
     let Some(volume) = view.volumes.get(&ObjectKey::new("", name)) else {
         if was_bound {
-            return lose(
+            return mark_lost(
                 claim,
                 "ClaimLost",
                 format!("its PersistentVolume {name:?} was deleted"),
@@ -51,7 +51,7 @@ fn follow_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     if volume.spec.claim.is_some() && !volume.spec.is_for(&claim.spec) {
         let message = format!("volume {name:?} already bound to a different claim.");
         if was_bound {
-            return lose(claim, "ClaimMisbound", message, outcome);
+            return mark_lost(claim, "ClaimMisbound", message, outcome);
         }
         return outcome.add(Operation::warning("FailedBinding", message));
     }
@@ -196,7 +196,7 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
     }
 }
 
-fn lose(claim: &Claim, reason: &'static str, message: String, outcome: &mut Outcome) {
+fn mark_lost(claim: &Claim, reason: &'static str, message: String, outcome: &mut Outcome) {
     if claim.spec.phase != Phase::Lost {
         let status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
         outcome.add(Operation::status(

@@ -19,10 +19,10 @@ use crate::view::View;
 
 /// How long a volume is kept after its claim is deleted, so that its node can see that the directory is no
 /// longer needed.
-const RELEASED: SignedDuration = SignedDuration::from_mins(5);
+const RELEASED_RETENTION: SignedDuration = SignedDuration::from_mins(5);
 
 /// How often to check whether pods still use the volume of a deleted claim.
-const USED: SignedDuration = SignedDuration::from_secs(10);
+const USAGE_CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 
 /// The node of an unfinished pod that mounts a claim.
 fn consumer_node<'a>(view: &'a View, claim: &ObjectKey) -> Option<&'a str> {
@@ -53,7 +53,7 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
         }
         // The directory of a prematurely deleted claim is kept until its pods have terminated.
         (Some(to), None) if consumer_node(view, &to.key).is_some() => {
-            outcome.again_at(now.saturating_add(USED).unwrap_or(now));
+            outcome.again_at(now.saturating_add(USAGE_CHECK_INTERVAL).unwrap_or(now));
             Phase::Bound
         }
         // An external provisioner could not delete it.
@@ -67,7 +67,11 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
     }
 
     if phase == Phase::Released && is_own && volume.spec.is_deleted_on_release {
-        match volume.phase_since.unwrap_or_default().checked_add(RELEASED) {
+        match volume
+            .phase_since
+            .unwrap_or_default()
+            .checked_add(RELEASED_RETENTION)
+        {
             Ok(at) if at > now => outcome.again_at(at),
             _ if volume.meta.is_terminating => {}
             _ => outcome.add(Operation::delete(Kind::PersistentVolume, &volume.meta)),

@@ -17,8 +17,8 @@ use crate::object;
 use crate::registry::Registry;
 
 /// How long the Lease is watched: more than two renewals, but less than the agents' timeout of ten seconds.
-const WATCHED_FOR: Duration = Duration::from_secs(5);
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Renewal {
     host: Option<HostId>,
@@ -49,9 +49,9 @@ pub(super) async fn refuse(
     {
         return Ok(());
     }
-    let until = Instant::now() + WATCHED_FOR;
+    let until = Instant::now() + OBSERVATION_PERIOD;
     while Instant::now() < until {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(now) = renewal() else {
             return Ok(());
         };

@@ -70,7 +70,7 @@ pub(super) async fn join(
         },
     });
     let with_server_token = caller.user.holds_server_token();
-    server.tokens.note_joined(&node, with_server_token).await;
+    server.tokens.record_join(&node, with_server_token).await;
     tracing::info!(node, by = caller.user.name, "a node has joined");
     Ok(response::json(200, &joined))
 }

@@ -53,16 +53,16 @@ impl Call {
     /// Applies a Scale. Its field belongs to the same managers as `spec.replicas` of the workload.
     async fn apply_scale(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options(true)?;
-        let (patch, doubts) = patch::parse(PatchKind::Apply, body)?;
+        let (patch, strict_errors) = patch::parse(PatchKind::Apply, body)?;
         patch::check_applied(&SCALE, &patch)?;
         managed::check(&SCALE, &patch)?;
         let workload = scale::applied(self.info.kind, &patch);
-        let (done, _) = self.merge_applied(&workload, &doubts, &options).await?;
+        let (done, _) = self.merge_applied(&workload, &strict_errors, &options).await?;
         self.scale_of(&serde_json::from_slice(&done.object).map_err(ApiError::internal)?)
     }
 
     fn scale_of(&self, workload: &Value) -> Result<Response, ApiError> {
         let scale = Bytes::from(scale::of(workload).to_string());
-        read::shown(&SCALE, 200, &scale, &self.query, self.form)
+        read::render(&SCALE, 200, &scale, &self.query, self.form)
     }
 }

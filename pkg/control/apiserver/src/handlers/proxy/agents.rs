@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::tunnel::{self, Client};
 use super::upstream::{Stream, Upstream};
-use super::{asks_for_upgrade, kubelet};
+use super::{kubelet, requests_upgrade};
 use crate::auth::{Caller, Role};
 use crate::http::response::notes;
 use crate::http::{Connection, ErrorResponse, Query};
@@ -159,7 +159,7 @@ fn standby_client(
     connection: Arc<Connection>,
     mut request: Request<Body>,
 ) -> Result<Client, ApiError> {
-    if !asks_for_upgrade(request.headers()) || request.headers()[UPGRADE] != STANDBY_PROTOCOL {
+    if !requests_upgrade(request.headers()) || request.headers()[UPGRADE] != STANDBY_PROTOCOL {
         return Err(ApiError::bad_request(format!(
             "this request requires an upgrade to {STANDBY_PROTOCOL}"
         )));

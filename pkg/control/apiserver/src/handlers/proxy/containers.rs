@@ -16,7 +16,7 @@ use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use super::agent_logs::{self, Runner};
 use super::kubelet::{self, TlsVerification};
 use super::tunnel::Client;
-use super::{agents, asks_for_upgrade, outgoing};
+use super::{agents, outgoing, requests_upgrade};
 use crate::auth::{LOG, agent_of};
 use crate::http::response::notes;
 use crate::http::{Query, RequestInfo};
@@ -40,7 +40,7 @@ pub(in crate::handlers) async fn serve(
     let entry = server.registry.get(info.kind, &info.namespace, &info.name);
     let pod = object::parse(&entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?)?;
     let reads = info.subresource == LOG;
-    if !reads && !asks_for_upgrade(request.headers()) {
+    if !reads && !requests_upgrade(request.headers()) {
         return Err(ApiError::bad_request("Upgrade request required"));
     }
     let path = path(info, &pod, query)?;
@@ -66,7 +66,7 @@ pub(in crate::handlers) async fn serve(
         .await;
     }
     if let Some(runner) = runner {
-        return Err(runner.unsupported(&info.name, instead(&info.subresource)));
+        return Err(runner.unsupported(&info.name, alternative(&info.subresource)));
     }
 
     let skips = reads && query.flag("insecureSkipTLSVerifyBackend");
@@ -75,7 +75,7 @@ pub(in crate::handlers) async fn serve(
     } else {
         TlsVerification::Verified
     };
-    let upstream = kubelet::of_name(server, node, trust, instead(&info.subresource))?;
+    let upstream = kubelet::of_name(server, node, trust, alternative(&info.subresource))?;
     let uri = request.uri().clone();
     let sent = upstream.send(server, client, |address| match reads {
         true => outgoing(plain(request), address, &path, &uri),
@@ -132,7 +132,7 @@ async fn log(kind: &Kind, response: Response) -> Result<Response, ApiError> {
 }
 
 /// The suggested alternative on a node without a kubelet.
-fn instead(subresource: &str) -> &'static str {
+fn alternative(subresource: &str) -> &'static str {
     match subresource {
         LOG => "use the node's container runtime (crictl logs), or in a lab: svcnet lab logs POD",
         "portforward" => {

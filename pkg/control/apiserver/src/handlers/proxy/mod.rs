@@ -75,7 +75,7 @@ pub(super) async fn forward(
     let reference = Reference::parse(&info.name);
     let invalid = || ApiError::bad_request(format!("invalid {} request {:?}", info.kind.singular, info.name));
     let reference = reference.ok_or_else(invalid)?;
-    let upgrades = asks_for_upgrade(request.headers());
+    let upgrades = requests_upgrade(request.headers());
     if rest.is_none() && !upgrades && matches!(*request.method(), Method::GET | Method::HEAD) {
         return redirect(&format!("{prefix}/"), &uri);
     }
@@ -84,7 +84,7 @@ pub(super) async fn forward(
     let authority = uri.authority().map(ToString::to_string);
     let host = authority.or_else(|| host(request.headers())).unwrap_or_default();
     let sent = upstream.send(server, client, |address| outgoing(request, address, &path, &uri));
-    let (address, mut response) = sent.await.map_err(|error| explained(server, error))?;
+    let (address, mut response) = sent.await.map_err(|error| with_hint(server, error))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
         for name in CORS {
@@ -147,7 +147,7 @@ fn targets(
 }
 
 /// Adds a hint on why this host may be unable to reach pods.
-fn explained(server: &Server, mut error: ApiError) -> ApiError {
+fn with_hint(server: &Server, mut error: ApiError) -> ApiError {
     let nodes = by_resource("", "v1", "nodes");
     let has_agent =
         nodes.is_some_and(|nodes| server.registry.get(nodes, "", &server.config.node_name).is_some());
@@ -170,7 +170,7 @@ fn outgoing(
     head.version = http::Version::HTTP_11;
     head.extensions.clear();
     let protocol = head.headers.get(header::UPGRADE).cloned();
-    let protocol = protocol.filter(|_| asks_for_upgrade(&head.headers));
+    let protocol = protocol.filter(|_| requests_upgrade(&head.headers));
     remove_hop_by_hop(&mut head.headers);
     if let Some(protocol) = protocol {
         let upgrade = HeaderValue::from_static("Upgrade");
@@ -205,7 +205,7 @@ fn outgoing(
 }
 
 /// Whether the client requests a protocol upgrade.
-fn asks_for_upgrade(headers: &HeaderMap) -> bool {
+fn requests_upgrade(headers: &HeaderMap) -> bool {
     let connection = headers.get_all(header::CONNECTION).iter();
     let mut words = connection
         .filter_map(|value| value.to_str().ok())

@@ -74,7 +74,7 @@ pub(super) fn serve<F: Future<Output = ()> + Send>(
         let Ok(ours) = ours.await else { return };
         tokio::select! {
             () = session(TokioIo::new(ours)) => {}
-            () = watch::ended(&server, &user) => {}
+            () = watch::invalidated(&server, &user) => {}
             () = server.shutdown.cancelled() => {}
             () = abort.cancelled() => {}
         }

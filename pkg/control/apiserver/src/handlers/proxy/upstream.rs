@@ -24,8 +24,8 @@ use super::tunnel::{self, Client};
 use crate::server::Server;
 
 /// Connect timeout for each address.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses that are tried before the request fails.
 const TRIES: usize = 3;
 /// Detects a dead host after a minute: followed logs and shells may be idle for days.
@@ -91,7 +91,7 @@ impl Upstream {
     async fn connect(&self) -> Result<(SocketAddr, TcpStream), ApiError> {
         let mut last = None;
         for address in self.addresses.iter().take(TRIES) {
-            let why = match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
+            let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     _ = stream.set_nodelay(true);
                     _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
@@ -111,7 +111,7 @@ impl Upstream {
         };
         let name = ServerName::IpAddress(address.ip().into());
         let handshake = TlsConnector::from(tls.clone()).connect(name, stream);
-        match timeout(HANDSHAKE_MAX, handshake).await {
+        match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => Ok(Box::new(stream)),
             Ok(Err(error)) => Err(self.unreachable(address, &reason(&error))),
             Err(_) => Err(self.unreachable(address, "TLS handshake timed out")),

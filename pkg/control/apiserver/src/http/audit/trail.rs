@@ -65,7 +65,7 @@ struct AuditDetails {
     /// Whether to log failures only.
     quiet: bool,
     /// Whether the request can have side effects although it is a GET.
-    acts: bool,
+    has_side_effects: bool,
 }
 
 impl AuditTrail {
@@ -130,8 +130,8 @@ impl AuditTrail {
     }
 
     /// Logs the request although it is a GET: a WebSocket may open a session in a pod.
-    pub(crate) fn set_acting(&self) {
-        self.with(|seen| seen.acts = true);
+    pub(crate) fn set_side_effects(&self) {
+        self.with(|seen| seen.has_side_effects = true);
     }
 
     fn with(&self, update: impl FnOnce(&mut AuditDetails)) {
@@ -146,7 +146,7 @@ impl AuditTrail {
         let refused = matches!(code, 401 | 403 | 429);
         let due = refused || {
             let seen = record.seen();
-            (record.writes || seen.acts) && (code >= 400 || !seen.quiet)
+            (record.writes || seen.has_side_effects) && (code >= 400 || !seen.quiet)
         };
         if due && !record.recorded.swap(true, Ordering::Relaxed) {
             record.audit.record(record.event(code, refusal).to_string()).await;

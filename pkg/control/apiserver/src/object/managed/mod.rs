@@ -95,7 +95,7 @@ pub(crate) fn create(writer: Writer<'_>, given: &Value, new: &mut Value) {
     let unowned = writer.kind.filled_in.iter();
     let unowned = unowned
         .map(|path| Path::fields(path))
-        .filter(|path| !is_there(given, path))
+        .filter(|path| !has_path(given, path))
         .collect();
     let owners = if owners::is_reset(given) {
         Owners::default()
@@ -135,7 +135,7 @@ pub(crate) fn check(kind: &Kind, applied: &Value) -> Result<(), ApiError> {
     if errors.is_empty() {
         Ok(())
     } else {
-        Err(not_typed(kind, applied, &errors))
+        Err(schema_error(kind, applied, &errors))
     }
 }
 
@@ -280,7 +280,7 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Set {
         .collect()
 }
 
-fn is_there(object: &Value, path: &Path) -> bool {
+fn has_path(object: &Value, path: &Path) -> bool {
     let found = path.0.iter().try_fold(object, |value, step| match step {
         path::PathElement::Field(name) => value.get(name),
         _ => None,
@@ -322,7 +322,7 @@ fn forget_ancient(owners: &mut Owners) {
     }
 }
 
-fn not_typed(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
+fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
     let meta = |name: &str| meta_text(applied, name);
     let text = match errors {
         [one] => one.clone(),

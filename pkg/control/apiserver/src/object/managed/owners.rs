@@ -150,7 +150,7 @@ impl Owners {
     }
 
     /// Removes fields from all managers but one, and drops managers without fields.
-    pub(crate) fn lose(&mut self, fields: &Set, but: Option<&Manager>) {
+    pub(crate) fn disown(&mut self, fields: &Set, but: Option<&Manager>) {
         for (manager, owned) in &mut self.0 {
             if Some(manager) != but {
                 owned.fields = owned.fields.difference(fields);

@@ -32,8 +32,8 @@ impl Updater<'_> {
         manager: &Manager,
     ) -> (Owners, Comparison) {
         let comparison = compare(live, new, self.schema).excluding(&self.reset);
-        owners.lose(&comparison.modified.union(&comparison.added), Some(manager));
-        owners.lose(&comparison.removed, None);
+        owners.disown(&comparison.modified.union(&comparison.added), Some(manager));
+        owners.disown(&comparison.removed, None);
         let taken = comparison.modified.union(&comparison.added);
         if !taken.is_empty() {
             let owned = owners
@@ -80,8 +80,8 @@ impl Updater<'_> {
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
-        owners.lose(&taken, Some(manager));
-        owners.lose(&comparison.removed, Some(manager));
+        owners.disown(&taken, Some(manager));
+        owners.disown(&comparison.removed, Some(manager));
         let object = (!comparison.is_same()).then_some(new);
         Ok(Applied { object, owners })
     }

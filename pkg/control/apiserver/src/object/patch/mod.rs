@@ -53,7 +53,7 @@ pub(crate) fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>),
     } else {
         "application/json"
     };
-    let (patch, doubts) = decode::value(media, body)?;
+    let (patch, strict_errors) = decode::value(media, body)?;
     let right = if how == PatchKind::Json {
         patch.is_array()
     } else {
@@ -62,7 +62,7 @@ pub(crate) fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>),
     if !right {
         return Err(ApiError::bad_request("the patch does not match its content type"));
     }
-    Ok((patch, doubts))
+    Ok((patch, strict_errors))
 }
 
 /// 422 for a patch whose result cannot be decoded. As in kube-apiserver, the message shows a strategic patch in Go's format,

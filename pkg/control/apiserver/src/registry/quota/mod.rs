@@ -21,7 +21,7 @@ use svcnet_store::{Change, Write};
 use tokio::sync::{Mutex, MutexGuard};
 
 use self::index::UsageIndex;
-pub(crate) use self::status::keep;
+pub(crate) use self::status::run;
 use super::{Registry, WriteRequest};
 use crate::auth::Role;
 use crate::object::{self, meta_text};

@@ -21,7 +21,7 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 const PASS_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// Maintains the status of all quotas until shutdown.
-pub(crate) async fn keep(registry: Arc<Registry>, shutdown: CancellationToken) {
+pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let Some(kind) = by_resource("", "v1", "resourcequotas") else {
         return;
     };

@@ -186,6 +186,6 @@ proptest::proptest! {
         let all: Vec<Arc<PodWithRequests>> = pods.into_values().collect();
         let fresh = controller(&[], &all);
         proptest::prop_assert_eq!(stepwise.usage, fresh.usage);
-        proptest::prop_assert_eq!(stepwise.places, fresh.places);
+        proptest::prop_assert_eq!(stepwise.assignments, fresh.assignments);
     }
 }

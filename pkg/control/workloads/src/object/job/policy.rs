@@ -48,7 +48,7 @@ pub(crate) enum Failure {
 
 impl FailurePolicy {
     /// Evaluates a failed pod. The first matching rule applies.
-    pub(crate) fn judge(&self, pod: &PodView) -> Failure {
+    pub(crate) fn evaluate(&self, pod: &PodView) -> Failure {
         for (index, rule) in self.rules.iter().enumerate() {
             let Some(reason) = rule.matches(pod) else { continue };
             return match rule.action.as_str() {

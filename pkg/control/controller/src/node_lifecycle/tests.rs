@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 struct World {
-    controller: NodeLifeController,
+    controller: NodeLifecycleController,
     marked: Vec<Key>,
     revision: u64,
 }
@@ -13,7 +13,7 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            controller: NodeLifeController::default(),
+            controller: NodeLifecycleController::default(),
             marked: Vec::new(),
             revision: 0,
         }
@@ -67,7 +67,7 @@ impl World {
     /// The plans for all keys marked after this time.
     async fn plans_after(&mut self, seconds: u64) -> Vec<String> {
         for _ in 0..seconds * 2 {
-            tokio::time::advance(NodeLifeController::PERIOD).await;
+            tokio::time::advance(NodeLifecycleController::PERIOD).await;
             let marked = &mut self.marked;
             self.controller.tick(Instant::now(), &mut |key| marked.push(key));
         }
@@ -156,7 +156,7 @@ async fn pods_of_a_deleted_node_are_not_ready_unless_it_registers_again() {
 /// Ready nodes that have just renewed their Leases, and a controller on the node `server`.
 fn world_of(nodes: &[&str], own_renewals: Option<watch::Receiver<Option<Instant>>>) -> World {
     let mut world = World::new();
-    world.controller = NodeLifeController::new("server", own_renewals);
+    world.controller = NodeLifecycleController::new("server", own_renewals);
     world.controller.liveness = Liveness::default();
     for node in nodes {
         world.named_node(node, "True", "KubeletReady");

@@ -34,10 +34,10 @@ const STORE_STALL_MIN: Duration = Duration::from_millis(3500);
 const MASS_SILENCE_MIN: usize = 2;
 /// A node's deadline is no longer extended once its Lease has been expired for this long, counting only time
 /// in which this process and the store were working.
-const EXCUSED_MAX: Duration = Duration::from_secs(18);
+const EXTENSION_MAX: Duration = Duration::from_secs(18);
 /// Replaces that limit while this host receives no packets. It is finite because all other hosts may have failed, and equals
 /// Kubernetes' default toleration of an unreachable node.
-const CUT_OFF_MAX: Duration = Duration::from_secs(300);
+const PARTITION_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseStatus {
@@ -94,7 +94,7 @@ impl Record {
         }
     }
 
-    fn excuse(&mut self, now: Instant) {
+    fn extend_deadline(&mut self, now: Instant) {
         // A kubelet renews its Lease of 40 s every 10 s.
         let of_lease = self.last.as_ref().map_or(Duration::ZERO, |_| self.duration() / 2);
         self.excused_until = Some(now + RENEWED_WITHIN.max(of_lease));
@@ -106,7 +106,7 @@ struct ObservedRenewal {
     renewal: Renewal,
     at: Instant,
     /// Whether the renewal was observed, rather than found in a list.
-    is_proof: bool,
+    is_observed: bool,
 }
 
 impl Liveness {
@@ -140,11 +140,11 @@ impl Liveness {
         match &mut record.last {
             Some(seen) if seen.renewal.time == renewal.time => seen.renewal = renewal,
             last => {
-                let is_proof = last.is_some() || is_new;
+                let is_observed = last.is_some() || is_new;
                 *last = Some(ObservedRenewal {
                     renewal,
                     at: now,
-                    is_proof,
+                    is_observed,
                 });
                 record.silence = Duration::ZERO;
             }
@@ -168,7 +168,7 @@ impl Liveness {
             None if has_expired => LeaseStatus::NeverRenewed,
             None => LeaseStatus::Undecided,
             Some(_) if has_expired => LeaseStatus::LeaseExpired,
-            Some(last) if is_suspect && (is_overdue || !last.is_proof) => LeaseStatus::Undecided,
+            Some(last) if is_suspect && (is_overdue || !last.is_observed) => LeaseStatus::Undecided,
             Some(_) => LeaseStatus::Alive,
         }
     }
@@ -176,7 +176,9 @@ impl Liveness {
     /// Gives all nodes time to renew their Leases after a failure of the server. Nodes that are down stay down
     /// until they do.
     pub(super) fn server_failed(&mut self, now: Instant) {
-        self.nodes.values_mut().for_each(|record| record.excuse(now));
+        self.nodes
+            .values_mut()
+            .for_each(|record| record.extend_deadline(now));
     }
 
     /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each verdict that
@@ -195,15 +197,15 @@ impl Liveness {
         let are_all_silent = self.are_all_silent(is_witness);
         if !are_all_silent {
             self.cut_off = Duration::ZERO;
-        } else if !is_blind && self.reception.is_cut_off(now) {
+        } else if !is_blind && self.reception.is_partitioned(now) {
             self.cut_off += elapsed;
         }
 
         if is_blind || are_all_silent {
-            let limit = (EXCUSED_MAX + self.cut_off).min(CUT_OFF_MAX);
+            let limit = (EXTENSION_MAX + self.cut_off).min(PARTITION_MAX);
             for record in self.nodes.values_mut() {
                 if record.silence < record.duration() + limit {
-                    record.excuse(now);
+                    record.extend_deadline(now);
                 }
             }
         }

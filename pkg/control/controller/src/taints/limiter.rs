@@ -36,7 +36,7 @@ pub(super) struct NodeHealth {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Brake {
+pub(super) struct EvictionLimiter {
     /// The failed nodes that should have a NoExecute taint.
     evicting: HashSet<ObjectKey>,
     /// The failed nodes that are queued for tainting, and since when.
@@ -55,7 +55,7 @@ struct Zone<'a> {
     failed: Vec<(&'a ObjectKey, &'a NodeHealth)>,
 }
 
-impl Brake {
+impl EvictionLimiter {
     /// Whether a failed node should have a NoExecute taint. Until the first update, a previous leader's
     /// decision is kept.
     pub(super) fn allows(&self, node: &ObjectKey, health: &NodeHealth) -> bool {
@@ -147,7 +147,12 @@ mod tests {
     use super::*;
 
     /// `zones` has the numbers of ready and of failed nodes. Returns how many nodes are tainted after that many seconds.
-    fn run(brake: &mut Brake, now: &mut Instant, zones: &[(usize, usize)], seconds: u64) -> usize {
+    fn run(
+        limiter: &mut EvictionLimiter,
+        now: &mut Instant,
+        zones: &[(usize, usize)],
+        seconds: u64,
+    ) -> usize {
         let mut nodes = BTreeMap::new();
         for (zone, (ready, failed)) in zones.iter().enumerate() {
             for index in 0..ready + failed {
@@ -163,12 +168,12 @@ mod tests {
         }
 
         for _ in 0..seconds {
-            brake.update(nodes.iter(), *now);
+            limiter.update(nodes.iter(), *now);
             *now += Duration::from_secs(1);
         }
         nodes
             .iter()
-            .filter(|(key, health)| brake.allows(key, health))
+            .filter(|(key, health)| limiter.allows(key, health))
             .count()
     }
 
@@ -186,24 +191,29 @@ mod tests {
             (&[(0, 4), (1, 0)], 60, 4),
             (&[(1, 3), (3, 1)], 60, 1),
         ] {
-            let found = run(&mut Brake::default(), &mut Instant::now(), zones, seconds);
+            let found = run(
+                &mut EvictionLimiter::default(),
+                &mut Instant::now(),
+                zones,
+                seconds,
+            );
             assert_eq!(found, tainted, "{zones:?}");
         }
     }
 
     #[test]
     fn nodes_that_fail_and_recover_seconds_apart_are_never_tainted() {
-        let (mut brake, mut now) = (Brake::default(), Instant::now());
+        let (mut limiter, mut now) = (EvictionLimiter::default(), Instant::now());
         for (failed, seconds) in [(1, 2), (2, 2), (3, 100), (2, 2), (1, 2), (0, 10)] {
-            assert_eq!(run(&mut brake, &mut now, &[(4 - failed, failed)], seconds), 0);
+            assert_eq!(run(&mut limiter, &mut now, &[(4 - failed, failed)], seconds), 0);
         }
     }
 
     #[test]
-    fn the_brake_also_stops_evictions_that_are_under_way() {
-        let (mut brake, mut now) = (Brake::default(), Instant::now());
-        assert_eq!(run(&mut brake, &mut now, &[(3, 1)], 10), 1);
-        assert_eq!(run(&mut brake, &mut now, &[(1, 3)], 1), 0);
-        assert_eq!(run(&mut brake, &mut now, &[(3, 1)], 10), 1);
+    fn the_limiter_also_stops_evictions_that_are_under_way() {
+        let (mut limiter, mut now) = (EvictionLimiter::default(), Instant::now());
+        assert_eq!(run(&mut limiter, &mut now, &[(3, 1)], 10), 1);
+        assert_eq!(run(&mut limiter, &mut now, &[(1, 3)], 1), 0);
+        assert_eq!(run(&mut limiter, &mut now, &[(3, 1)], 10), 1);
     }
 }

@@ -33,7 +33,7 @@ impl Reception {
         Self::new(|| packets(&std::fs::read_to_string("/proc/thread-self/net/dev").ok()?))
     }
 
-    pub(super) fn is_cut_off(&mut self, now: Instant) -> bool {
+    pub(super) fn is_partitioned(&mut self, now: Instant) -> bool {
         self.last = (self.read)().map(|count| match self.last {
             Some((before, since)) if before == count => (count, since),
             _ => (count, now),

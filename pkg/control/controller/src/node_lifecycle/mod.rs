@@ -95,7 +95,7 @@ impl fmt::Display for Plan {
 }
 
 #[derive(Default)]
-pub(crate) struct NodeLifeController {
+pub(crate) struct NodeLifecycleController {
     /// The node on which this process runs.
     own_node: String,
     /// The renewals of the controllers' Lease.
@@ -109,7 +109,7 @@ pub(crate) struct NodeLifeController {
     pods_on: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
 }
 
-impl NodeLifeController {
+impl NodeLifecycleController {
     pub(crate) fn new(own_node: &str, own_renewals: Option<watch::Receiver<Option<Instant>>>) -> Self {
         Self {
             own_node: own_node.to_string(),
@@ -217,7 +217,7 @@ impl NodeLifeController {
     }
 }
 
-impl Controller for NodeLifeController {
+impl Controller for NodeLifecycleController {
     type Key = Key;
     type Event = Event;
     type Plan = Plan;
