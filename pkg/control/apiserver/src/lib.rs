@@ -1,10 +1,10 @@
-//! The API server: objects, watches, patches, discovery, and who may do what, over HTTPS.
+//! The API server: objects, watches, patches, discovery and access control, over HTTPS.
 //!
 //! ```text
 //! handlers    the endpoints and their routes: objects, reviews, discovery, health, the cluster API
 //!    |
 //!    +- registry    writes: defaulting, field ownership, admission, validation, commit; garbage collection
-//!    +- http        connections, encoding, limits, deadlines, audit log; knows no endpoint
+//!    +- http        connections, encoding, limits, deadlines, audit log; no endpoint logic
 //!    |
 //!    +- auth        users, tokens, RBAC, the permissions of nodes
 //!    +- object      pure: decoding, patches, managed fields, warnings
@@ -117,7 +117,7 @@ impl ApiServer {
         let token_path = data_dir.join("token");
         let token = match &config.token {
             Some(given) if cluster.is_none() => Token::set(&token_path, Token::secret_of(given), &authority)?,
-            // Servers with a common datastore have written the one that opens its keys.
+            // Servers with a shared datastore have already written the token that decrypts its keys.
             _ => Token::open(&token_path, &authority)?,
         };
         let records = Records::new(&store, TOKEN_COLLECTION);
@@ -177,15 +177,15 @@ impl ApiServer {
     /// None at present: failures at run time are logged and shown at `/readyz`.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let server = self.server.clone();
-        let bootstrap = tokio::spawn(bootstrap::keep(server.clone(), self.kubeconfigs.port()));
-        let renewer = tokio::spawn(self.kubeconfigs.clone().keep(server.clone()));
+        let bootstrap = tokio::spawn(bootstrap::run(server.clone(), self.kubeconfigs.port()));
+        let renewer = tokio::spawn(self.kubeconfigs.clone().run(server.clone()));
         let collector = garbage_collector::run(server.registry.clone(), server.shutdown.clone());
         let collector = tokio::spawn(collector);
-        let publisher = tokio::spawn(namespace_objects::keep(server.clone()));
-        let tokens = tokio::spawn(account_secrets::keep(server.clone()));
-        let quotas = tokio::spawn(quota::keep(server.registry.clone(), server.shutdown.clone()));
+        let publisher = tokio::spawn(namespace_objects::run(server.clone()));
+        let tokens = tokio::spawn(account_secrets::run(server.clone()));
+        let quotas = tokio::spawn(quota::run(server.registry.clone(), server.shutdown.clone()));
         let compactor = tokio::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
-        let roles = tokio::spawn(default_roles::keep(
+        let roles = tokio::spawn(default_roles::run(
             server.registry.clone(),
             server.shutdown.clone(),
         ));
@@ -277,7 +277,7 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
 fn listen(address: SocketAddr, others: &[SocketAddr]) -> anyhow::Result<TcpListener> {
     let bound = svcnet_netlink::tcp::listen_beside(address, others);
     let hint = match &bound {
-        Err(error) if error.kind() == ErrorKind::AddrInUse => " (another program has that port)",
+        Err(error) if error.kind() == ErrorKind::AddrInUse => " (the port is in use by another process)",
         _ => "",
     };
     bound.with_context(|| format!("cannot listen on {address}{hint}"))

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use crate::addresses::AddressController;
 use crate::config::Config;
 use crate::endpoints::EndpointsController;
-use crate::life::NodeLifeController;
 use crate::loadbalancer::{LoadBalancerController, UsageController};
 use crate::namespaces::NamespaceController;
+use crate::node_lifecycle::NodeLifecycleController;
 use crate::nodes::NodeNetworkController;
 use crate::orphans::OrphanController;
 use crate::scheduler::SchedulerController;
@@ -50,7 +50,7 @@ impl Controllers {
         Self::with_renewals(config, context, None)
     }
 
-    /// As [`new`](Self::new), with the renewals of the controllers' Lease.
+    /// Like [`new`](Self::new), with the renewals of the controllers' Lease.
     pub(crate) fn with_renewals(
         config: Config,
         context: &Context,
@@ -86,7 +86,7 @@ impl Controllers {
         all.add(EndpointsController::new(recorder.clone()));
         all.add(AddressController::default());
         all.add(node_networks);
-        all.add(NodeLifeController::new(&context.node_name, renewals));
+        all.add(NodeLifecycleController::new(&context.node_name, renewals));
         all.add(OrphanController::default());
         all.add(TaintController::default());
         all.add(SchedulerController::default());
@@ -117,8 +117,8 @@ impl Controllers {
         )));
     }
 
-    /// Adds work that ends with the controllers.
-    pub(crate) fn accompany(&mut self, work: BoxFuture<'static, ()>) {
+    /// Adds a task that is stopped with the controllers.
+    pub(crate) fn add_task(&mut self, work: BoxFuture<'static, ()>) {
         self.controllers.push(work);
     }
 
@@ -141,7 +141,7 @@ impl Controllers {
                 Some(name) = self.synced.1.recv() => { self.unsynced.remove(name); }
                 Some(ended) = self.tasks.join_next() => {
                     if !self.shutdown.is_cancelled() {
-                        // A bug: controllers run until shutdown.
+                        // This is a bug: controllers run until shutdown.
                         let why = ended.err().map_or_else(|| "early".to_string(), |error| error.to_string());
                         bail!("a controller stopped: {why}");
                     }

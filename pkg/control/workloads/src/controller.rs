@@ -13,21 +13,21 @@ use crate::object::Entry;
 use crate::operation::{Operation, Outcome, Plan};
 use crate::view::{Event, View};
 use crate::{
-    apply, autoscaler, budget, cron_job, daemon_set, deployment, job, marks, replica_set, stateful_set,
+    apply, autoscaler, budget, cron_job, daemon_set, deployment, job, replica_set, stateful_set, triggers,
     volumes,
 };
 
 #[derive(Debug, Default)]
 pub(crate) struct WorkloadController {
     pub(crate) view: View,
-    /// When to plan objects again without a change.
+    /// When to requeue objects even if nothing changes.
     due: Deadlines<Key, Timestamp>,
     /// The reported errors of undecodable objects.
     reported: HashMap<Key, String>,
 }
 
 impl WorkloadController {
-    /// What an object needs now. `None` if there is nothing to do.
+    /// Plans an object. `None` if there is nothing to do.
     pub(crate) fn plan_at(&mut self, key: &Key, now: Timestamp) -> Option<Plan> {
         self.due.set(key, None);
         let meta = self.view.meta(key);
@@ -67,13 +67,13 @@ impl WorkloadController {
     pub(crate) fn observe_at(&mut self, event: Event, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.take(event, now) {
             self.view.count_pod_failures(&changed, now);
-            marks::affected(&self.view, changed, mark);
+            triggers::affected(&self.view, changed, mark);
         }
     }
 
     pub(crate) fn tick_at(&mut self, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.expire(now) {
-            marks::affected(&self.view, changed, mark);
+            triggers::affected(&self.view, changed, mark);
         }
         while let Some(key) = self.due.pop_due(now) {
             mark(key);

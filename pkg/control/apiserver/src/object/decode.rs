@@ -6,8 +6,8 @@ use svcnet_api::{ApiError, Kind, Reason, registry, schema};
 
 use super::protobuf;
 
-/// Fields of metadata that are omitted when empty (`omitempty` of k8s.io/apimachinery's `ObjectMeta`). An empty
-/// `managedFields` is not: it asks for a reset, and is removed after that.
+/// Metadata fields that are omitted when empty (`omitempty` of k8s.io/apimachinery's `ObjectMeta`). An empty
+/// `managedFields` is not: it requests a reset, and is removed afterwards.
 const OMITTED_EMPTY: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
 /// `fieldValidation`
@@ -18,7 +18,7 @@ pub(crate) enum FieldValidation {
     Strict,
 }
 
-/// A body as JSON, with the complaints of a strict decoder.
+/// Decodes a body to JSON, and returns the strict decoding errors too.
 pub(crate) fn value(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     match media {
         "application/json" => schema::decode(body).map_err(|error| {
@@ -34,25 +34,25 @@ pub(crate) fn value(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), Ap
     }
 }
 
-/// Decodes YAML as Go does: of duplicate keys the last one counts, and the first complaint is returned.
+/// Decodes YAML as Go does: the last of duplicate keys wins, and the first strict decoding error is returned.
 fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     let text = std::str::from_utf8(body).map_err(|_| ApiError::bad_request("the body is not UTF-8"))?;
     let wrong = |error: serde_saphyr::Error| ApiError::bad_request(format!("error decoding YAML: {error}"));
     match serde_saphyr::from_str(text) {
         Ok(value) => Ok((value, Vec::new())),
         Err(error) => {
-            let Some(doubt) = key_twice(&error) else {
+            let Some(strict_error) = duplicate_key_error(&error) else {
                 return Err(wrong(error));
             };
             let lenient = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
             let value = serde_saphyr::from_str_with_options(text, lenient).map_err(wrong)?;
-            Ok((value, vec![doubt]))
+            Ok((value, vec![strict_error]))
         }
     }
 }
 
 /// Go's message about a duplicate key.
-fn key_twice(error: &serde_saphyr::Error) -> Option<String> {
+fn duplicate_key_error(error: &serde_saphyr::Error) -> Option<String> {
     match error.without_snippet() {
         serde_saphyr::Error::DuplicateMappingKey { key, location } => {
             let key = key.as_deref().unwrap_or_default();
@@ -65,7 +65,7 @@ fn key_twice(error: &serde_saphyr::Error) -> Option<String> {
     }
 }
 
-/// 415 in kube-apiserver's words.
+/// 415 with kube-apiserver's message.
 pub(crate) fn unsupported(known: &[&str]) -> ApiError {
     ApiError::new(
         Reason::UnsupportedMediaType,
@@ -91,13 +91,13 @@ pub(crate) fn object(
         let why = format!("the object provided is unrecognized (must be of type {kind}): {why} ({summary})");
         ApiError::bad_request(why)
     };
-    let (mut value, doubts) = value(media, body).map_err(|error| match error.reason {
+    let (mut value, strict_errors) = value(media, body).map_err(|error| match error.reason {
         Reason::BadRequest => unrecognized(&error.message),
         _ => error,
     })?;
     let Some(fields) = value.as_object_mut() else {
         return Err(unrecognized(
-            "couldn't get version/kind; json parse error: it is no object",
+            "couldn't get version/kind; json parse error: not an object",
         ));
     };
     let said = |fields: &Map<String, Value>, name: &str| {
@@ -119,11 +119,12 @@ pub(crate) fn object(
     }
     fields.insert("apiVersion".to_string(), kind.api_version().into());
     fields.insert("kind".to_string(), kind.kind.into());
-    let warnings = checked(kind, &mut value, &doubts, validation)?;
+    let warnings = checked(kind, &mut value, &strict_errors, validation)?;
     Ok((value, warnings))
 }
 
-/// kube-apiserver's message about an object of another kind than the URL's. It tries to convert its types.
+/// kube-apiserver's message for an object whose kind differs from the URL's, which results from its attempt
+/// to convert the type.
 fn other_kind(kind: &Kind, version: &str, name: &str) -> String {
     let version = if version.is_empty() { kind.version } else { version };
     let why = match registry::by_kind(version, name) {
@@ -164,21 +165,22 @@ fn summary(body: &[u8]) -> String {
     text + more
 }
 
-/// Checks an object against the schema of its kind, and drops unknown fields. `doubts` are the decoder's complaints.
+/// Checks an object against the schema of its kind, and drops unknown fields. `strict_errors` come from the
+/// decoder.
 pub(crate) fn checked(
     kind: &'static Kind,
     value: &mut Value,
-    doubts: &[String],
+    strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
-    examined(kind, value, doubts, validation).map_err(|why| schema::encode_error(kind, &why))
+    check_schema(kind, value, strict_errors, validation).map_err(|why| schema::encode_error(kind, &why))
 }
 
 /// Like [`checked`], but fails with the bare reason.
-pub(crate) fn examined(
+pub(crate) fn check_schema(
     kind: &'static Kind,
     value: &mut Value,
-    doubts: &[String],
+    strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, String> {
     let check = schema::check(kind, value);
@@ -187,8 +189,8 @@ pub(crate) fn examined(
     }
     let warnings = match validation {
         FieldValidation::Ignore => Vec::new(),
-        FieldValidation::Warn => check.warnings(doubts),
-        FieldValidation::Strict => check.strict_error(doubts).map_or(Ok(Vec::new()), Err)?,
+        FieldValidation::Warn => check.warnings(strict_errors),
+        FieldValidation::Strict => check.strict_error(strict_errors).map_or(Ok(Vec::new()), Err)?,
     };
     schema::prune(kind, value);
     match value.get_mut("metadata") {

@@ -1,8 +1,9 @@
 //! The cluster's certificate authority, and the client certificates that it signs.
 //!
-//! The server's clock may be wrong (`clock`). Certificates are never dated ahead of it, or clients could not use them before it
-//! is set. They last from the latest time that is known to have passed, or they would expire when it is set. The CA's own
-//! certificate lasts from 1970 until at least 2045, so its hash in tokens never changes.
+//! The server's clock may be wrong (`clock`). Certificates are never dated ahead of it, or clients could not
+//! use them before it is set. Their lifetime counts from the latest time known to have passed, or they would
+//! expire when it is set. The CA certificate is valid from 1970 until at least 2045, so its hash in tokens
+//! never changes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,8 +27,8 @@ use x509_parser::certificate::{Validity, X509Certificate};
 use super::clock::{self, Clock, PRESENT_MIN, Reading, TimeSource};
 use super::{files, hex, lost_ca};
 
-/// What fails when a key or a signature cannot be made.
-pub(super) const MAKE: &str = "cannot create a certificate";
+/// Error context for failures to generate a key or a signature.
+pub(super) const CREATE_FAILED: &str = "cannot create a certificate";
 
 /// The name under which the server stores its client certificate for kubelets.
 pub(crate) const KUBELET_CLIENT: &str = "kubelet-client";
@@ -37,7 +38,8 @@ const DAY: i64 = 24 * 60 * 60;
 const CA_LIFETIME: i64 = 20 * 365 * DAY;
 /// The fraction of its lifetime that a certificate has left when it is renewed: a third.
 const RENEW_PART: i64 = 3;
-/// A certificate of a subject that was revoked before has a second group: this, and the number of the revocation.
+/// Prefix of the second group in the certificate of a previously revoked subject. The revocation number
+/// follows it.
 const GROUP_ISSUED_AFTER: &str = "svcnet:issued-after:";
 /// The OID of the attribute O. rcgen keeps one value for each `DnType`, so the second group uses a custom one.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
@@ -61,7 +63,7 @@ pub(super) enum VerifiedBy {
     Peers,
 }
 
-/// The validity of a certificate that is issued now, in seconds since 1970.
+/// The validity period of a certificate that is issued now, as Unix time in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Period {
     now: i64,
@@ -88,11 +90,11 @@ impl std::fmt::Debug for Authority {
 
 impl Authority {
     /// Loads the CA from a directory, or creates one.
-    pub(crate) fn open(dir: &Path, lasts: Duration) -> anyhow::Result<Self> {
-        Self::open_with(dir, lasts, clock::system_time())
+    pub(crate) fn open(dir: &Path, lifetime: Duration) -> anyhow::Result<Self> {
+        Self::open_with(dir, lifetime, clock::system_time())
     }
 
-    pub(super) fn open_with(dir: &Path, lasts: Duration, time: TimeSource) -> anyhow::Result<Self> {
+    pub(super) fn open_with(dir: &Path, lifetime: Duration, time: TimeSource) -> anyhow::Result<Self> {
         if !Self::exists(dir)? {
             Self::make(dir, time().0)?;
         }
@@ -102,22 +104,22 @@ impl Authority {
             pem,
             der,
             dir: dir.to_path_buf(),
-            lifetime: i64::try_from(lasts.as_secs()).unwrap_or(CA_LIFETIME),
-            clock: Clock::open(dir, lasts, last_made(dir).unwrap_or(0), time),
+            lifetime: i64::try_from(lifetime.as_secs()).unwrap_or(CA_LIFETIME),
+            clock: Clock::open(dir, lifetime, last_issued(dir).unwrap_or(0), time),
         })
     }
 
     /// Whether a directory contains a CA. Fails if it is damaged, or has signed certificates and is missing.
     pub(crate) fn exists(dir: &Path) -> anyhow::Result<bool> {
-        // A key without any certificate remains if the first start has crashed.
-        if files::read(&dir.join("ca.crt"))?.is_none() && last_made(dir).is_none() {
+        // A key without a certificate is left over from a crash during the first start.
+        if files::read(&dir.join("ca.crt"))?.is_none() && last_issued(dir).is_none() {
             return Ok(false);
         }
         load(dir).map(|_| true)
     }
 
     fn make(dir: &Path, now: i64) -> anyhow::Result<()> {
-        let key = KeyPair::generate().context(MAKE)?;
+        let key = KeyPair::generate().context(CREATE_FAILED)?;
         let mut params = CertificateParams::default();
         params
             .distinguished_name
@@ -130,7 +132,7 @@ impl Authority {
         ];
         let end = now.max(PRESENT_MIN) + CA_LIFETIME;
         Period { now, start: 0, end }.apply(&mut params);
-        let pem = params.self_signed(&key).context(MAKE)?.pem();
+        let pem = params.self_signed(&key).context(CREATE_FAILED)?.pem();
         files::write_private(&dir.join("ca.key"), &key.serialize_pem())?;
         files::write_private(&dir.join("ca.crt"), &pem)
     }
@@ -161,7 +163,7 @@ impl Authority {
         };
         Period {
             now,
-            // A day early, since clocks differ.
+            // Backdated by a day to allow for clock skew.
             start: if is_for_peers && after.is_none() {
                 0
             } else {
@@ -171,8 +173,8 @@ impl Authority {
         }
     }
 
-    /// When a client certificate expires. That of a node is extended by jumps of the clock, because nobody is there to replace
-    /// it; the server rewrites its other kubeconfigs itself.
+    /// When a client certificate expires. A node's certificate is extended by clock jumps, because nothing
+    /// could replace it; the server rewrites its other kubeconfigs itself.
     pub(crate) fn expiry(&self, certificate: &X509Certificate<'_>) -> i64 {
         let validity = certificate.validity();
         let groups = certificate
@@ -216,10 +218,10 @@ impl Authority {
         params: &CertificateParams,
         key: &impl PublicKeyData,
     ) -> anyhow::Result<String> {
-        Ok(params.signed_by(key, &self.issuer).context(MAKE)?.pem())
+        Ok(params.signed_by(key, &self.issuer).context(CREATE_FAILED)?.pem())
     }
 
-    /// Signs a node's request, of which only the public key counts. `after` is the number of the node's latest
+    /// Signs a node's request, using only its public key. `after` is the number of the node's latest
     /// revocation.
     pub(crate) fn sign_node(
         &self,
@@ -251,25 +253,26 @@ impl Authority {
         let period = self.period(verified_by, after);
         let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = kept
-            && self.is_good(&cert, period, |c| {
+            && self.is_reusable(&cert, period, |c| {
                 let common = c.subject().iter_common_name().next();
                 let groups = c.subject().iter_organization().filter_map(|o| o.as_str().ok());
                 common.and_then(|n| n.as_str().ok()) == Some(name.user)
                     && issued_after(groups) >= after
-                    && fits(c, &key)
+                    && key_matches(c, &key)
             })
         {
             return Ok((cert, key));
         }
-        let key = KeyPair::generate().context(MAKE)?;
+        let key = KeyPair::generate().context(CREATE_FAILED)?;
         let cert = self.sign(&client(name, after, period), &key)?;
         files::write_private(&key_path, &key.serialize_pem())?;
         files::write_private(&cert_path, &cert)?;
         Ok((cert, key.serialize_pem()))
     }
 
-    /// Whether a stored certificate is signed by this CA, is as wanted, and need not be replaced by one for `period`.
-    pub(super) fn is_good(
+    /// Whether a stored certificate is signed by this CA, has the desired content, and need not be replaced
+    /// by one for `period`.
+    pub(super) fn is_reusable(
         &self,
         pem: &str,
         period: Period,
@@ -284,7 +287,7 @@ impl Authority {
         let Ok((_, ca)) = x509_parser::parse_x509_certificate(&self.der) else {
             return false;
         };
-        // A certificate that begins or ends later than a new one was issued by a wrong clock.
+        // A certificate that starts or expires later than a new one would was issued with a wrong clock.
         let validity = certificate.validity();
         let age = period.end - validity.not_after.timestamp();
         validity.not_before.timestamp() <= period.now.max(period.start)
@@ -320,7 +323,7 @@ fn load(dir: &Path) -> anyhow::Result<(String, CertificateDer<'static>, Issuer<'
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|_| invalid())?;
     let key = KeyPair::from_pem(&key_pem)
         .map_err(|_| lost_ca(&key_path, "does not contain a valid private key"))?;
-    if !fits(&certificate, &key_pem) {
+    if !key_matches(&certificate, &key_pem) {
         return Err(lost_ca(&key_path, "is not the key of ca.crt"));
     }
     let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid())?;
@@ -342,13 +345,13 @@ fn client(name: ClientName<'_>, after: Option<i64>, period: Period) -> Certifica
     params
 }
 
-/// Whether a private key is that of a certificate.
-pub(super) fn fits(certificate: &X509Certificate<'_>, key: &str) -> bool {
+/// Whether a private key matches a certificate.
+pub(super) fn key_matches(certificate: &X509Certificate<'_>, key: &str) -> bool {
     let public = &certificate.public_key().subject_public_key.data;
     KeyPair::from_pem(key).is_ok_and(|key| key.public_key_raw() == &**public)
 }
 
-/// When a certificate was issued, in seconds since 1970.
+/// When a certificate was issued, as Unix time in seconds.
 pub(crate) fn issued_at(validity: &Validity) -> i64 {
     validity.not_before.timestamp() + DAY
 }
@@ -359,7 +362,7 @@ pub(crate) fn issued_after<'a>(mut groups: impl Iterator<Item = &'a str>) -> Opt
 }
 
 /// When the newest certificate in a directory was issued.
-fn last_made(dir: &Path) -> Option<i64> {
+fn last_issued(dir: &Path) -> Option<i64> {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let made = files.filter_map(|file| {
         let pem = std::fs::read(file.path()).ok()?;

@@ -1,6 +1,7 @@
 //! Deletes the content of a namespace, and then removes the namespace's finalizer.
 //!
-//! Pods go first (KEP-5080): while one exists, it keeps its NetworkPolicies, Secrets and everything else that it relies on.
+//! Pods are deleted first (KEP-5080), so that they keep their NetworkPolicies, Secrets and other dependencies
+//! for as long as they exist.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
@@ -12,7 +13,7 @@ use serde_json::json;
 
 use super::conditions::RemainingContent;
 use super::{FINALIZER, Plan};
-use crate::requests::{merge_status, unless_gone};
+use crate::requests::{ignore_not_found, merge_status};
 
 /// Objects in one page of a list.
 const PAGE: u32 = 500;
@@ -45,7 +46,7 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
         let patch = json!({"metadata": {"uid": plan.uid}, "status": {"conditions": conditions}});
         merge_status(&namespaces, &plan.namespace, patch).await?;
     }
-    // An error, so that the queue retries: finalizers keep the remaining objects.
+    // Return an error so that the queue retries: the remaining objects have finalizers.
     let message = format!(
         "namespace {} still has content, see its conditions",
         plan.namespace
@@ -79,7 +80,7 @@ fn is_pod(kind: &ApiResource) -> bool {
     kind.group.is_empty() && kind.plural == "pods"
 }
 
-/// Deletes all objects of a kind, and counts those that finalizers keep.
+/// Deletes all objects of a kind, and counts those that finalizers block.
 async fn empty(
     client: &Client,
     namespace: &str,
@@ -128,7 +129,7 @@ async fn finalize(namespaces: &Api<Namespace>, mut namespace: Namespace) -> Resu
     }
     let (name, params) = (namespace.name_any(), PostParams::default());
     let answer = namespaces.replace_subresource("finalize", &name, &params, &namespace);
-    unless_gone(answer.await)?;
+    ignore_not_found(answer.await)?;
     tracing::info!(
         object.kind = "Namespace",
         object.name = name,

@@ -1,5 +1,5 @@
-//! Selects a node for a pod: of the suitable nodes, the one with the fewest pods of the same controller, then the fewest pods. Reasons have
-//! the words of kube-scheduler.
+//! Selects a node for a pod: among the feasible nodes, the one with the fewest pods of the same controller,
+//! then the fewest pods. Reasons use kube-scheduler's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::Taint;
 use svcnet_api::selector::tolerates;
 use svcnet_runtime::Index;
 
-use super::constraints::{Constraints, Labels, PodFacts, PodTerm, Spreading};
+use super::constraints::{Constraints, Labels, PodFacts, PodTerm, SpreadConstraint};
 use super::node::{Candidate, Usage};
 use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 
-/// Nodes with what their pods use, and all pods with their nodes.
+/// Nodes with their resource usage, and all pods with their nodes.
 #[derive(Debug)]
 pub(super) struct Cluster<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Candidate, &'a Usage)>,
@@ -21,13 +21,13 @@ pub(super) struct Cluster<'a> {
     pub(super) namespaces: &'a Index<Labels>,
 }
 
-/// Why a pod has no node.
+/// Why a pod is unschedulable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UnschedulableReason {
     NoKubelet,
-    /// The number of all nodes, and why a claim rules out all of them.
+    /// The total number of nodes, and why a claim rules out all of them.
     Claim(usize, ClaimProblem),
-    /// The number of all nodes, and of those that do not fit for each reason.
+    /// The total number of nodes, and the number that do not fit for each reason.
     NoneFits(usize, BTreeMap<UnfitReason, usize>),
 }
 
@@ -41,7 +41,7 @@ pub(super) enum UnfitReason {
     AntiAffinity,
     Affinity,
     SpreadingLabel,
-    Spreading,
+    SpreadConstraint,
     OthersAntiAffinity,
     Taint,
     Unschedulable,
@@ -60,7 +60,7 @@ impl fmt::Display for UnfitReason {
             Self::SpreadingLabel => {
                 "node(s) didn't match pod topology spread constraints (missing required label)"
             }
-            Self::Spreading => "node(s) didn't match pod topology spread constraints",
+            Self::SpreadConstraint => "node(s) didn't match pod topology spread constraints",
             Self::OthersAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Unschedulable => "node(s) were unschedulable",
@@ -88,9 +88,9 @@ pub(super) fn choose<'a>(
     let mut misfits: BTreeMap<UnfitReason, usize> = BTreeMap::new();
     let mut best: Option<((usize, usize, usize), &str)> = None;
     for (name, node, usage) in &cluster.nodes {
-        let mut found = node_misfits(pod, constraints, (name, node, usage));
+        let mut found = node_unfit_reasons(pod, constraints, (name, node, usage));
         if found.is_empty() {
-            found.extend(topology.misfit(node));
+            found.extend(topology.unfit_reason(node));
         }
         if found.is_empty() {
             let conflict = volumes.reservations_on(name, &node.labels).err();
@@ -115,8 +115,9 @@ pub(super) fn choose<'a>(
         .ok_or(UnschedulableReason::NoneFits(all, misfits))
 }
 
-/// What the node itself lacks. As in kube-scheduler, only missing resources are listed together.
-fn node_misfits(
+/// The reasons why the node itself does not fit. As in kube-scheduler, only insufficient resources are listed
+/// together.
+fn node_unfit_reasons(
     pod: &PodFacts,
     constraints: &Constraints,
     (name, node, usage): (&str, &Candidate, &Usage),
@@ -159,19 +160,20 @@ fn node_misfits(
     misfits
 }
 
-/// A label of nodes with its value: a zone, or a single node.
+/// A topology domain: a node label with its value, such as a zone or a single node.
 type Domain<'a> = (&'a str, &'a str);
 
-/// What the pod's relations to other pods mean for each domain.
+/// The effect of inter-pod constraints on each topology domain.
 struct Topology<'a> {
     constraints: &'a Constraints,
     pod: &'a PodFacts,
-    /// Domains without the pods that this one avoids, and without those that avoid it.
+    /// Domains excluded by this pod's anti-affinity, and by the anti-affinity of existing pods.
     avoided: BTreeSet<Domain<'a>>,
     avoiding: BTreeSet<Domain<'a>>,
-    /// For each term of the affinity, the domains with such pods. `None` if there are none yet, and the pod itself is one.
+    /// For each affinity term, the domains with matching pods. `None` if there are none yet, and the pod
+    /// itself matches.
     joined: Vec<Option<BTreeSet<Domain<'a>>>>,
-    /// For each spread constraint, the pods in each domain, and the fewest.
+    /// For each spread constraint, the pod count of each domain, and the minimum count.
     spread: Vec<(BTreeMap<&'a str, usize>, usize)>,
 }
 
@@ -193,19 +195,19 @@ impl<'a> Topology<'a> {
                 .collect()
         };
         let avoiding = cluster.pods.iter().flat_map(|(node, other)| {
-            let terms = other.apart_from.iter();
+            let terms = other.anti_affinity.iter();
             let terms = terms.filter(|term| term.matches(pod, cluster.namespaces));
             terms.filter_map(|term| domain(node, &term.topology_key))
         });
         let joined = constraints.together_with.iter().map(|term| {
             let domains = with(term);
-            // The first pod of a group that wants to be together.
+            // The first pod of a group with affinity to itself can run anywhere.
             (!domains.is_empty() || !term.matches(pod, cluster.namespaces)).then_some(domains)
         });
         Self {
             constraints,
             pod,
-            avoided: pod.apart_from.iter().flat_map(with).collect(),
+            avoided: pod.anti_affinity.iter().flat_map(with).collect(),
             avoiding: avoiding.collect(),
             joined: joined.collect(),
             spread: constraints
@@ -217,7 +219,7 @@ impl<'a> Topology<'a> {
     }
 
     /// Why the pod cannot be in the domains of a node.
-    fn misfit(&self, node: &Candidate) -> Option<UnfitReason> {
+    fn unfit_reason(&self, node: &Candidate) -> Option<UnfitReason> {
         let is_in = |domains: &BTreeSet<Domain<'a>>| {
             domains
                 .iter()
@@ -230,7 +232,7 @@ impl<'a> Topology<'a> {
             let itself = usize::from(rule.counts(&self.pod.namespace, self.pod));
             let count = counts.get(domain.as_str()).copied().unwrap_or_default() + itself;
             if count > fewest + rule.skew_max {
-                return Some(UnfitReason::Spreading);
+                return Some(UnfitReason::SpreadConstraint);
             }
         }
         let terms = self.constraints.together_with.iter().zip(&self.joined);
@@ -247,9 +249,9 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// The pods in each domain that a constraint counts, and the fewest in any that the pod could run in.
+/// The number of matching pods in each domain, and the minimum among the domains that the pod could run in.
 fn spread<'a>(
-    rule: &'a Spreading,
+    rule: &'a SpreadConstraint,
     pod: &PodFacts,
     constraints: &Constraints,
     cluster: &Cluster<'a>,

@@ -14,28 +14,28 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) type Labels = BTreeMap<String, String>;
 
-/// What counts of any pod that has a node, or may get one.
+/// The scheduling-relevant properties of a pod that is bound or pending.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct PodFacts {
     pub(super) namespace: String,
     pub(super) labels: Labels,
-    /// The uid of its controller. Empty without one.
+    /// The uid of the pod's controller, or empty.
     pub(super) owner: String,
     pub(super) requests: ResourceAmounts,
     /// Names of the PersistentVolumeClaims.
     pub(super) claims: BTreeSet<String>,
     pub(super) host_ports: Vec<HostPort>,
-    /// Which pods it keeps away from its node, zone and the like.
-    pub(super) apart_from: Vec<PodTerm>,
+    /// The pod's required anti-affinity terms.
+    pub(super) anti_affinity: Vec<PodTerm>,
 }
 
-/// The requirements of a pod without a node.
+/// The requirements of an unscheduled pod.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Constraints {
     pub(super) selector: NodeSelector,
     pub(super) tolerations: Vec<Toleration>,
     pub(super) together_with: Vec<PodTerm>,
-    pub(super) spreading: Vec<Spreading>,
+    pub(super) spreading: Vec<SpreadConstraint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(super) struct HostPort {
     port: i32,
 }
 
-/// A term of an affinity or anti-affinity between pods: which pods, and what their nodes have in common.
+/// A pod affinity or anti-affinity term: the pods that it selects, and its topology key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PodTerm {
     pub(super) topology_key: String,
@@ -59,7 +59,7 @@ pub(super) struct PodTerm {
 
 /// A topology spread constraint that must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Spreading {
+pub(super) struct SpreadConstraint {
     pub(super) topology_key: String,
     pub(super) skew_max: usize,
     pub(super) domains_min: usize,
@@ -86,7 +86,7 @@ impl PodTerm {
     }
 }
 
-impl Spreading {
+impl SpreadConstraint {
     /// Whether the constraint of a pod in `namespace` counts another pod.
     pub(super) fn counts(&self, namespace: &str, pod: &PodFacts) -> bool {
         pod.namespace == namespace && selects(self.selector.as_ref(), &pod.labels)
@@ -104,20 +104,20 @@ impl PodFacts {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         let mut owners = pod.metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true));
-        let apart_from = terms(&spec, "podAntiAffinity", &namespace, &labels);
+        let anti_affinity = terms(&spec, "podAntiAffinity", &namespace, &labels);
         Self {
             owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(),
             requests: requests.clone(),
             claims: spec.claims().map(str::to_string).collect(),
             host_ports: host_ports(&spec),
-            apart_from,
+            anti_affinity,
             namespace,
             labels,
         }
     }
 }
 
-/// Whether a pod is this scheduler's to place, and may get a node now.
+/// Whether this scheduler is responsible for the pod, and may bind it now.
 pub(super) fn is_schedulable(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let scheduler = spec.scheduler_name.as_deref().unwrap_or_default();
@@ -187,12 +187,12 @@ fn terms(spec: &PodSpec, affinity: &str, namespace: &str, labels: &Labels) -> Ve
     required.into_iter().flatten().map(term).collect()
 }
 
-fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<Spreading> {
+fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> {
     let constraints = spec.topology_spread_constraints.iter().flatten();
     let required = constraints.filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule");
     let number = |value: &Value| value.as_u64().and_then(|number| usize::try_from(number).ok());
     required
-        .map(|constraint| Spreading {
+        .map(|constraint| SpreadConstraint {
             topology_key: constraint["topologyKey"].as_str().unwrap_or_default().to_string(),
             skew_max: number(&constraint["maxSkew"]).unwrap_or(1),
             domains_min: number(&constraint["minDomains"]).unwrap_or(1),
@@ -201,7 +201,8 @@ fn spreading(spec: &PodSpec, labels: &Labels) -> Vec<Spreading> {
         .collect()
 }
 
-/// `labelSelector` with `matchLabelKeys`: labels that other pods must have like this one, such as the hash of their template.
+/// Combines `labelSelector` with `matchLabelKeys`: labels whose values other pods must share with this one,
+/// such as the template hash.
 fn selector(term: &Value, labels: &Labels) -> Option<LabelSelector> {
     let mut selector = term["labelSelector"].clone();
     selector.as_object()?;
@@ -254,7 +255,7 @@ mod tests {
                 .unwrap()
                 .extend(more.as_object().unwrap().clone());
             let spec = json!({"containers": [], "affinity": {"podAntiAffinity": {REQUIRED: [term]}}});
-            facts(spec).apart_from.remove(0)
+            facts(spec).anti_affinity.remove(0)
         };
         let namespace = json!({"metadata": {"name": "b", "labels": {"team": "x"}}});
         let namespace: Namespace = serde_json::from_value(namespace).unwrap();

@@ -1,4 +1,4 @@
-//! Binds pods to nodes with a kubelet, and reports why a pod has no node.
+//! Binds pods to nodes with a kubelet, and reports why a pod is unschedulable.
 //!
 //! While kube-scheduler renews its Lease, it handles all pods.
 
@@ -82,12 +82,12 @@ impl fmt::Display for Plan {
         match self {
             Self::Reserve { pod, node, .. } => write!(f, "reserve the volumes of pod {pod} on {node}"),
             Self::Bind { pod, node, .. } => write!(f, "bind pod {pod} to {node}"),
-            Self::Report { pod, why, .. } => write!(f, "record that pod {pod} has no node: {why}"),
+            Self::Report { pod, why, .. } => write!(f, "mark pod {pod} unschedulable: {why}"),
         }
     }
 }
 
-/// A pod without a node.
+/// An unscheduled pod.
 #[derive(Debug)]
 struct Waiting {
     since: Instant,
@@ -101,11 +101,11 @@ pub(crate) struct SchedulerController {
     pods: Index<PodState>,
     waiting: HashMap<ObjectKey, Waiting>,
     /// The node of each pod, including pods that are being bound.
-    places: HashMap<ObjectKey, ObjectKey>,
-    /// What the pods on each node use.
+    assignments: HashMap<ObjectKey, ObjectKey>,
+    /// Resource usage by node.
     usage: HashMap<ObjectKey, Usage>,
     storage: Storage,
-    /// Whether the last plan gave up a pod's place, which may make room for others.
+    /// Whether the last plan released a pod's assumed node, which may make room for others.
     has_freed_room: bool,
     /// The labels of the namespaces.
     namespaces: Index<Labels>,
@@ -133,14 +133,14 @@ impl PodState {
 }
 
 impl SchedulerController {
-    fn place(&mut self, pod: &ObjectKey, node: ObjectKey, facts: &PodFacts) {
+    fn assume(&mut self, pod: &ObjectKey, node: ObjectKey, facts: &PodFacts) {
         self.usage.entry(node.clone()).or_default().add(facts);
-        self.places.insert(pod.clone(), node);
+        self.assignments.insert(pod.clone(), node);
     }
 
-    /// Frees what a pod used. Returns whether it had a node.
-    fn displace(&mut self, pod: &ObjectKey, facts: Option<&PodFacts>) -> bool {
-        let Some(node) = self.places.remove(pod) else {
+    /// Releases a pod's resources. Returns whether it had a node.
+    fn unassign(&mut self, pod: &ObjectKey, facts: Option<&PodFacts>) -> bool {
+        let Some(node) = self.assignments.remove(pod) else {
             return false;
         };
         if let (Some(usage), Some(facts)) = (self.usage.get_mut(&node), facts) {
@@ -156,12 +156,12 @@ impl SchedulerController {
         let mut is_room = false;
         for Update { key, old } in self.pods.take(change, PodState::of) {
             self.storage.cancel(&key);
-            is_room |= self.displace(&key, old.as_ref().map(|old| &old.facts));
+            is_room |= self.unassign(&key, old.as_ref().map(|old| &old.facts));
             match self.pods.get(&key).cloned() {
                 Some(PodState {
                     facts,
                     place: Placement::On(node),
-                }) => self.place(&key, node, &facts),
+                }) => self.assume(&key, node, &facts),
                 Some(_) => {
                     self.waiting.entry(key.clone()).or_insert_with(|| Waiting {
                         since: Instant::now(),
@@ -189,7 +189,7 @@ impl SchedulerController {
         }
     }
 
-    /// Gives a pod its place, and returns the next write for it.
+    /// Assumes a node for a pod, and returns the next write for it.
     fn schedule(
         &mut self,
         (pod, uid): (&ObjectKey, &str),
@@ -197,7 +197,7 @@ impl SchedulerController {
         constraints: &Constraints,
     ) -> Result<Plan, UnschedulableReason> {
         let others = self
-            .places
+            .assignments
             .keys()
             .filter(|other| *other != pod && other.namespace == pod.namespace);
         let others = others.filter_map(|other| Some(&self.pods.get(other)?.facts));
@@ -205,20 +205,23 @@ impl SchedulerController {
         let volumes = volumes.map_err(|problem| UnschedulableReason::Claim(self.nodes.len(), problem));
 
         let chosen = volumes.and_then(|volumes| self.choose(pod, facts, constraints, &volumes));
-        // While its volumes are being bound, the pod keeps its place: no other node will do afterwards.
+        // While its volumes are being bound, the pod keeps its assumed node: no other node fits afterwards.
         let (node, reservations) = match chosen {
             Err(why @ UnschedulableReason::Claim(_, ClaimProblem::Binding(_))) => return Err(why),
             Err(why) => {
                 self.storage.cancel(pod);
-                self.has_freed_room |= self.displace(pod, Some(facts));
+                self.has_freed_room |= self.unassign(pod, Some(facts));
                 return Err(why);
             }
             Ok(chosen) => chosen,
         };
 
-        self.has_freed_room |= self.places.get(pod).is_some_and(|before| before.name != node);
-        self.displace(pod, Some(facts));
-        self.place(pod, node_key(&node), facts);
+        self.has_freed_room |= self
+            .assignments
+            .get(pod)
+            .is_some_and(|before| before.name != node);
+        self.unassign(pod, Some(facts));
+        self.assume(pod, node_key(&node), facts);
         self.storage.reserve(pod, &node, &reservations);
 
         let (pod, uid) = (pod.clone(), uid.to_string());
@@ -241,9 +244,9 @@ impl SchedulerController {
         constraints: &Constraints,
         volumes: &PodVolumes<'_>,
     ) -> Result<(String, Vec<Reservation>), UnschedulableReason> {
-        // The pod may have a place from an earlier plan. It does not compete with itself.
+        // The pod may have an assumed node from an earlier plan. Its own usage must not count against it.
         let unused = Usage::default();
-        let own_node = self.places.get(pod);
+        let own_node = self.assignments.get(pod);
         let mut beside = own_node
             .and_then(|node| self.usage.get(node))
             .cloned()
@@ -261,7 +264,7 @@ impl SchedulerController {
             .nodes
             .iter()
             .map(|(key, node)| (key.name.as_str(), node, usage(key)));
-        let pods = self.places.iter().filter(|(other, _)| *other != pod);
+        let pods = self.assignments.iter().filter(|(other, _)| *other != pod);
         let pods = pods.filter_map(|(pod, node)| Some((node.name.as_str(), &self.pods.get(pod)?.facts)));
         let cluster = Cluster {
             nodes: nodes.collect(),
@@ -380,9 +383,9 @@ impl Controller for SchedulerController {
 
         let (pod, text) = (pod.clone(), why.to_string());
         waiting.reported = Some(why);
-        // A volume that never comes must not hold room on a node.
+        // A volume that is never provisioned must not keep resources reserved on a node.
         self.storage.cancel(&pod);
-        self.has_freed_room |= self.displace(&pod, Some(&facts));
+        self.has_freed_room |= self.unassign(&pod, Some(&facts));
         Some(Plan::Report { pod, uid, why: text })
     }
 
@@ -392,7 +395,10 @@ impl Controller for SchedulerController {
 
     fn mark_dependents(&mut self, mark: Mark<'_, ObjectKey>) {
         if std::mem::take(&mut self.has_freed_room) {
-            let unplaced = self.waiting.keys().filter(|pod| !self.places.contains_key(pod));
+            let unplaced = self
+                .waiting
+                .keys()
+                .filter(|pod| !self.assignments.contains_key(pod));
             unplaced.for_each(|pod| mark(pod.clone()));
         }
     }

@@ -18,9 +18,9 @@ use crate::view::View;
 
 /// The ReplicaSets of a Deployment.
 pub(super) struct Sets<'a> {
-    /// The one with the Deployment's template.
+    /// The ReplicaSet with the Deployment's current template.
     pub(super) new: Option<&'a ReplicaSet>,
-    /// Oldest first.
+    /// The other ReplicaSets, oldest first.
     pub(super) old: Vec<&'a ReplicaSet>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Sets<'a> {
         last.unwrap_or_default().saturating_add(1)
     }
 
-    /// Those that should have pods, newest last.
+    /// The ReplicaSets that should have pods, newest last.
     fn active(&self) -> Vec<&'a ReplicaSet> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
         active.sort_by_key(|set| (set.meta.created, &set.meta.name));
@@ -162,14 +162,14 @@ fn create(
         .get(&ObjectKey::new(&meta.namespace, &name))
         .is_some()
     {
-        // It has another template, or another owner.
+        // The name is taken by a ReplicaSet with another template or owner.
         progress.collided();
         return;
     }
     let template = spec.template.with_label(LABEL_HASH, &hash);
     let mut selector = spec.given_selector.clone();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
-    let replicas = desired::grown(spec, Size::default(), &sizes(&sets.old));
+    let replicas = desired::scaled_up(spec, Size::default(), &sizes(&sets.old));
     let revision = sets.next_revision();
     let mut annotations = annotations::copied(deployment, None, revision);
     annotations.extend(annotations::sizes(deployment));
@@ -193,19 +193,19 @@ fn create(
 /// One step of a rolling update: first the new ReplicaSet grows, then the old ones shrink.
 fn roll(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome: &mut Outcome) {
     let (spec, old_sizes) = (&deployment.spec, sizes(old));
-    let grown = desired::grown(spec, size(new), &old_sizes);
-    if grown != new.spec.replicas {
-        resize(deployment, new, grown, outcome);
+    let scaled_up = desired::scaled_up(spec, size(new), &old_sizes);
+    if scaled_up != new.spec.replicas {
+        resize(deployment, new, scaled_up, outcome);
         return;
     }
-    for (set, replicas) in old.iter().zip(desired::shrunk(spec, size(new), &old_sizes)) {
+    for (set, replicas) in old.iter().zip(desired::scaled_down(spec, size(new), &old_sizes)) {
         if replicas != set.spec.replicas {
             resize(deployment, set, replicas, outcome);
         }
     }
 }
 
-/// The new pods start when the old ones have ended.
+/// The `Recreate` strategy: new pods start once the old ones have terminated.
 fn recreate(
     view: &View,
     deployment: &Deployment,
@@ -231,7 +231,7 @@ fn recreate(
     }
 }
 
-/// Follows a change of `spec.replicas`.
+/// Applies a change of `spec.replicas`.
 fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outcome: &mut Outcome) {
     let spec = &deployment.spec;
     let latest = sets.new.or(sets.old.last().copied());
@@ -241,7 +241,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
         _ => None,
     };
     if let Some(set) = only {
-        // A new surge alone is recorded with the next size.
+        // A change of `maxSurge` alone is recorded with the next resize.
         if set.spec.replicas != spec.replicas || desired_replicas(set) != Some(spec.replicas) {
             resize(deployment, set, spec.replicas, outcome);
         }
@@ -266,7 +266,7 @@ fn scale(deployment: &Deployment, sets: &Sets<'_>, active: &[&ReplicaSet], outco
     }
 }
 
-/// Writes the size of a ReplicaSet and the numbers that go with it, if they differ.
+/// Writes the size of a ReplicaSet and its size annotations, if they differ.
 fn resize(deployment: &Deployment, set: &ReplicaSet, replicas: i32, outcome: &mut Outcome) {
     let before = set.spec.replicas;
     let mut recorded = annotations::sizes(deployment);

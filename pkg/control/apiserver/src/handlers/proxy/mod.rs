@@ -1,8 +1,9 @@
-//! Forwards requests to pods and kubelets: `services/NAME/proxy`, `pods/NAME/proxy`, `nodes/NAME/proxy`, and what kubelets do for pods
-//! ([`containers`]), and port-forwarding to [`agents`].
+//! Forwards requests to pods and kubelets: `services/NAME/proxy`, `pods/NAME/proxy`, `nodes/NAME/proxy`, the
+//! pod subresources that kubelets serve ([`containers`]), and port forwarding to [`agents`].
 //!
-//! The server is an ordinary client of its host's network here. Bodies are streamed in both directions, and upgraded connections are
-//! passed on unchanged. Redirects and the links in HTML are rewritten ([`links`]).
+//! The server connects through its host's network like any other client. Bodies are streamed in both
+//! directions, and upgraded connections are relayed unchanged. Redirects and the links in HTML are rewritten
+//! ([`links`]).
 
 mod agent_logs;
 pub(super) mod agents;
@@ -38,7 +39,7 @@ use crate::http::response::notes;
 use crate::object;
 use crate::server::Server;
 
-/// Headers that belong to one connection (RFC 9110, section 7.6.1).
+/// Hop-by-hop headers (RFC 9110, section 7.6.1).
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -68,13 +69,13 @@ pub(super) async fn forward(
     let uri = request.uri().clone();
     let Some((prefix, rest)) = proxied(uri.path()) else {
         return Err(ApiError::bad_request(
-            "the path does not name a pod or Service to forward to",
+            "the path does not specify a pod or Service to proxy to",
         ));
     };
     let reference = Reference::parse(&info.name);
     let invalid = || ApiError::bad_request(format!("invalid {} request {:?}", info.kind.singular, info.name));
     let reference = reference.ok_or_else(invalid)?;
-    let upgrades = asks_for_upgrade(request.headers());
+    let upgrades = requests_upgrade(request.headers());
     if rest.is_none() && !upgrades && matches!(*request.method(), Method::GET | Method::HEAD) {
         return redirect(&format!("{prefix}/"), &uri);
     }
@@ -83,7 +84,7 @@ pub(super) async fn forward(
     let authority = uri.authority().map(ToString::to_string);
     let host = authority.or_else(|| host(request.headers())).unwrap_or_default();
     let sent = upstream.send(server, client, |address| outgoing(request, address, &path, &uri));
-    let (address, mut response) = sent.await.map_err(|error| explained(server, error))?;
+    let (address, mut response) = sent.await.map_err(|error| with_hint(server, error))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
         for name in CORS {
@@ -111,7 +112,7 @@ fn upstream(server: &Server, info: &RequestInfo, reference: &Reference<'_>) -> R
     })
 }
 
-/// Pods have certificates of their own.
+/// Accepts any server certificate, because pods bring their own.
 fn any_server() -> Result<Arc<ClientConfig>, ApiError> {
     let config = any_certificate::client_config();
     config.map(Arc::new).map_err(ApiError::internal)
@@ -145,18 +146,18 @@ fn targets(
     Ok(targets)
 }
 
-/// Adds why this host may not reach pods.
-fn explained(server: &Server, mut error: ApiError) -> ApiError {
+/// Adds a hint on why this host may be unable to reach pods.
+fn with_hint(server: &Server, mut error: ApiError) -> ApiError {
     let nodes = by_resource("", "v1", "nodes");
     let has_agent =
         nodes.is_some_and(|nodes| server.registry.get(nodes, "", &server.config.node_name).is_some());
     if error.reason == Reason::ServiceUnavailable && !has_agent {
-        error.message += "; this API server has no agent on its host, which therefore may not reach pods";
+        error.message += "; no agent runs on this API server's host, so pods may be unreachable from it";
     }
     error
 }
 
-/// The request as the pod gets it: without the caller's credentials for this server.
+/// The request to send to the pod, without the caller's credentials for this server.
 fn outgoing(
     request: Request<Body>,
     address: SocketAddr,
@@ -169,7 +170,7 @@ fn outgoing(
     head.version = http::Version::HTTP_11;
     head.extensions.clear();
     let protocol = head.headers.get(header::UPGRADE).cloned();
-    let protocol = protocol.filter(|_| asks_for_upgrade(&head.headers));
+    let protocol = protocol.filter(|_| requests_upgrade(&head.headers));
     remove_hop_by_hop(&mut head.headers);
     if let Some(protocol) = protocol {
         let upgrade = HeaderValue::from_static("Upgrade");
@@ -203,8 +204,8 @@ fn outgoing(
     Ok(Request::from_parts(head, body))
 }
 
-/// Whether the client wants to go on in another protocol.
-fn asks_for_upgrade(headers: &HeaderMap) -> bool {
+/// Whether the client requests a protocol upgrade.
+fn requests_upgrade(headers: &HeaderMap) -> bool {
     let connection = headers.get_all(header::CONNECTION).iter();
     let mut words = connection
         .filter_map(|value| value.to_str().ok())
@@ -212,7 +213,7 @@ fn asks_for_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::UPGRADE) && words.any(|word| word.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// The parameters of a request as they go into another URL.
+/// The request's query, formatted for appending to another URL.
 fn query(uri: &Uri) -> String {
     uri.query().map_or(String::new(), |query| format!("?{query}"))
 }

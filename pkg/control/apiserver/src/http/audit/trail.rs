@@ -64,8 +64,8 @@ struct AuditDetails {
     admission: Vec<(String, String)>,
     /// Whether to log failures only.
     quiet: bool,
-    /// Whether the request acts although it is a GET.
-    acts: bool,
+    /// Whether the request can have side effects although it is a GET.
+    has_side_effects: bool,
 }
 
 impl AuditTrail {
@@ -129,9 +129,9 @@ impl AuditTrail {
         });
     }
 
-    /// Logs the request although it is a GET: a WebSocket may lead into a pod.
-    pub(crate) fn set_acting(&self) {
-        self.with(|seen| seen.acts = true);
+    /// Logs the request although it is a GET: a WebSocket may open a session in a pod.
+    pub(crate) fn set_side_effects(&self) {
+        self.with(|seen| seen.has_side_effects = true);
     }
 
     fn with(&self, update: impl FnOnce(&mut AuditDetails)) {
@@ -146,7 +146,7 @@ impl AuditTrail {
         let refused = matches!(code, 401 | 403 | 429);
         let due = refused || {
             let seen = record.seen();
-            (record.writes || seen.acts) && (code >= 400 || !seen.quiet)
+            (record.writes || seen.has_side_effects) && (code >= 400 || !seen.quiet)
         };
         if due && !record.recorded.swap(true, Ordering::Relaxed) {
             record.audit.record(record.event(code, refusal).to_string()).await;
@@ -228,7 +228,7 @@ impl ObjectRef {
     }
 
     fn to_value(&self, refusal: Option<&ApiError>) -> Value {
-        // The URL of a create has no name, but its refusal often does.
+        // The URL of a create has no name, but its error often does.
         let told = refusal.and_then(|r| r.details.as_ref()?.get("name")?.as_str());
         let name = if self.name.is_empty() {
             told.unwrap_or_default()

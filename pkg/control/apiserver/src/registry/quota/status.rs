@@ -21,7 +21,7 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 const PASS_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// Maintains the status of all quotas until shutdown.
-pub(crate) async fn keep(registry: Arc<Registry>, shutdown: CancellationToken) {
+pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let Some(kind) = by_resource("", "v1", "resourcequotas") else {
         return;
     };
@@ -85,7 +85,7 @@ async fn update_status(registry: &Registry, kind: &'static Kind, quota: &Value) 
     }
 }
 
-/// The status that a quota should have, or `None` if it has it.
+/// The desired status of a quota, or `None` if it is up to date.
 fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
     let now = Timestamp::now();
     let mut used = Usage::new();

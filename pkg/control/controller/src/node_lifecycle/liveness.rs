@@ -1,12 +1,12 @@
-//! Tracks which nodes are up: those that renew their Lease.
+//! Tracks which nodes are up, based on their Lease renewals.
 //!
-//! Only the local clock counts, from the moment when a renewal was observed: clocks of nodes may be wrong, and watches lag
-//! behind. A node is excused for time in which its renewals could not have been observed:
+//! Only the local clock is used, from the moment a renewal is observed: node clocks may be wrong, and watches
+//! lag. A node's deadline is extended by the time in which its renewals could not have been observed:
 //!
 //! - while this process is stopped or starved;
-//! - while the store accepts no writes, which the renewals of the controllers' own Lease show;
-//! - while all other nodes are silent at once, because this host is then more likely to be the one that is cut off. That
-//!   excuse lasts longer if the host receives no packets at all.
+//! - while the store accepts no writes, as shown by the renewals of the controllers' own Lease;
+//! - while all other nodes are silent at once, because this host is then more likely to be the partitioned
+//!   one. This extension lasts longer if the host receives no packets at all.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -22,27 +22,28 @@ const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// How long a node may take to create its first Lease. Leases exist only in memory, so every agent recreates its own after
 /// a server restart.
 const FIRST_LEASE_WITHIN: Duration = Duration::from_secs(20);
-/// How long nodes may take to renew their Leases once the server works again. They try every two seconds, and abandon an
-/// attempt after four.
+/// How long nodes may take to renew their Leases once the server recovers. They retry every two seconds, with
+/// a timeout of four.
 const RENEWED_WITHIN: Duration = Duration::from_secs(6);
 /// Checks run twice a second. A longer gap than this means that this process was not running.
 const PAUSE_MIN: Duration = Duration::from_millis(1500);
-/// The controllers renew their Lease every 2 s. A stall of the store must count before it has cost a node two renewals.
+/// The controllers renew their Lease every 2 s. A store stall must be detected before it costs a node two
+/// renewals.
 const STORE_STALL_MIN: Duration = Duration::from_millis(3500);
 /// The number of nodes whose simultaneous silence is suspicious. A single other node is more likely to have failed.
 const MASS_SILENCE_MIN: usize = 2;
-/// A node is no longer excused once its Lease has been expired for this long, counting only time in which this process and the
-/// store worked.
-const EXCUSED_MAX: Duration = Duration::from_secs(18);
+/// A node's deadline is no longer extended once its Lease has been expired for this long, counting only time
+/// in which this process and the store were working.
+const EXTENSION_MAX: Duration = Duration::from_secs(18);
 /// Replaces that limit while this host receives no packets. It is finite because all other hosts may have failed, and equals
 /// Kubernetes' default toleration of an unreachable node.
-const CUT_OFF_MAX: Duration = Duration::from_secs(300);
+const PARTITION_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseStatus {
     Alive,
     LeaseExpired,
-    /// It never had a Lease.
+    /// The node never had a Lease.
     NeverRenewed,
     Undecided,
 }
@@ -69,7 +70,7 @@ pub(super) struct Liveness {
     nodes: HashMap<String, Record>,
     last_check: Option<Instant>,
     reception: Reception,
-    /// For how much of the present silence of all nodes this host was cut off.
+    /// How long this host was partitioned during the current silence of all nodes.
     cut_off: Duration,
     /// When the store last accepted a write of this process. `None` without leader election.
     pub(super) store_verified: Option<Instant>,
@@ -93,7 +94,7 @@ impl Record {
         }
     }
 
-    fn excuse(&mut self, now: Instant) {
+    fn extend_deadline(&mut self, now: Instant) {
         // A kubelet renews its Lease of 40 s every 10 s.
         let of_lease = self.last.as_ref().map_or(Duration::ZERO, |_| self.duration() / 2);
         self.excused_until = Some(now + RENEWED_WITHIN.max(of_lease));
@@ -105,7 +106,7 @@ struct ObservedRenewal {
     renewal: Renewal,
     at: Instant,
     /// Whether the renewal was observed, rather than found in a list.
-    is_proof: bool,
+    is_observed: bool,
 }
 
 impl Liveness {
@@ -133,17 +134,17 @@ impl Liveness {
         self.nodes.remove(node);
     }
 
-    /// `is_new`: the Lease has just been written, rather than found in a list.
+    /// Records a Lease. `is_new` is true if it has just been written, rather than found in a list.
     pub(super) fn lease_seen(&mut self, node: &str, renewal: Renewal, is_new: bool, now: Instant) {
         let record = self.record(node, now);
         match &mut record.last {
             Some(seen) if seen.renewal.time == renewal.time => seen.renewal = renewal,
             last => {
-                let is_proof = last.is_some() || is_new;
+                let is_observed = last.is_some() || is_new;
                 *last = Some(ObservedRenewal {
                     renewal,
                     at: now,
-                    is_proof,
+                    is_observed,
                 });
                 record.silence = Duration::ZERO;
             }
@@ -155,7 +156,7 @@ impl Liveness {
         Some(self.nodes.get(node)?.last.as_ref()?.renewal)
     }
 
-    /// A node that is marked as down (`is_suspect`) needs proof: an observed renewal.
+    /// Decides whether a node is up. A node that is marked as down (`is_suspect`) needs an observed renewal.
     pub(super) fn verdict(&self, node: &str, is_suspect: bool, now: Instant) -> LeaseStatus {
         let Some(record) = self.nodes.get(node) else {
             return LeaseStatus::Undecided;
@@ -167,7 +168,7 @@ impl Liveness {
             None if has_expired => LeaseStatus::NeverRenewed,
             None => LeaseStatus::Undecided,
             Some(_) if has_expired => LeaseStatus::LeaseExpired,
-            Some(last) if is_suspect && (is_overdue || !last.is_proof) => LeaseStatus::Undecided,
+            Some(last) if is_suspect && (is_overdue || !last.is_observed) => LeaseStatus::Undecided,
             Some(_) => LeaseStatus::Alive,
         }
     }
@@ -175,11 +176,13 @@ impl Liveness {
     /// Gives all nodes time to renew their Leases after a failure of the server. Nodes that are down stay down
     /// until they do.
     pub(super) fn server_failed(&mut self, now: Instant) {
-        self.nodes.values_mut().for_each(|record| record.excuse(now));
+        self.nodes
+            .values_mut()
+            .for_each(|record| record.extend_deadline(now));
     }
 
-    /// Excuses the nodes if their renewals may have been missed. Must precede each verdict that marks a node as down. `is_witness`
-    /// selects the nodes whose renewals show that this host is connected.
+    /// Extends the nodes' deadlines if their renewals may have been missed. Must precede each verdict that
+    /// marks a node as down. `is_witness` selects the nodes whose renewals show that this host is connected.
     pub(super) fn check(&mut self, now: Instant, is_witness: impl Fn(&str) -> bool) {
         let since = |at: Instant| now.saturating_duration_since(at);
         let elapsed = self.last_check.replace(now).map_or(Duration::ZERO, since);
@@ -194,15 +197,15 @@ impl Liveness {
         let are_all_silent = self.are_all_silent(is_witness);
         if !are_all_silent {
             self.cut_off = Duration::ZERO;
-        } else if !is_blind && self.reception.is_cut_off(now) {
+        } else if !is_blind && self.reception.is_partitioned(now) {
             self.cut_off += elapsed;
         }
 
         if is_blind || are_all_silent {
-            let limit = (EXCUSED_MAX + self.cut_off).min(CUT_OFF_MAX);
+            let limit = (EXTENSION_MAX + self.cut_off).min(PARTITION_MAX);
             for record in self.nodes.values_mut() {
                 if record.silence < record.duration() + limit {
-                    record.excuse(now);
+                    record.extend_deadline(now);
                 }
             }
         }
