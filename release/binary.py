@@ -63,13 +63,13 @@ def created() -> int:
     return int(os.environ.get("SOURCE_DATE_EPOCH") or output("git", "log", "-1", "--format=%ct"))
 
 
-def find(architecture: Architecture) -> bytes:
-    """The program: the file that SVCNET_BIN names, else a release build."""
-    given = os.environ.get("SVCNET_BIN")
-    return check(Path(given) if given else build(architecture), architecture)
+def find(architecture: Architecture, is_core: bool = False) -> bytes:
+    """The program: the file that SVCNET_BIN or SVCNET_CORE_BIN names, else a release build."""
+    given = os.environ.get("SVCNET_CORE_BIN" if is_core else "SVCNET_BIN")
+    return check(Path(given) if given else build(architecture, is_core), architecture)
 
 
-def build(architecture: Architecture) -> Path:
+def build(architecture: Architecture, is_core: bool = False) -> Path:
     environment = os.environ.copy()
     name = architecture.target.replace("-", "_")
     if f"host: {architecture.target}" not in output("rustc", "-vV"):
@@ -79,10 +79,14 @@ def build(architecture: Architecture) -> Path:
         environment[f"CC_{name}"] = architecture.linker
         if not Path(output("rustc", "--print", "sysroot"), "lib/rustlib", architecture.target).is_dir():
             raise Failure(f"Rust has no library for {architecture.target}: rustup target add {architecture.target}")
-    command = ["cargo", "build", "--release", "--locked", "--bin", "svcnet", "--target", architecture.target]
+    command = ["cargo", "build", "--release", "--locked", "--package", "svcnet", "--target", architecture.target]
+    target = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target"))
+    if is_core:
+        # A folder of its own: otherwise install.sh and the tests would find it in the place of the full build.
+        target /= "core"
+        command += ["--no-default-features", "--target-dir", str(target)]
     if subprocess.run(command, cwd=REPOSITORY, env=environment, check=False).returncode:
         raise Failure("the build failed")
-    target = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target"))
     return target / architecture.target / "release/svcnet"
 
 

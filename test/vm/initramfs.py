@@ -130,6 +130,10 @@ def add_program(archive, root, name):
 
 
 def add_built(archive, binary, cache):
+    # A binary from SVCNET_BIN may have no programs beside it.
+    debug = Path(__file__).resolve().parents[2] / "target/x86_64-unknown-linux-gnu/debug" / binary.name
+    if not binary.is_file() and debug.is_file():
+        binary = debug
     if not binary.is_file():
         raise Missing(f"there is no {binary}: run `cargo build -p {binary.name}`, as svcnet itself was built")
     archive.file(f"bin/{binary.name}", stripped(binary, cache).read_bytes(), 0o755)

@@ -1,0 +1,1 @@
+"""The parts of test/release: the list of suites, and the engine that runs them."""

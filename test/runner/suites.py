@@ -1,0 +1,70 @@
+"""The suites of test/release, in the order in which they run: short ones first, and concurrent ones together."""
+
+import shlex
+
+from runner.engine import Suite
+
+# The variables with which test/run builds. Without them, a suite's own call of cargo would compile all tests again.
+SAME_BUILD = {
+    "RUSTC_WORKSPACE_WRAPPER": "clippy-driver",
+    "CLIPPY_ARGS": "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
+}
+RELEASES = ("b11d89b", "f3e1f0b", "4684365")
+
+
+def script(name: str, command: str, minutes: float, *programs: str, settings: tuple[str, ...] = ()) -> Suite:
+    """A suite that needs no test program of the debug build."""
+    return Suite(name, shlex.split(command), minutes, programs=programs, settings=settings)
+
+
+def tests(name: str, command: str, minutes: float, *settings: str, is_concurrent: bool = False) -> Suite:
+    return Suite(
+        name, shlex.split(command), minutes, is_concurrent, environment=SAME_BUILD, settings=settings, needs_tests=True
+    )
+
+
+def soak(part: str, minutes: float, *settings: str, is_concurrent: bool = True) -> Suite:
+    return tests(f"soak-{part}", f"test/soak {part}", minutes, *settings, is_concurrent=is_concurrent)
+
+
+SUITES = (
+    tests("all", "test/run --all", 90),
+    Suite("core", ["test/core"], 90, settings=("SVCNET_CORE_BIN",), needs_tests=True, needs_core=True),
+    script("semver", "test/semver", 90, "cargo-semver-checks"),
+    script("package-deb", "test/packages deb", 20, "dpkg-deb", "kubectl"),
+    script("package-cargo", "test/packages cargo", 90, "git", "kubectl"),
+    tests("conformance", "test/conformance/run", 90, "SVCNET_CONFORMANCE_"),
+    tests("runtimes", "test/runtimes/run", 45),
+    script("differential", "test/differential/run 30", 60),
+    *(
+        script(f"kubernetes-{family}", f"test/kubernetes/run --family {family}", 60, "containerd", "runc")
+        for family in ("ipv4", "ipv6", "dual")
+    ),
+    script(
+        "kubernetes-own-api", "test/kubernetes/run --api svcnet", 60, "containerd", "runc", settings=("SVCNET_ROLLOUT",)
+    ),
+    *(tests(f"upgrade-{commit}", f"test/upgrade {commit}", 60) for commit in ("this", *RELEASES)),
+    tests("vm", "test/vm/run --timeout 1800", 45),
+    tests("vm-ipvs-beside", "test/vm/run --timeout 1200 ipvs-beside", 30),
+    tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),
+    tests("vm-wireguard", "test/vm/run --memory 1536 --timeout 1600 wireguard", 40),
+    script("vm-systemd", "test/vm/systemd", 120),
+    tests("large-dashboard", "test/run --run-ignored only a_large_cluster_is_drawn", 30),
+    soak("faults", 90, "SVCNET_FAULT_", is_concurrent=False),
+    soak("diagnosis", 120, "SVCNET_DIAGNOSIS_", is_concurrent=False),
+    soak("rollouts", 90, "SVCNET_DEPLOYMENTS", "SVCNET_REPLICAS", is_concurrent=False),
+    soak("power-cuts", 120, "SVCNET_POWER_CUTS", is_concurrent=False),
+    # The longest first, so that the others run beside them.
+    soak("extremes", 12 * 60, "SVCNET_EXTREMES"),
+    soak("ingress", 100, "SVCNET_INGRESS_MINUTES"),
+    soak("endpoints", 100, "SVCNET_CHURN_ENDPOINTS"),
+    soak("agent-kills", 100, "SVCNET_CHURN_KILLS"),
+    soak("server-kills", 100, "SVCNET_STORE_KILLS"),
+    soak("pods", 100, "SVCNET_CNI_PODS"),
+    soak("etcd-cuts", 100, "SVCNET_ETCD_CUTS"),
+    tests(
+        "repairs", "env SVCNET_E2E_ALL_FAULTS=1 NEXTEST_PROFILE=soak test/run deleted_objects", 100, is_concurrent=True
+    ),
+    script("fuzz", "fuzz/run", 240, "cargo-fuzz", "c++", settings=("SVCNET_FUZZ_SECONDS",)),
+    script("bench", "test/bench/run", 120, settings=("SVCNET_BENCH_",)),
+)
