@@ -38,6 +38,14 @@ impl Ran {
         assert!(self.ok, "failed: {self:?}");
         self.out.trim()
     }
+
+    /// Whether `curl -S` ran and was refused or timed out. Any other failure says nothing about the network.
+    pub fn is_unreachable(&self) -> bool {
+        !self.ok
+            && ["curl: (7)", "curl: (28)"]
+                .iter()
+                .any(|error| self.err.contains(error))
+    }
 }
 
 impl From<Output> for Ran {
@@ -242,10 +250,24 @@ impl Lab {
         self.exec("n1", &[&["kubectl", "--cache-dir", &cache], args].concat())
     }
 
-    /// The value at a JSONPath of an object, if it is set.
+    /// The value at a JSONPath of an object, if it is set. It is `None` also if kubectl fails, which suits polling:
+    /// to assert that a field is absent, use [`Self::assert_unset`].
     pub fn value(&self, object: &str, path: &str) -> Option<String> {
         let got = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
         (got.ok && !got.out.trim().is_empty()).then(|| got.out.trim().to_string())
+    }
+
+    /// Asserts that an object exists and has no value at a JSONPath.
+    #[track_caller]
+    pub fn assert_unset(&self, object: &str, path: &str) {
+        let got = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
+        assert_eq!(got.text(), "", "{path} of {object} is set");
+    }
+
+    /// Whether the API server reports that an object does not exist.
+    pub fn is_gone(&self, object: &str) -> bool {
+        let got = self.kubectl(&["get", object, "--ignore-not-found", "-o", "name"]);
+        got.ok && got.out.trim().is_empty()
     }
 
     /// `kubectl apply -f -`; the manifest may be rejected.

@@ -63,7 +63,7 @@ fn only_servers_have_a_role(lab: &Lab) {
         "get nodes -o name -l node-role.kubernetes.io/control-plane=true",
     ));
     assert_eq!(labelled.text(), "node/n1");
-    assert_eq!(lab.value("node/n1", "{.spec.taints}"), None);
+    lab.assert_unset("node/n1", "{.spec.taints}");
 }
 
 fn processes_have_logs(lab: &Lab) {

@@ -48,6 +48,15 @@ fn log_lines(lab: &Lab, node: &str) -> Vec<String> {
     logs.text().lines().map(str::to_string).collect()
 }
 
+/// The number of TCP connections that a node has failed to open.
+fn failed_connections(lab: &Lab, node: &str) -> u64 {
+    let counters = lab.exec(node, &["grep", "^Tcp:", "/proc/net/snmp"]);
+    let (names, values) = counters.text().split_once('\n').unwrap();
+    let mut pairs = names.split(' ').zip(values.split(' '));
+    let (_, count) = pairs.find(|(name, _)| *name == "AttemptFails").unwrap();
+    count.parse().unwrap()
+}
+
 /// An open connection survives while its node's agent dies and restarts; new ones work, too.
 #[test]
 fn a_killed_agent_breaks_no_connection() {
@@ -119,13 +128,16 @@ fn a_killed_server_loses_nothing() {
     let before = log_lines(&lab, "n2").len();
     let stop = lab.lab(&["node", "stop"], &["n2", "--signal", "KILL", "--keep-pods"]);
     assert!(stop.ok, "{stop:?}");
+    let failed_before = failed_connections(&lab, "n2");
     let start = lab.lab(&["node", "start"], &["n2", "--no-wait"]);
     assert!(start.ok, "{start:?}");
     until("the name resolves on n2", || {
         (lab.cluster_ip_of_dns("n2", "nginx") == ip).then_some(())
     });
     // It reports the failure without repeating itself, although it retries dozens of times meanwhile.
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    until("the agent has tried to connect 60 times", || {
+        (failed_connections(&lab, "n2") >= failed_before + 60).then_some(())
+    });
     let logged = log_lines(&lab, "n2");
     assert!(logged.len() - before < 50, "{:#?}", &logged[before..]);
     let start = lab.lab(&["node", "start"], &["n1"]);

@@ -202,8 +202,8 @@ fn a_keeper_does_not_stay_forever() {
         "stopped the keeper"
     );
     assert!(Tunnel::open(&lab, INGRESS).is_none());
-    let ports = lab.value("node/n2", "{.metadata.annotations.svcnet\\.io/ingress-ports}");
-    assert_eq!(ports, None, "the keeper has sent clients to other nodes");
+    // The keeper has sent clients to other nodes.
+    lab.assert_unset("node/n2", "{.metadata.annotations.svcnet\\.io/ingress-ports}");
 
     lab.lab(
         &["node", "start"],

@@ -58,7 +58,9 @@ fn policy_audit_shows_the_effect_of_a_policy() {
     let described = lab.kubectl(&["describe", "networkpolicy", "only-till"]);
     assert!(described.text().contains("To Port: 80/TCP"), "{described:?}");
     until("the spy is blocked", || {
-        (!lab.curl("spy", &format!("http://{web}/")).ok).then_some(())
+        lab.curl("spy", &format!("http://{web}/"))
+            .is_unreachable()
+            .then_some(())
     });
     assert!(lab.curl("till", &format!("http://{web}/")).ok);
 

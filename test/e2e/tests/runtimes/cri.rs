@@ -161,12 +161,7 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
     assert_eq!(site.lab.value("pod/web", "{.status.podIP}"), Some(address));
     web.stop(&containerd);
     site.is_empty_soon();
-    until("its object is gone", || {
-        site.lab
-            .value("pod/web", "{.metadata.name}")
-            .is_none()
-            .then_some(())
-    });
+    until("its object is gone", || site.lab.is_gone("pod/web").then_some(()));
 }
 
 #[test]

@@ -232,7 +232,11 @@ fn services_are_announced_by_choice() {
         owners(&lab, &ip).is_empty(),
         "no node answers for a private Service"
     );
-    assert!(!lab.curl("client", &url).ok, "a private Service is unreachable");
+    let response = lab.curl("client", &url);
+    assert!(
+        response.is_unreachable(),
+        "a private Service is reached: {response:?}"
+    );
     let asked = on_n1(&lab, &["why", "172.30.0.9", "nginx:80"]);
     assert!(asked.out.contains("the serviceSelectors of"), "{asked:?}");
     assert!(lab.kubectl(&["label", "svc", "nginx", "exposure=public"]).ok);

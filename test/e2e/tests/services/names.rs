@@ -154,7 +154,7 @@ fn external_names_are_followed() {
          apiVersion: v1\nkind: Service\nmetadata: {name: alias, namespace: other}\n\
          spec: {type: ExternalName, externalName: nginx.default.svc.cluster.local}\n",
     );
-    assert_eq!(lab.value("svc/outside", "{.spec.clusterIP}"), None);
+    lab.assert_unset("svc/outside", "{.spec.clusterIP}");
     until("the CNAME to an outside name is followed", || {
         let lines = lab.dig("n2", &["outside.default.svc.cluster.local"]);
         (lines == ["192.0.2.80", "www.example.com."]).then_some(())
