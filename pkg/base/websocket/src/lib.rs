@@ -1,6 +1,8 @@
 //! WebSockets (RFC 6455) for servers and clients: the handshake and the frames, and the messages of port-forwarding.
 
 mod frames;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod handshake;
 pub mod port_forward;
 

@@ -25,6 +25,87 @@ pub fn path(data: &[u8]) {
     escaped.parse::<http::Uri>().expect("a valid URI");
 }
 
+/// The engine for look-around agrees with the library's engine, on patterns that have an equivalent without
+/// look-around. The input is a pattern, a newline, and a text.
+pub fn look_around(data: &[u8]) {
+    use crate::regex::Regex;
+
+    let Some((pattern, text)) = std::str::from_utf8(data)
+        .ok()
+        .and_then(|data| data.split_once('\n'))
+    else {
+        return;
+    };
+    // Matching takes time in proportion to the product of both lengths.
+    if pattern.len() > 200 || text.len() > 500 {
+        return;
+    }
+    let Ok(regex) = Regex::new(pattern, true) else {
+        return;
+    };
+    let (matches_anywhere, matches_at_start) = (regex.is_match(text), regex.captures(text).is_some());
+    assert!(matches_anywhere || !matches_at_start);
+
+    // Flags, names and look-around cannot be nested in another look-around.
+    if pattern.replace("(?:", "").contains("(?") {
+        return;
+    }
+    let is_match = |pattern: String| Regex::new(&pattern, true).ok().map(|regex| regex.is_match(text));
+    let Some(matches_at_end) = is_match(format!("(?:{pattern})$")) else {
+        return;
+    };
+    for (equivalent, expected) in [
+        (format!("(?=)(?:{pattern})"), matches_anywhere),
+        (format!("(?={pattern})"), matches_anywhere),
+        (format!("(?<={pattern})"), matches_anywhere),
+        (format!("^(?!{pattern})"), !matches_at_start),
+        (format!("(?<!{pattern})$"), !matches_at_end),
+    ] {
+        // The engine rejects long patterns, and groups within a positive look-around.
+        assert_ne!(
+            is_match(equivalent.clone()),
+            Some(!expected),
+            "{equivalent:?} on {text:?}"
+        );
+    }
+}
+
+/// A snippet that is refused changes no header, in any context.
+pub fn snippet(data: &[u8]) {
+    use crate::annotations::snippet::{SnippetContext, read};
+
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
+    for context in [SnippetContext::Http, SnippetContext::Server, SnippetContext::Path] {
+        let snippet = read(text, context);
+        assert!(snippet.refused.is_none() || (snippet.request.is_empty() && snippet.response.is_empty()));
+    }
+}
+
+/// The parser of the PROXY protocol consumes exactly the header: the rest is the client's request.
+pub fn proxy_protocol(data: &[u8]) {
+    use futures::FutureExt as _;
+
+    use crate::wire::proxy_protocol::read;
+
+    let parse = |stream: &mut &[u8]| read(stream).now_or_never().expect("a slice is always ready");
+    let mut rest = data;
+    let Ok(client) = parse(&mut rest) else { return };
+
+    let header = &data[..data.len() - rest.len()];
+    if header.starts_with(b"PROXY ") {
+        let line_end = header.windows(2).position(|pair| pair == b"\r\n");
+        // The first 12 bytes are read at once; no valid line is that short.
+        assert!(header.len() <= 107 && line_end.is_some_and(|end| end < 12 || end + 2 == header.len()));
+    } else {
+        let length = u16::from_be_bytes([header[14], header[15]]);
+        assert_eq!(header.len(), 16 + usize::from(length));
+    }
+    assert_eq!(parse(&mut &header[..]).expect("the same header"), client);
+    assert!(parse(&mut &header[..header.len() - 1]).is_err());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -40,6 +121,9 @@ mod tests {
             ("ingress_request", request as fn(&[u8])),
             ("ingress_response", response),
             ("ingress_path", path),
+            ("look_around", look_around),
+            ("nginx_snippet", snippet),
+            ("proxy_protocol", proxy_protocol),
         ] {
             over_seeds(target, run);
         }

@@ -6,6 +6,8 @@
 
 pub mod control;
 mod device;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod offload;
 mod peer;
 pub(crate) mod process;

@@ -23,6 +23,9 @@ mod streams;
 mod tests;
 mod websocket;
 
+#[cfg(any(test, fuzzing))]
+pub use self::spdy::fuzzing;
+
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ mod outbound;
 mod passthrough;
 mod password;
 mod pool;
-mod proxy_protocol;
+pub(crate) mod proxy_protocol;
 mod rate_limiter;
 mod recent;
 mod response_window;

@@ -14,14 +14,14 @@ const HEADER_MAX: usize = 4 << 10;
 
 /// What a load balancer says about a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) address: IpAddr,
     /// The port that the client connected to.
     pub(super) port: u16,
 }
 
 /// Reads the header. `None` if the load balancer itself connects, as for a health check.
-pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Client>> {
+pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Client>> {
     let mut start = [0; SIGNATURE.len()];
     stream.read_exact(&mut start).await?;
     if start == *SIGNATURE {

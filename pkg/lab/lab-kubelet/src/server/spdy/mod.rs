@@ -5,6 +5,8 @@
 
 mod connection;
 mod frames;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod headers;
 
 pub(super) use connection::{Stream, serve};

@@ -1,0 +1,68 @@
+//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`.
+#![allow(clippy::expect_used, reason = "panics are findings")]
+
+use std::io::ErrorKind;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use crate::{CHUNK_MAX, Input, Reader};
+
+/// Frames of a client or a server give the same messages wherever TCP splits them. The first byte selects the
+/// position of the split.
+pub fn frames(data: &[u8]) {
+    let Some((&at, bytes)) = data.split_first() else {
+        return;
+    };
+    let (first, second) = bytes.split_at(usize::from(at).min(bytes.len()));
+
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.expect("a runtime").block_on(async {
+        let whole = messages(Reader::new(bytes)).await;
+        assert_eq!(whole, messages(Reader::new(first.chain(second))).await);
+
+        let whole = messages(Reader::of_server(bytes)).await;
+        assert_eq!(whole, messages(Reader::of_server(first.chain(second))).await);
+    });
+}
+
+/// Returns all input with adjacent chunks of a message joined, and the error that stopped the reader.
+async fn messages(mut reader: Reader<impl AsyncRead + Unpin>) -> (Vec<Input>, ErrorKind) {
+    let mut all = Vec::new();
+    loop {
+        let input = match reader.next().await {
+            Ok(input) => input,
+            Err(error) => return (all, error.kind()),
+        };
+        match &input {
+            Input::Data { bytes, .. } => assert!(bytes.len() <= CHUNK_MAX),
+            Input::Ping(content) | Input::Close(content) => assert!(content.len() <= 125),
+            Input::Pong => {}
+        }
+
+        match (all.last_mut(), input) {
+            (
+                Some(Input::Data { bytes: joined, .. }),
+                Input::Data {
+                    is_first: false,
+                    bytes,
+                },
+            ) => {
+                *joined = [&joined[..], &bytes].concat().into();
+            }
+            (_, input) => all.push(input),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    include!(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../fuzz/over_seeds.rs"
+    ));
+
+    #[test]
+    fn seeds_pass() {
+        over_seeds("websocket", super::frames);
+    }
+}

@@ -1,0 +1,62 @@
+//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`.
+#![allow(clippy::expect_used, reason = "panics are findings")]
+
+use std::io::ErrorKind;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use super::frames::{Event, Reader};
+use crate::server::streams::CHUNK_MAX;
+
+/// A client's frames give the same events wherever TCP splits them. The first byte selects the position of
+/// the split.
+pub fn spdy(data: &[u8]) {
+    let Some((&at, bytes)) = data.split_first() else {
+        return;
+    };
+    let (first, second) = bytes.split_at(usize::from(at).min(bytes.len()));
+
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.expect("a runtime").block_on(async {
+        assert_eq!(events(bytes).await, events(first.chain(second)).await);
+    });
+}
+
+/// Returns all events with adjacent data of a stream joined, and the error that stopped the reader.
+async fn events(client: impl AsyncRead + Unpin) -> (Vec<Event>, ErrorKind) {
+    let (mut reader, mut all) = (Reader::new(client), Vec::new());
+    loop {
+        let mut event = match reader.next().await {
+            Ok(event) => event,
+            Err(error) => return (all, error.kind()),
+        };
+
+        if let Event::Data { stream, bytes, .. } = &mut event {
+            assert!(bytes.len() <= CHUNK_MAX);
+            if let Some(Event::Data {
+                stream: previous,
+                bytes: earlier,
+                is_last: false,
+            }) = all.last()
+                && previous == stream
+            {
+                *bytes = [&earlier[..], &bytes[..]].concat().into();
+                all.pop();
+            }
+        }
+        all.push(event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    include!(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../fuzz/over_seeds.rs"
+    ));
+
+    #[test]
+    fn seeds_pass() {
+        over_seeds("spdy", super::spdy);
+    }
+}
