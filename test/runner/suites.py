@@ -1,6 +1,7 @@
 """The suites of test/release, in the order in which they run: short ones first, and concurrent ones together."""
 
 import shlex
+from dataclasses import replace
 
 from runner.engine import Suite
 
@@ -29,7 +30,7 @@ def soak(part: str, minutes: float, *settings: str, is_concurrent: bool = True) 
 
 SUITES = (
     tests("all", "test/run --all", 90),
-    Suite("core", ["test/core"], 90, settings=("SVCNET_CORE_BIN",), needs_tests=True, needs_core=True),
+    replace(tests("core", "test/core", 90, "SVCNET_CORE_BIN"), needs_core=True),
     script("semver", "test/semver", 90, "cargo-semver-checks"),
     script("package-deb", "test/packages deb", 20, "dpkg-deb", "kubectl"),
     script("package-cargo", "test/packages cargo", 90, "git", "kubectl"),
