@@ -219,8 +219,6 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     });
     lab.reaches("client", &format!("http://{shared}:2222/"), &["b"]);
     until("the nodes have their ports back", || {
-        lab.curl("client", "http://172.30.0.11:5432/")
-            .is_unreachable()
-            .then_some(())
+        Some(lab.curl("client", "http://172.30.0.11:5432/")).filter(svcnet_e2e::Ran::is_unreachable)
     });
 }
