@@ -4,7 +4,7 @@
 use std::env::consts::ARCH;
 
 /// The version that svcnet is tested with.
-const VERSION: &str = "v1.34";
+const VERSION: &str = concat!("v", svcnet_api::kubernetes_version!());
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PackageManager {

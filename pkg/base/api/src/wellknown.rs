@@ -76,6 +76,15 @@ pub const GROUP_GATEWAY: &str = "gateway.networking.k8s.io";
 /// Suffix of the version of svcnet's API server, and of `kubeletVersion` on Nodes that its agent registers in place of a kubelet.
 pub const VERSION_SUFFIX: &str = "+svcnet";
 
+/// The Kubernetes version that svcnet reports, is tested with, and tells users to install, as `MAJOR.MINOR`.
+/// It is a macro so that `concat!` can build constants from it.
+#[macro_export]
+macro_rules! kubernetes_version {
+    () => {
+        "1.34"
+    };
+}
+
 /// Whether a `status.nodeInfo.kubeletVersion` is that of a real kubelet, which starts containers.
 pub fn is_kubelet(version: &str) -> bool {
     !version.is_empty() && !version.ends_with(VERSION_SUFFIX)

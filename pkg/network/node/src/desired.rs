@@ -9,9 +9,9 @@ use svcnet_api::read::node;
 use svcnet_api::wellknown::{self, CONDITION_POD_NETWORK, VERSION_SUFFIX};
 
 /// Shown by `kubectl get nodes` as the kubelet's version.
-const KUBELET_VERSION: &str = "v1.33.0+svcnet";
+const KUBELET_VERSION: &str = concat!("v", svcnet_api::kubernetes_version!(), ".0+svcnet");
 /// The same where the agent runs pods. Schedulers and controllers take it for that of a kubelet ([`wellknown::is_kubelet`]).
-const KUBELET_VERSION_LAB: &str = "v1.33.0+svcnet.lab";
+const KUBELET_VERSION_LAB: &str = concat!("v", svcnet_api::kubernetes_version!(), ".0+svcnet.lab");
 
 /// The machine as `Node.status.nodeInfo` describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

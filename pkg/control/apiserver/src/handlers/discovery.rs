@@ -22,7 +22,7 @@ use crate::http::{ErrorResponse, negotiate, response};
 use crate::server::Server;
 
 /// The Kubernetes version of the API, by which kubectl's dispatchers choose a client.
-pub const VERSION: &str = "v1.33.0+svcnet";
+pub const VERSION: &str = concat!("v", svcnet_api::kubernetes_version!(), ".0+svcnet");
 
 const REVIEW_VERBS: [&str; 1] = ["create"];
 
@@ -58,7 +58,8 @@ async fn paths() -> Response {
 
 async fn version() -> Response {
     let version = json!({
-        "major": "1", "minor": "33", "gitVersion": VERSION, "gitCommit": "", "gitTreeState": "clean",
+        "major": "1", "minor": svcnet_api::kubernetes_version!().trim_start_matches("1."),
+        "gitVersion": VERSION, "gitCommit": "", "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z", "goVersion": "", "compiler": "rustc", "platform": "linux/amd64",
     });
     response::json(200, &version)

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::view::{Container as ContainerView, Handler, HttpGet};
 use crate::container::{Container, Io};
 
-const AGENT: &str = "kube-probe/1.33";
+const AGENT: &str = concat!("kube-probe/", svcnet_api::kubernetes_version!());
 /// How many times a probe follows a redirection, and how much of a program's output its Event shows.
 const REDIRECTIONS_MAX: usize = 10;
 const OUTPUT_MAX: u64 = 1024;

@@ -18,7 +18,7 @@ use crate::registry::GroupVersion;
 pub(super) use paths::definition;
 
 /// The Kubernetes version of the schemas.
-const VERSION: &str = "v1.33.0";
+const VERSION: &str = concat!("v", crate::kubernetes_version!(), ".0");
 
 /// Stays compressed, since it is rarely requested.
 #[derive(Debug)]
