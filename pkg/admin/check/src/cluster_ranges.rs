@@ -1,5 +1,5 @@
-//! Keeps the cluster's address ranges from cutting this host off: a node refuses conflicting ranges when it starts, and stops if the
-//! host gets a gateway in the Service range later.
+//! Prevents the cluster's address ranges from making this host unreachable: a node rejects conflicting ranges
+//! at startup, and stops if the host later gets a gateway in the Service range.
 
 use std::net::IpAddr;
 
@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::range_overlaps::{Host, Ranges, overlaps};
 
-/// Ends with an error when this host gets a gateway in the Service range, all of which the overlay routes to the cluster. DHCP may
-/// bring one long after the start.
+/// Fails when this host gets a gateway in the Service range, which the overlay routes entirely to the
+/// cluster. DHCP may add one long after startup.
 pub async fn gateways_stay_reachable(
     ranges: Ranges,
     of: RangesOf,
@@ -37,7 +37,7 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
         Event::Lost => true,
         _ => false,
     };
-    // One may have come since the ranges were checked.
+    // A gateway may have appeared since the ranges were checked.
     let mut is_new = true;
     loop {
         if is_new && let Ok(host) = Host::read(&[]) {
@@ -46,7 +46,7 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
             if let Some(conflict) = conflicts.find(|conflict| conflict.breaks_a_running_node()) {
                 let flag = conflict.kind.flag();
                 let remedy = of.remedy(found.suggestion.as_deref());
-                return format!("--{flag}: {conflict}, which is unreachable now{remedy}");
+                return format!("--{flag}: {conflict}, which is now unreachable{remedy}");
             }
         }
         match monitor.next().await {
@@ -59,7 +59,7 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
     }
 }
 
-/// Who chooses the cluster's ranges.
+/// The server that determines the cluster's ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RangesOf {
     ThisServer,
@@ -68,7 +68,7 @@ pub enum RangesOf {
 }
 
 impl RangesOf {
-    /// What to do about ranges that overlap the host's networks, if there are free ones.
+    /// Returns the remedy for ranges that overlap the host's networks, if free ranges exist.
     fn remedy(self, free: Option<&str>) -> String {
         match (free, self) {
             (Some(flags), Self::ThisServer) => format!(". Free on this host: {flags}"),
@@ -80,7 +80,7 @@ impl RangesOf {
     }
 }
 
-/// How a node starts, as far as its ranges are concerned.
+/// The circumstances of a node's start that affect the check of its ranges.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeStart<'a> {
     /// The URLs that an agent joins; a server has none.
@@ -90,8 +90,9 @@ pub struct NodeStart<'a> {
     pub has_run: bool,
 }
 
-/// The flags whose ranges contain addresses that this host needs, and why the node must not start with them. A node that has run
-/// with them before only gets a warning if it can continue, and so does an agent without an overlay.
+/// Returns the flags whose ranges contain addresses that this host needs, with the reasons for rejecting
+/// them. A node that has run with these ranges before only gets a warning if it can continue, as does an
+/// agent without an overlay.
 pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static str, String)> {
     let host = match Host::read(&addresses_in(start.server.unwrap_or_default())) {
         Ok(host) => host,
@@ -125,8 +126,9 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
     refused
 }
 
-/// The address that a server advertises. The Service `kubernetes` leads to it, and has the family of the first Service range. The
-/// error says why pods could not reach the API; a server that has run before only gets a warning.
+/// Selects the address that a server advertises. The Service `kubernetes` routes to it, and has the IP family
+/// of the first Service range. The error explains why pods could not reach the API; a server that has run
+/// before only gets a warning.
 pub fn api_address(ranges: &Ranges, ips: NodeIps, has_run: bool) -> Result<IpAddr, String> {
     let (services, first) = (ranges.services.primary(), ips.primary());
     let is_v6 = services.addr().is_ipv6();

@@ -19,7 +19,7 @@ pub enum Verdict {
 pub struct Finding {
     pub what: String,
     pub verdict: Verdict,
-    /// Why it is needed, or what to do about it.
+    /// Why the item is needed, or how to fix it.
     pub detail: String,
 }
 
@@ -40,7 +40,7 @@ impl Finding {
         Self::new(what, Verdict::Missing, format!("{error}; {remedy}"))
     }
 
-    /// The result of trying something that svcnet cannot do without.
+    /// Creates the finding for a required feature from the result of testing it.
     pub(crate) fn tried(what: &str, result: Result<(), impl Display>, purpose: &str, remedy: &str) -> Self {
         match result {
             Ok(()) => Self::fine(what, purpose),

@@ -27,7 +27,8 @@ pub(crate) fn directories() -> [Finding; 2] {
     [state, tried("sockets", DEFAULT_RUN_DIR)]
 }
 
-/// Whether the disk with this directory has no space left for the store and for the addresses of new pods.
+/// Describes the problem if the disk with this directory has no space left for the store and for new pod
+/// addresses.
 pub fn full_disk(dir: &Path) -> Option<String> {
     let stat = nix::sys::statvfs::statvfs(existing(dir)).ok()?;
     let free = stat.blocks_available() * stat.fragment_size();
@@ -42,7 +43,8 @@ pub fn full_disk(dir: &Path) -> Option<String> {
     })
 }
 
-/// Ports, and software that interferes with svcnet. If it runs and all packets pass, none of that keeps it from working.
+/// Checks ports and conflicting software. If svcnet is running and its probes pass, none of these findings is
+/// fatal.
 pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: bool) -> Vec<Finding> {
     let mut findings = vec![api_port()];
     findings.extend(overlay_ports);
@@ -65,7 +67,8 @@ pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: 
     findings
 }
 
-/// Whether the cluster's ranges are free. A node refuses to start with a conflicting range, unless it has run with it before.
+/// Checks whether the cluster's ranges are free. A node refuses to start with a conflicting range, unless it
+/// has run with it before.
 pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
     const WHAT: &str = "address ranges";
     let host = match Host::read(&[]) {
@@ -99,7 +102,7 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
     conflicts.chain(shared).collect()
 }
 
-/// Only servers need it.
+/// Checks the API port, which only servers need.
 fn api_port() -> Finding {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
     let what = format!("TCP port {API_PORT}");
@@ -137,7 +140,7 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
     Finding::new(what, Verdict::Missing, detail)
 }
 
-/// `--wireguard-port`, and the next two.
+/// Checks `--wireguard-port` and the next two ports.
 pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
     let links = Rtnl::open().and_then(|mut rtnl| rtnl.links()).unwrap_or_default();
     let foreign = links.iter().filter(|link| {
@@ -178,7 +181,7 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
     (first..=u16::MAX).zip(channels).map(check).collect()
 }
 
-/// The processes on a port, without svcnet's own; none if no process is known to hold it.
+/// Lists the processes on a port, excluding svcnet's own. Returns `None` if no process is known to hold it.
 fn others(address: SocketAddr, protocol: &str) -> Option<Vec<ListeningProcess>> {
     let mut found = listening_processes(address);
     found.retain(|holder| holder.protocol == protocol);
@@ -213,7 +216,7 @@ pub(crate) fn programs() -> [Finding; 3] {
     })
 }
 
-/// The directory, or the nearest one above it that exists.
+/// Returns the directory or its nearest existing ancestor.
 fn existing(dir: &Path) -> &Path {
     let mut above = dir.ancestors();
     above.find(|path| path.exists()).unwrap_or(Path::new("/"))

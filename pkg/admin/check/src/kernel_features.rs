@@ -1,4 +1,4 @@
-//! Tries what svcnet needs of the kernel, in a temporary network namespace.
+//! Tests the kernel features that svcnet needs, in a temporary network namespace.
 
 use std::net::Ipv4Addr;
 
@@ -14,7 +14,7 @@ use crate::finding::{Finding, Verdict};
 const VXLAN: &str = "VXLAN";
 const WIREGUARD: &str = "WireGuard";
 
-/// A missing kind of tunnel is a problem only for the modes that use it.
+/// Marks a missing tunnel type as a problem only for the modes that use it.
 pub(crate) fn require_for(mode: Mode, findings: &mut [Finding]) {
     for finding in findings
         .iter_mut()

@@ -24,12 +24,13 @@ pub use finding::{Finding, Verdict};
 pub use host::{full_disk, ranges};
 pub use pod_network::pod_network;
 
-/// What `svcnet lab` needs: labs do not use this host's own network.
+/// Checks what `svcnet lab` needs. Labs do not use this host's network.
 pub fn lab() -> Vec<Finding> {
     all(Vec::new)
 }
 
-/// Everything, in the order in which svcnet needs it. `status` is that of the agent of this host, if one runs.
+/// Runs all checks, in the order in which svcnet needs the features. `status` is the status of the local
+/// agent, if one is running.
 pub fn host(settings: &Settings, status: &Status) -> Vec<Finding> {
     host_with_overlay(settings, status, Mode::Vxlan, WIREGUARD_PORT)
 }

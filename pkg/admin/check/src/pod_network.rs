@@ -1,4 +1,4 @@
-//! What the agent of this host reports about the pod network.
+//! Reports the local agent's findings about the pod network.
 
 use svcnet_overlay::OverlayStatus;
 use svcnet_overlay::wireguard::{Path, WireguardStatus};

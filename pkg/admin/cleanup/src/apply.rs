@@ -1,4 +1,4 @@
-//! Removes what a plan names.
+//! Applies a cleanup plan.
 
 use std::io;
 use std::path::Path;
@@ -55,7 +55,7 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
         }
         Operation::Record(_) => anyhow::bail!("some kernel parameters in it are not restored yet"),
         Operation::File(path) => ignore_missing(std::fs::remove_file(path))?,
-        // The other program may have written it again.
+        // The other program may have recreated the file.
         Operation::Rename(path, original) if original.exists() => ignore_missing(std::fs::remove_file(path))?,
         Operation::Rename(path, original) => ignore_missing(std::fs::rename(path, original))?,
         Operation::EmptyDirectory(path) => ignore_missing(std::fs::remove_dir(path))?,
@@ -81,7 +81,7 @@ pub(crate) fn remove_state(path: &Path) -> anyhow::Result<()> {
         "cni",
         "wireguard",
     ];
-    // What `svcnet store restore` and `new-ca` replaced.
+    // Include the backups that `svcnet store restore` and `new-ca` made.
     let entries = std::fs::read_dir(path)?.filter_map(Result::ok);
     let replaced = entries.map(|e| e.path()).filter(|part| {
         let name = part.file_name().map(|n| n.to_string_lossy().into_owned());

@@ -1,4 +1,4 @@
-//! Removes svcnet's route to the Service range where it keeps this host from reaching its own gateway.
+//! Removes svcnet's route to the Service range if it prevents this host from reaching its gateway.
 
 use std::net::IpAddr;
 
@@ -9,9 +9,10 @@ use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 use crate::apply::apply;
 use crate::plan::{Operation, Plan, TABLES, existing_tables};
 
-/// For a start that was refused, or a new gateway: an earlier run may have left routes that cut this host off.
+/// Removes routes of an earlier run that make this host unreachable. Called after a failed start or when a
+/// new gateway appears.
 pub fn free_gateways() {
-    let freed = obstacles_to_gateways().and_then(|plan| {
+    let freed = plan_gateway_repair().and_then(|plan| {
         apply(&plan, &mut |operation, done| match done {
             Ok(()) => tracing::warn!("{operation}: it blocked this host's gateway"),
             Err(error) => tracing::warn!("cannot {operation}: {error:#}"),
@@ -22,9 +23,9 @@ pub fn free_gateways() {
     }
 }
 
-/// What keeps this host from reaching others through a gateway of its own: svcnet's route to the Service range. With it go the proxy's
-/// rules, which drop packets to addresses there that no Service has.
-pub(crate) fn obstacles_to_gateways() -> anyhow::Result<Plan> {
+/// Plans the removal of svcnet's route to the Service range if it hides a gateway of this host. The proxy's
+/// rules are removed too, because they drop packets to unassigned addresses in that range.
+pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
     let host = Host::read(&[])?;
     let mut rtnl = Rtnl::open()?;
     let filter = RouteFilter {

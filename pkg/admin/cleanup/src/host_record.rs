@@ -28,7 +28,8 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
-    /// Adds what is about to be used to the records. A failure only means that a cleanup after a change of settings finds less.
+    /// Adds the locations that are about to be used to the records. After a failure, a cleanup with changed
+    /// settings may miss them.
     pub fn save(&self, data_dir: &Path) {
         for dir in record_dirs(data_dir) {
             if let Err(error) = Self::add_to(&dir, self.clone()) {
@@ -37,7 +38,7 @@ impl HostRecord {
         }
     }
 
-    /// Everything recorded, including the directories that hold the records.
+    /// Loads all records, including the directories that contain them.
     pub fn load(data_dir: &Path) -> Self {
         let mut all = Self::default();
         for dir in record_dirs(data_dir)
@@ -59,7 +60,7 @@ impl HostRecord {
         self.cluster_dns.extend(other.cluster_dns);
     }
 
-    /// A damaged file counts as empty.
+    /// Reads one record. A corrupt file counts as empty.
     fn read(dir: &Path) -> Self {
         let text = fs::read(dir.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
@@ -81,13 +82,13 @@ impl HostRecord {
 }
 
 fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {
-    let usual = is_of_the_host().then(|| PathBuf::from(DEFAULT_DATA_DIR));
+    let usual = is_host_process().then(|| PathBuf::from(DEFAULT_DATA_DIR));
     usual.into_iter().chain([data_dir.to_path_buf()]).collect()
 }
 
-/// Whether this process belongs to the host itself. Nodes of a lab and tests share the host's files but have a network of their
-/// own. If /proc/1 is not readable, the process counts as one of those.
-fn is_of_the_host() -> bool {
+/// Whether this process runs in the host's own network namespace. Lab nodes and tests share the host's files
+/// but have their own network. Returns false if /proc/1 is not readable.
+fn is_host_process() -> bool {
     let id = |path: &str| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     let same = |own: &str, first: &str| Some(id(own)? == id(first)?);
     same("/proc/self/ns/net", "/proc/1/ns/net") == Some(true)

@@ -1,4 +1,4 @@
-//! Finds who would lose something, or restore it, if this host were cleaned now.
+//! Finds the pods that a cleanup would disconnect, and the processes that would undo it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,12 +7,12 @@ use crate::kubelet::Kubelet;
 use crate::plan::CleanupScope;
 use crate::running_processes::{file_id, running_processes};
 
-/// Why cleaning this host now would do harm, with a remedy.
+/// Explains why a cleanup would be harmful now, with a remedy.
 pub fn in_use(scope: &CleanupScope) -> Option<String> {
     let run_dirs: Vec<PathBuf> = scope.record.run_dirs.iter().cloned().collect();
     if let Some(process) = running_processes(&run_dirs).first() {
         return Some(format!(
-            "{process} runs here and would restore what is removed. Stop it first ({})",
+            "{process} is running and would restore what is removed. Stop it first ({})",
             process.remedy()
         ));
     }
@@ -22,7 +22,8 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
         .find_map(|kubelet| kubelet.files.running_kubelet())
     {
         return Some(format!(
-            "the kubelet (pid {pid}) runs here and would start its pods again. Stop it first (systemctl stop svcnet-kubelet, or kill {pid})"
+            "the kubelet (pid {pid}) is running and would restart its pods. Stop it first (systemctl stop \
+             svcnet-kubelet, or kill {pid})"
         ));
     }
     match running_pods(scope, &kubelets) {
@@ -33,8 +34,9 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
     }
 }
 
-/// Counts running containers with an address from svcnet, that is, with a process in their namespace. Those of a kubelet do not count: they
-/// are stopped in order, and the kubelet starts them again when it is back.
+/// Counts running containers with an address from svcnet, that is, with a process in their namespace. A
+/// kubelet's containers do not count: they are stopped gracefully, and the kubelet restarts them when it
+/// returns.
 fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
     let of_kubelets = kubelets.iter().filter_map(|kubelet| kubelet.pods().ok()?);
     let sandboxes: BTreeSet<String> = of_kubelets.flat_map(|(_, pods)| pods).map(|pod| pod.id).collect();

@@ -17,21 +17,21 @@ use svcnet_host_kubelet::{Files, ROOT_DIR};
 use crate::replaced_programs::{self, Program};
 
 const GROUPS: &str = "/sys/fs/cgroup";
-/// The group of all pods: with systemd, and without.
+/// The parent cgroup of all pods, with and without systemd.
 const PODS_GROUPS: [&str; 2] = ["kubepods.slice", "kubepods"];
 const LOGS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// They end together.
+    /// Pods, which are stopped concurrently.
     Pods(Runtime, Vec<Pod>),
     /// A volume of a pod.
     Mount(PathBuf),
     ControlGroup(PathBuf),
     Chains(replaced_programs::Operation),
-    /// Data of pods.
+    /// A directory with pod data.
     Directory(PathBuf),
-    /// The configuration, which says where to look for everything else.
+    /// The kubelet's configuration, which is needed to find everything else.
     Files(Files),
 }
 
@@ -67,7 +67,7 @@ impl Kubelet {
         found.collect()
     }
 
-    /// Its pods, and their runtime; none if the runtime does not run.
+    /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
     pub(crate) fn pods(&self) -> anyhow::Result<Option<(Runtime, Vec<Pod>)>> {
         let endpoint = self.configuration["containerRuntimeEndpoint"].as_str();
         let runtime = Runtime::new(endpoint.unwrap_or_default().trim_start_matches("unix://"));
@@ -90,13 +90,13 @@ impl Kubelet {
             .flatten()
             .flatten()
             .map(|entry| entry.path());
-        // Some hierarchies of the first version have two names.
+        // Some cgroup v1 hierarchies have two names.
         let hierarchies = hierarchies.filter(|path| path.is_dir() && !path.is_symlink());
         let all = [PathBuf::from(GROUPS)].into_iter().chain(hierarchies);
         all.flat_map(below).filter(|group| group.exists()).collect()
     }
 
-    /// Pods first, and mounts before the directories that contain them.
+    /// Lists the operations: pods first, and mounts before the directories that contain them.
     fn traces(&self) -> anyhow::Result<Vec<Operation>> {
         let pods = self.pods()?.map(|(runtime, pods)| Operation::Pods(runtime, pods));
         let mounts = mounts(Path::new(ROOT_DIR))?.into_iter().map(Operation::Mount);
@@ -105,7 +105,7 @@ impl Kubelet {
     }
 }
 
-/// What this host's kubelets have left, except for files.
+/// Plans the removal of what this host's kubelets left, except for files.
 pub(crate) fn plan(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operation>> {
     let mut operations = Vec::new();
     for kubelet in Kubelet::all(data_dirs) {
@@ -162,7 +162,7 @@ fn mounts_below(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
     below
 }
 
-/// The kernel writes blanks and backslashes as octal numbers (proc_pid_mountinfo(5)).
+/// Decodes the octal escapes that the kernel uses for spaces and backslashes (proc_pid_mountinfo(5)).
 fn unescaped(text: &str) -> String {
     let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     codes
@@ -186,7 +186,7 @@ fn remove_group(group: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// The kernel removes a group together with its files, but only if it contains no other group.
+/// Removes a cgroup recursively. The kernel removes a cgroup with its files, but only if it has no children.
 fn remove_groups(group: &Path) -> io::Result<()> {
     for entry in fs::read_dir(group)? {
         let entry = entry?;
@@ -197,10 +197,10 @@ fn remove_groups(group: &Path) -> io::Result<()> {
     fs::remove_dir(group)
 }
 
-/// Never deletes what is mounted in it.
+/// Removes a directory, but never the contents of a mount inside it.
 fn remove_directory(path: &Path) -> anyhow::Result<()> {
     if let Some(mount) = mounts(path)?.first() {
-        bail!("{} is mounted in it", mount.display());
+        bail!("{} is mounted inside it", mount.display());
     }
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -210,7 +210,7 @@ fn remove_directory(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Only after everything else, which is found with their help.
+/// Removes the configuration. This must be last, because it is needed to find everything else.
 fn remove_files(files: &Files) -> anyhow::Result<()> {
     let configuration = files.configuration().unwrap_or_default();
     let kubelet = Kubelet {

@@ -1,8 +1,9 @@
-//! Removes from a host what svcnet set up there: `svcnet cleanup`.
+//! `svcnet cleanup`: removes what svcnet set up on a host.
 //!
-//! [`plan`](plan()) finds what exists, and [`apply`] removes it. They look where the settings point to, and where a [`HostRecord`]
-//! says that earlier settings pointed to. [`running_processes`] finds the processes that would restore what is removed.
-//! [`replaced_programs`] does the same for what kube-proxy and flannel left.
+//! [`plan`](plan()) finds what exists, and [`apply`] removes it. They cover the locations of the current
+//! settings, and those that a [`HostRecord`] lists for earlier settings. [`running_processes`] finds the
+//! processes that would restore what is removed. [`replaced_programs`] cleans up after kube-proxy and
+//! flannel.
 
 mod apply;
 mod blocked_gateways;

@@ -18,14 +18,14 @@ use crate::running_processes::file_id;
 pub enum Program {
     KubeProxy,
     Flannel,
-    /// Removed with the kubelet that svcnet configured; no program of `--foreign`.
+    /// The kubelet that svcnet configured. It is not a value of `--foreign`.
     Kubelet,
 }
 
-/// Tables that programs share by way of iptables.
+/// The tables that programs share through iptables.
 const SHARED_TABLES: [&str; 3] = ["nat", "filter", "mangle"];
 /// The kubelet's own chains, which it would create again.
-const OF_KUBELET: [&str; 4] = [
+const KUBELET_CHAINS: [&str; 4] = [
     "KUBE-FIREWALL",
     "KUBE-IPTABLES-HINT",
     "KUBE-KUBELET-CANARY",
@@ -35,18 +35,18 @@ const OF_KUBELET: [&str; 4] = [
 const BRIDGE: &str = "cni0";
 
 impl Program {
-    /// Those of `--foreign`.
+    /// The values of `--foreign`.
     const ALL: [Self; 2] = [Self::KubeProxy, Self::Flannel];
 
     fn owns_chain(self, name: &str) -> bool {
         match self {
-            Self::KubeProxy => Owner::of(name) == Owner::KubeProxy && !OF_KUBELET.contains(&name),
+            Self::KubeProxy => Owner::of(name) == Owner::KubeProxy && !KUBELET_CHAINS.contains(&name),
             Self::Flannel => Owner::of(name) == Owner::Flannel,
-            Self::Kubelet => OF_KUBELET.contains(&name),
+            Self::Kubelet => KUBELET_CHAINS.contains(&name),
         }
     }
 
-    /// Its own nftables tables.
+    /// Whether the program owns this nftables table.
     fn owns_table(self, name: &str) -> bool {
         match self {
             Self::KubeProxy => name == "kube-proxy",
@@ -96,7 +96,7 @@ impl FromStr for Program {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// The program's chains in a table of iptables, with the rules that lead to them.
+    /// The program's chains in an iptables table, with the rules that jump to them.
     Chains(Program, Table),
     LegacyChains(Program, Family, &'static str),
     Table(Table),
@@ -125,7 +125,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// Finds everything of these programs that exists.
+/// Finds everything that these programs left.
 pub fn plan(programs: &[Program]) -> anyhow::Result<Vec<Operation>> {
     let mut found = Vec::new();
     for program in programs {
@@ -180,7 +180,8 @@ fn tables(program: Program) -> Result<Vec<Operation>, nft::Error> {
     Ok(found)
 }
 
-/// svcnet's ipvs mode has an interface of the same name as kube-proxy's, and a table that kube-proxy does not have.
+/// Whether svcnet runs in ipvs mode. Its interface has the same name as kube-proxy's, but only svcnet has
+/// this table.
 fn svcnet_uses_ipvs() -> Result<bool, nft::Error> {
     let mut socket = Socket::open()?;
     for family in families() {
@@ -191,13 +192,13 @@ fn svcnet_uses_ipvs() -> Result<bool, nft::Error> {
     Ok(false)
 }
 
-/// Why removing it now would do harm, with a remedy.
+/// Explains why the removal would be harmful now, with a remedy.
 pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
     for program in programs {
         let process = program.process();
         if let Some(pid) = running(process) {
             return Ok(Some(format!(
-                "{process} (pid {pid}) runs here and would restore what is removed: give its DaemonSet a nodeSelector that excludes this \
+                "{process} (pid {pid}) is running and would restore what is removed: give its DaemonSet a nodeSelector that excludes this \
                  node"
             )));
         }

@@ -1,7 +1,7 @@
-//! Finds the svcnet processes that run in this host's network.
+//! Finds the svcnet processes in this host's network namespace.
 //!
-//! Each long-running command holds an abstract socket. It belongs to the network namespace, so neither another `--run-dir`
-//! nor a mount namespace hides it, and it disappears with the process, however that ends.
+//! Each long-running command holds an abstract socket. The socket belongs to the network namespace, so
+//! neither another `--run-dir` nor a mount namespace hides it, and it disappears however the process exits.
 
 use std::fmt;
 use std::io;
@@ -35,7 +35,8 @@ pub fn announce() -> io::Result<()> {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunningProcess {
     pid: i32,
-    /// As in `agent`; none if the process is in a pid namespace that this one cannot see.
+    /// The subcommand, such as `agent`; `None` if the process is in a PID namespace that is not visible from
+    /// here.
     command: Option<String>,
 }
 
@@ -60,8 +61,8 @@ impl RunningProcess {
     }
 }
 
-/// The processes that run in this network, and those that answer the CNI plugin in these directories: older releases have
-/// only that socket.
+/// Lists the processes in this network namespace, and those that serve the CNI socket in these directories:
+/// older releases have only that socket.
 pub fn running_processes(run_dirs: &[PathBuf]) -> Vec<RunningProcess> {
     let sockets = std::fs::read_to_string(SOCKETS).unwrap_or_default();
     let names = sockets
@@ -83,7 +84,7 @@ pub fn running_processes(run_dirs: &[PathBuf]) -> Vec<RunningProcess> {
     all
 }
 
-/// The process at the other end. Those of other users are ignored: any user can bind such a name.
+/// Identifies the peer process. Processes of other users are ignored, because any user can bind such a name.
 fn listener_of(stream: &UnixStream) -> Option<RunningProcess> {
     let peer = getsockopt(stream, PeerCredentials).ok()?;
     if ![0, nix::unistd::geteuid().as_raw()].contains(&peer.uid()) {

@@ -8,7 +8,7 @@ use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, bridge_filter, sysctl};
 
 use crate::apply::{apply, execute, remove_state};
-use crate::blocked_gateways::obstacles_to_gateways;
+use crate::blocked_gateways::plan_gateway_repair;
 use crate::host_record::HostRecord;
 use crate::plan::{CleanupScope, Operation, plan, restore};
 use crate::replaced_programs::{self, Program};
@@ -150,7 +150,7 @@ fn only_a_route_that_leads_to_a_gateway_is_an_obstacle() {
     let obstacles = |script: &str| {
         let work = || {
             sh(script);
-            obstacles_to_gateways().unwrap().to_string()
+            plan_gateway_repair().unwrap().to_string()
         };
         netns.run(work).unwrap()
     };

@@ -1,4 +1,5 @@
-//! Asks a container runtime about itself, and ends the pods of this host's kubelet (`runtime.v1` of `k8s.io/cri-api`).
+//! Queries a container runtime, and terminates the pods of this host's kubelet (`runtime.v1` of
+//! `k8s.io/cri-api`).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,13 +12,13 @@ use serde_json::Value;
 use svcnet_cni::cri::{Error, Runtime};
 use tokio::task::JoinSet;
 
-/// gRPC's status of a call that the runtime does not know.
+/// The gRPC status of a call that the runtime does not implement.
 const UNIMPLEMENTED: u32 = 12;
 /// The label of a sandbox that a kubelet has created.
 const POD_UID: &str = "io.kubernetes.pod.uid";
 /// The annotation of a container with its pod's `terminationGracePeriodSeconds`.
 const GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";
-/// Less than the client waits for an answer.
+/// The maximum grace period, which is shorter than the client's timeout.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(45);
 
 #[derive(Clone, PartialEq, Message)]
@@ -116,12 +117,12 @@ struct Container {
 struct StopContainerRequest {
     #[prost(string, tag = "1")]
     container_id: String,
-    /// In seconds.
+    /// The grace period, in seconds.
     #[prost(int64, tag = "2")]
     timeout: i64,
 }
 
-/// Who manages control groups. The kubelet and the runtime must use the same.
+/// The cgroup driver. The kubelet and the runtime must use the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupDriver {
     Systemd,
@@ -140,11 +141,11 @@ impl CgroupDriver {
 /// What a container runtime reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuntimeInfo {
-    /// As in `containerd`.
+    /// The runtime's name, such as `containerd`.
     pub name: String,
     pub version: String,
     pub cgroup_driver: CgroupDriver,
-    /// Where it looks for CNI plugins; empty if it does not say.
+    /// The runtime's CNI plugin directories; empty if it does not report them.
     pub cni_bin_dirs: Vec<PathBuf>,
 }
 
@@ -154,7 +155,7 @@ impl fmt::Display for RuntimeInfo {
     }
 }
 
-/// Whether the runtime answers, but runs no pods: containerd without its CRI plugin.
+/// Whether the runtime responds but does not implement CRI, like containerd without its CRI plugin.
 pub fn lacks_cri(error: &Error) -> bool {
     matches!(error, Error::Refused { status, .. } if *status == UNIMPLEMENTED)
 }
@@ -168,7 +169,7 @@ pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
         let text = status.info.get(key).map(String::as_str);
         serde_json::from_str(text.unwrap_or_default()).unwrap_or_default()
     };
-    // containerd has this call since 2.0. Before, its configuration has the answer.
+    // containerd supports this call since 2.0. For older versions, read the configuration.
     let known: Result<RuntimeConfigResponse, Error> =
         runtime.call("RuntimeService/RuntimeConfig", &Empty {}).await;
     let cgroup_driver = match known {
@@ -192,7 +193,7 @@ pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
     })
 }
 
-/// From the configuration of containerd's CRI plugin.
+/// Reads the cgroup driver from the configuration of containerd's CRI plugin.
 fn cgroup_driver_of(config: &Value) -> CgroupDriver {
     let containerd = &config["containerd"];
     let runtime = containerd["defaultRuntimeName"].as_str().unwrap_or("runc");
@@ -207,7 +208,7 @@ fn cgroup_driver_of(config: &Value) -> CgroupDriver {
 pub struct Pod {
     pub namespace: String,
     pub name: String,
-    /// The id of its sandbox.
+    /// The ID of the pod's sandbox.
     pub id: String,
 }
 
@@ -217,7 +218,7 @@ impl fmt::Display for Pod {
     }
 }
 
-/// The pods that a kubelet has created, running or ended.
+/// Lists the pods that a kubelet created, running or terminated.
 pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
     let listed: ListPodSandboxResponse = runtime.call("RuntimeService/ListPodSandbox", &Empty {}).await?;
     let of_kubelets = listed
@@ -238,7 +239,8 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
     Ok(pods)
 }
 
-/// Stops the containers of these pods, all at once, as the kubelet does it: they may end within their grace period. Then removes the pods.
+/// Stops the containers of these pods concurrently and with their grace periods, as the kubelet does. Then
+/// removes the pods.
 pub async fn end(runtime: &Runtime, pods: &[Pod]) -> anyhow::Result<()> {
     let mut all = JoinSet::new();
     for pod in pods {
@@ -249,7 +251,7 @@ pub async fn end(runtime: &Runtime, pods: &[Pod]) -> anyhow::Result<()> {
                 .with_context(|| format!("stop pod {pod}"))
         });
     }
-    // Waits for the others after a failure.
+    // Wait for all of them, even after a failure.
     let ended = all.join_all().await;
     ended.into_iter().collect()
 }

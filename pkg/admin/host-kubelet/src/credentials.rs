@@ -1,5 +1,5 @@
-//! Gives the kubelet the credentials of this host's agent, which renews them: as a credential plugin of client-go
-//! (`client.authentication.k8s.io/v1`).
+//! A client-go credential plugin (`client.authentication.k8s.io/v1`) that gives the kubelet the credentials
+//! of the local agent, which renews them.
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 use svcnet_runtime::kubeconfig;
 
-/// How long the kubelet uses a certificate before it asks again. The agent renews certificates months before they end.
-const USE_MAX: SignedDuration = SignedDuration::from_hours(1);
+/// How long the kubelet caches a certificate. The agent renews certificates months before they expire.
+const CACHE_TTL: SignedDuration = SignedDuration::from_hours(1);
 
-/// The answer to the kubelet: an ExecCredential.
+/// Returns the ExecCredential for the kubelet.
 pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
     let config = kubeconfig::read(path).with_context(|| path.display().to_string())?;
     let user = config
@@ -27,7 +27,7 @@ pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
     });
     let (certificate, key) =
         fields.with_context(|| format!("{} contains no client certificate", path.display()))?;
-    let end = Timestamp::now().checked_add(USE_MAX)?;
+    let end = Timestamp::now().checked_add(CACHE_TTL)?;
     Ok(json!({
         "apiVersion": "client.authentication.k8s.io/v1",
         "kind": "ExecCredential",

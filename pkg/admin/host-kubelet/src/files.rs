@@ -11,7 +11,7 @@ use svcnet_files::{PRIVATE, READABLE};
 const DIRECTORY: &str = "kubelet";
 const CONFIGURATION: &str = "config.json";
 
-/// The directory exists once svcnet has configured a kubelet here.
+/// The kubelet's directory, which exists once svcnet has configured a kubelet here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files(PathBuf);
 
@@ -32,12 +32,12 @@ impl Files {
         self.0.join(CONFIGURATION)
     }
 
-    /// It identifies the kubelet among the processes of this host.
+    /// The `--config` flag, which identifies this kubelet among the host's processes.
     pub(crate) fn configuration_flag(&self) -> String {
         format!("--config={}", self.configuration_path().display())
     }
 
-    /// `authority` is the PEM text of the cluster's CA.
+    /// Writes the kubelet's files. `authority` is the cluster's CA certificate in PEM.
     pub fn write(&self, configuration: &Value, kubeconfig: &Value, authority: &[u8]) -> io::Result<()> {
         let json = |value: &Value| format!("{value:#}\n").into_bytes();
         svcnet_files::replace(&self.authority(), authority, READABLE)?;
@@ -45,7 +45,8 @@ impl Files {
         svcnet_files::replace(&self.configuration_path(), &json(configuration), READABLE)
     }
 
-    /// The configuration that the kubelet was started with last; none if svcnet has never configured one here.
+    /// The configuration that the kubelet was last started with; `None` if svcnet has never configured one
+    /// here.
     pub fn configuration(&self) -> Option<Value> {
         serde_json::from_slice(&fs::read(self.configuration_path()).ok()?).ok()
     }
@@ -75,7 +76,7 @@ fn has_argument(pid: u32, fits: impl Fn(&str) -> bool) -> bool {
         .any(|word| std::str::from_utf8(word).is_ok_and(&fits))
 }
 
-/// The user's settings: an object with fields of a KubeletConfiguration. A missing file has none.
+/// Reads the user's KubeletConfiguration fields. A missing file counts as empty.
 pub fn own_settings(path: &Path) -> anyhow::Result<Value> {
     let text = match svcnet_text::read(path) {
         Ok(text) => text,

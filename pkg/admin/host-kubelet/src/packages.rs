@@ -42,7 +42,7 @@ impl MissingPrograms {
     }
 }
 
-/// Commands for root, one a line.
+/// Returns the commands to run as root, one per line.
 pub(crate) fn commands(manager: PackageManager, missing: MissingPrograms) -> Vec<String> {
     match manager {
         PackageManager::Apt => apt(missing),

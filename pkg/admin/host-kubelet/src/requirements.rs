@@ -1,4 +1,4 @@
-//! What this host lacks for a kubelet, with remedies.
+//! Checks this host's prerequisites for a kubelet, and suggests remedies.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,17 +17,18 @@ use crate::{PORT, files};
 /// Written by kubeadm when a host joins a cluster.
 const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
-/// systemd's default PATH lacks the last one, which systems with a read-only /usr use.
+/// Additional directories to search. systemd's default PATH lacks the last one, which systems with a
+/// read-only /usr use.
 const MORE_DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/opt/bin"];
 
 /// What a kubelet needs on this host.
 #[derive(Debug, Clone)]
 pub struct Requirements<'a> {
-    /// The kubelet's program, if the user has named it.
+    /// The kubelet binary, if the user specified it.
     pub program: Option<&'a Path>,
-    /// The socket of the container runtime, if the user has named it.
+    /// The socket of the container runtime, if the user specified it.
     pub runtime: Option<&'a Path>,
-    /// The user's file of settings, and what it contains.
+    /// The path and contents of the user's kubelet settings.
     pub own: (&'a Path, &'a Value),
 }
 
@@ -40,7 +41,8 @@ pub struct KubeletInstallation {
 }
 
 impl Requirements<'_> {
-    /// What to start the kubelet with, and one finding for each requirement. Something is missing if there is nothing to start.
+    /// Returns the installation to start, and one finding per requirement. The installation is `None` if a
+    /// requirement is missing.
     pub async fn check(&self) -> (Option<KubeletInstallation>, Vec<Finding>) {
         let program = match self.program {
             Some(named) => Some(named.to_path_buf()).filter(|path| is_program(path)),
@@ -57,7 +59,7 @@ impl Requirements<'_> {
             Some(socket) => Some(container_runtime::about(&Runtime::new(socket)).await),
             None => None,
         };
-        // CRI-O's packages contain the program that runs a container.
+        // CRI-O's packages include an OCI runtime.
         let (has_containerd, has_crio) = (find("containerd").is_some(), find("crio").is_some());
         let has_runtime = about.is_some() || has_containerd || has_crio;
         let missing = MissingPrograms {
@@ -75,7 +77,8 @@ impl Requirements<'_> {
                 Some(Err(error)) => lacks("container runtime", runtime_fault(error)),
                 None => {
                     let service = if has_containerd { "containerd" } else { "crio" };
-                    let detail = format!("{service} does not run; remedy: systemctl enable --now {service}");
+                    let detail =
+                        format!("{service} is not running; remedy: systemctl enable --now {service}");
                     lacks("container runtime", detail)
                 }
             });
@@ -123,7 +126,8 @@ impl Requirements<'_> {
         }
         if Path::new(KUBEADM_KUBECONFIG).exists() {
             let detail = format!(
-                "this host belongs to a cluster of kubeadm ({KUBEADM_KUBECONFIG}); remedy: kubeadm reset, which removes it from there"
+                "this host belongs to a kubeadm cluster ({KUBEADM_KUBECONFIG}); remedy: kubeadm reset, \
+                 which removes it from that cluster"
             );
             return lacks(WHAT, detail);
         }
@@ -138,7 +142,7 @@ fn conflict(other: &ListeningProcess) -> String {
         }
         "kubelet" => "systemctl disable --now kubelet",
         name if name.starts_with("k3s") => {
-            "k3s-uninstall.sh on a server of k3s, k3s-agent-uninstall.sh on an agent"
+            "k3s-uninstall.sh on a k3s server, k3s-agent-uninstall.sh on an agent"
         }
         _ => "stop it",
     };
@@ -150,7 +154,7 @@ fn has_swap(text: &str) -> bool {
     text.lines().count() > 1
 }
 
-/// Raspberry Pi's kernel has them off by default.
+/// Checks for the memory cgroup controller, which the Raspberry Pi kernel disables by default.
 fn memory_groups() -> Finding {
     const WHAT: &str = "memory control groups";
     let controllers = fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
@@ -193,7 +197,7 @@ fn not_installed(missing: MissingPrograms, named: Option<&Path>) -> Finding {
     };
     let detail = match named {
         Some(path) if missing.kubelet => format!("{} (--kubelet-path) is not a program", path.display()),
-        // At the start of a line, to copy.
+        // Put the commands on their own lines, so that they are easy to copy.
         _ => format!(
             "not installed. Run as root:\n\n{}\n",
             commands(manager, missing).join("\n")

@@ -17,11 +17,11 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How long the kubelet accepts a revoked token or certificate. Its own defaults are 2 and 5 minutes.
 const REVIEW_CACHE_TTL: &str = "5s";
 
-/// What the agent and the container runtime of this host determine.
+/// The kubelet settings that follow from the local agent and container runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub node: String,
-    /// The preferred address first.
+    /// The node's addresses, the preferred one first.
     pub addresses: Vec<IpAddr>,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
@@ -41,7 +41,7 @@ impl Settings {
             "authentication": {
                 "anonymous": {"enabled": false},
                 "webhook": {"enabled": true, "cacheTTL": REVIEW_CACHE_TTL},
-                // Admits the servers, which show a certificate of the cluster's CA.
+                // Authenticates the servers, which present a certificate from the cluster's CA.
                 "x509": {"clientCAFile": files.authority()},
             },
             "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": REVIEW_CACHE_TTL}},
@@ -49,7 +49,7 @@ impl Settings {
             "clusterDNS": self.cluster_dns,
             "clusterDomain": self.cluster_domain,
             "containerRuntimeEndpoint": format!("unix://{}", self.runtime.display()),
-            // From 1.35 on, kubelets refuse hosts with the first version of control groups by default.
+            // Since 1.35, kubelets reject hosts with cgroup v1 by default.
             "failCgroupV1": false,
             "resolvConf": self.resolv_conf,
         });
@@ -79,8 +79,9 @@ pub fn resolv_conf(servers: &[IpAddr]) -> &'static Path {
     })
 }
 
-/// A kubeconfig with the credentials of this host's agent. The agent renews them: the kubelet asks for them with `command` instead of
-/// keeping a copy. A kubelet knows only one server. Of several, it reaches those that run through the Service `kubernetes`.
+/// Builds a kubeconfig with the credentials of the local agent. Because the agent renews them, the kubelet
+/// requests them with `command` instead of keeping a copy. A kubelet supports only one server URL, so with
+/// several servers it connects through the Service `kubernetes`.
 pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[PathBuf]) -> Option<Value> {
     let of_agent = agent.clusters.first()?.cluster.as_ref()?;
     let has_several = of_agent

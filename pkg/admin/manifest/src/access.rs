@@ -46,7 +46,7 @@ const AGENT: [(&[Role], Permission); 30] = [
     // The conditions PodNetworkReady and ProxyMode.
     (ALL, right("", &["nodes/status"], &[], &["patch"])),
     (&[Overlay, Proxy, Dns, Announcer, Ingress], right("", &["services"], &[], WATCH)),
-    // The proxy is ready when this address leads to the API server.
+    // The proxy is ready when this address routes to the API server.
     (&[Proxy], right("", &["services"], &["kubernetes"], &["get"])),
     (&[Proxy, Dns, Announcer, Ingress], right("discovery.k8s.io", &["endpointslices"], &[], WATCH)),
     (&[Policy, Dns, Ingress], right("", &["namespaces"], &[], WATCH)),
@@ -68,7 +68,7 @@ const AGENT: [(&[Role], Permission); 30] = [
     (&[Announcer], right("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
     (&[Ingress], right("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
     (&[Ingress], right("networking.k8s.io", &["ingresses/status"], &[], &["patch"])),
-    // Those that Ingresses and Gateways refer to, which may be in any namespace.
+    // The ConfigMaps and Secrets that Ingresses and Gateways refer to may be in any namespace.
     (&[Ingress], right("", &["configmaps", "secrets"], &[], WATCH)),
     (&[Ingress], right(GATEWAY, &["gatewayclasses"], &[], &["create"])),
     (&[Ingress], right(GATEWAY, &["backendtlspolicies", "gatewayclasses", "gateways", "listenersets", "referencegrants"], &[], WATCH)),
@@ -128,8 +128,8 @@ fn cluster_wide(account: &str, rules: Vec<PolicyRule>) -> (ClusterRole, ClusterR
     (role, binding)
 }
 
-/// For the Lease with which replicas elect a leader.
-pub(crate) fn of_lease(account: &str, namespace: &str, lease: &str) -> (NamespacedRole, RoleBinding) {
+/// Grants access to the Lease with which replicas elect a leader.
+pub(crate) fn lease_role(account: &str, namespace: &str, lease: &str) -> (NamespacedRole, RoleBinding) {
     let rule = |names: Option<&str>, verbs: &[&str]| PolicyRule {
         api_groups: Some(strings(&["coordination.k8s.io"])),
         resources: Some(strings(&["leases"])),
@@ -137,13 +137,14 @@ pub(crate) fn of_lease(account: &str, namespace: &str, lease: &str) -> (Namespac
         verbs: strings(verbs),
         ..PolicyRule::default()
     };
-    // A request to create names no object in its URL.
+    // A create request has no object name in its URL.
     let rules = vec![rule(None, &["create"]), rule(Some(lease), &["get", "update"])];
     in_namespace(account, namespace, rules)
 }
 
-/// To delete the Pod objects that earlier releases wrote for the ingress, and that kubelets try to start.
-pub(crate) fn of_former_pods(account: &str, namespace: &str) -> (NamespacedRole, RoleBinding) {
+/// Grants permission to delete the Pod objects that earlier releases created for the ingress, which kubelets
+/// try to start.
+pub(crate) fn legacy_pod_role(account: &str, namespace: &str) -> (NamespacedRole, RoleBinding) {
     in_namespace(
         account,
         namespace,

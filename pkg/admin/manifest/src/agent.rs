@@ -17,7 +17,7 @@ use crate::settings::Settings;
 pub(crate) const NAME: &str = "svcnet";
 /// Where runtimes mount the network namespaces of pods.
 const NETNS_DIRS: [&str; 2] = ["/run/netns", "/var/run/netns"];
-/// The default of `--drain-timeout`, and time to stop.
+/// The termination grace period: the default `--drain-timeout`, plus time to stop.
 const TERMINATION_SECONDS: i64 = 330;
 /// Both pods of a node are probed at the same port, so the old one can answer for the new one until that has taken over.
 const MIN_READY_SECONDS: i32 = 5;
@@ -73,7 +73,7 @@ fn pod(settings: &Settings) -> PodSpec {
         init.push(plugin(settings));
     }
     let agent = Container {
-        // It also writes kernel parameters.
+        // The agent also writes kernel parameters.
         security_context: Some(SecurityContext {
             privileged: Some(true),
             ..SecurityContext::default()

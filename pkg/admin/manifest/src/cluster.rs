@@ -46,7 +46,7 @@ pub struct Cluster {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Kubeadm {
-    /// `HOST:PORT` in front of the API servers.
+    /// The `HOST:PORT` of the load balancer in front of the API servers.
     pub(crate) control_plane_endpoint: String,
     pub(crate) networking: Networking,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Networking {
 }
 
 impl Cluster {
-    /// Sends about twenty requests. Only reads.
+    /// Reads the settings, with about twenty read-only requests.
     pub async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
         let all = ListParams::default();
         let version = client.apiserver_version().await?.git_version;

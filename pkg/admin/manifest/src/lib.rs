@@ -1,7 +1,7 @@
-//! Manifests that install svcnet in the cluster of another Kubernetes.
+//! Manifests that install svcnet in another Kubernetes cluster.
 //!
-//! [`Request`] has the user's settings, and [`Cluster`] those that the cluster reports. [`Settings`] follow from both,
-//! and [`render`] turns them into objects: neither does any I/O.
+//! [`Request`] has the user's settings, and [`Cluster`] those that the cluster reports. [`Settings`] are
+//! derived from both, and [`render`] turns them into objects; neither does any I/O.
 
 mod access;
 mod agent;
@@ -92,8 +92,8 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         documents.add(&role)?;
         documents.add(&binding)?;
         if settings.roles.has(Role::Ingress) {
-            let of_pods = access::of_former_pods(agent::NAME, meta::NAMESPACE_NGINX);
-            let of_lease = access::of_lease(agent::NAME, NAMESPACE_SYSTEM, LEASE_INGRESS);
+            let of_pods = access::legacy_pod_role(agent::NAME, meta::NAMESPACE_NGINX);
+            let of_lease = access::lease_role(agent::NAME, NAMESPACE_SYSTEM, LEASE_INGRESS);
             for (role, binding) in [of_pods, of_lease] {
                 documents.add(&role)?;
                 documents.add(&binding)?;
@@ -106,7 +106,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         documents.add_account(controller::NAME)?;
         documents.add(&role)?;
         documents.add(&binding)?;
-        let (role, binding) = access::of_lease(controller::NAME, NAMESPACE_SYSTEM, LEASE_LOADBALANCER);
+        let (role, binding) = access::lease_role(controller::NAME, NAMESPACE_SYSTEM, LEASE_LOADBALANCER);
         documents.add(&role)?;
         documents.add(&binding)?;
         documents.add(&controller::deployment(settings))?;

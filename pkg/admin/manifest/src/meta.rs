@@ -7,9 +7,9 @@ pub(crate) use svcnet_agent_api::NAMESPACE;
 
 /// The namespace with the ConfigMap of ingress-nginx. NetworkPolicies select the ingress by it.
 pub(crate) const NAMESPACE_NGINX: &str = "ingress-nginx";
-/// The class of the same name in manifests for ingress-nginx.
+/// The IngressClass name that manifests for ingress-nginx use.
 pub(crate) const INGRESS_CLASS: &str = "nginx";
-/// The Service whose addresses Ingresses and Gateways get.
+/// The Service whose addresses are published for Ingresses and Gateways.
 pub(crate) const INGRESS_SERVICE: &str = "svcnet-ingress";
 
 pub(crate) fn named(name: &str, namespace: Option<&str>) -> ObjectMeta {

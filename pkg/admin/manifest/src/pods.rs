@@ -61,8 +61,8 @@ pub(crate) fn config() -> (Volume, VolumeMount) {
     (volume, mount)
 }
 
-/// A container that runs a role of svcnet. Its settings are environment variables, so that commands in the container
-/// (`kubectl exec`) have the same.
+/// A container that runs a svcnet role. Its settings are environment variables, so that commands run with
+/// `kubectl exec` inherit them.
 pub(crate) fn container(settings: &Settings, role: &str, port: u16, more: Vec<EnvVar>) -> Container {
     let mut env = vec![
         field("SVCNET_NODE_NAME", "spec.nodeName"),

@@ -9,7 +9,7 @@ use svcnet_api::types::CidrList;
 use crate::distribution::Distribution;
 use crate::role::Roles;
 
-/// `None` means the value of the cluster, or the default of the distribution.
+/// The user's settings. `None` selects the cluster's value or the distribution's default.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub roles: Roles,

@@ -13,7 +13,7 @@ pub(crate) enum Role {
     Announcer,
     /// Not installed by default, because clusters usually have an ingress controller.
     Ingress,
-    /// Assigns LoadBalancer addresses. The only one that does not run on every node.
+    /// Assigns LoadBalancer addresses. It is the only role that does not run on every node.
     Controller,
 }
 
@@ -28,7 +28,7 @@ const ALL: [Role; 8] = [
     Role::Controller,
 ];
 
-/// Stands for the default roles in a list.
+/// The keyword for the default roles in a list.
 const DEFAULT: &str = "default";
 
 impl Role {
@@ -95,7 +95,7 @@ impl FromStr for Roles {
             }
         }
         if roles.0.is_empty() {
-            return Err(format!("{text:?} names no role ({names})"));
+            return Err(format!("{text:?} contains no role ({names})"));
         }
         if roles.has(Role::Dns) && !roles.has(Role::Proxy) {
             return Err(
@@ -122,7 +122,7 @@ mod tests {
         assert!(all.has(Role::Ingress) && all.has(Role::Controller) && !Roles::default().has(Role::Ingress));
         assert!(!"controller".parse::<Roles>().unwrap().has_agent());
         for (text, why) in [
-            ("", "names no role"),
+            ("", "contains no role"),
             ("proxy,coredns", "\"coredns\" is not a role (overlay,"),
             ("dns", "dns needs proxy"),
         ] {

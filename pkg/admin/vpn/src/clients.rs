@@ -11,7 +11,7 @@ use svcnet_api::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, ClusterNetwork
 
 use crate::NewClient;
 
-/// The clients of a cluster: they fit one pod CIDR of the default size.
+/// The maximum number of clients per cluster, which fit into one pod CIDR of the default size.
 const CLIENTS_MAX: usize = 254;
 const NAME_MAX: usize = 63;
 
@@ -22,12 +22,12 @@ pub struct Listed {
     pub node: String,
 }
 
-/// The new clients of a node.
+/// The updated client list of a node.
 #[derive(Debug)]
 pub(crate) struct Edit<'a> {
     pub(crate) node: &'a Node,
     pub(crate) clients: Vec<VpnClient>,
-    /// The one that is added or removed.
+    /// The client that is added or removed.
     pub(crate) subject: VpnClient,
 }
 
@@ -38,7 +38,7 @@ pub fn client_name(text: &str) -> Result<String, String> {
         return Ok(text.to_string());
     }
     Err(format!(
-        "a name has 1 to {NAME_MAX} letters, digits and characters of -_.@, as in anna-laptop"
+        "a name consists of 1 to {NAME_MAX} letters, digits and the characters -_.@, such as anna-laptop"
     ))
 }
 
@@ -70,11 +70,11 @@ pub(crate) fn add<'a>(nodes: &'a [Node], new: &NewClient, key: PublicKey) -> any
     for Listed { client, .. } in &all {
         ensure!(
             client.name != *name,
-            "the VPN has a client {name} already: `svcnet vpn rm {name}` removes it"
+            "the VPN already has a client {name}: `svcnet vpn rm {name}` removes it"
         );
         ensure!(
             client.key != key,
-            "the client {} has this key already: each needs its own",
+            "the client {} already has this key: each client needs its own",
             client.name
         );
     }
@@ -140,7 +140,10 @@ fn free_address(pods: IpNet, nodes: &[Node], clients: &[Listed]) -> anyhow::Resu
                 .any(|listed| listed.client.addresses.contains(address))
     });
     free.next().with_context(|| {
-        format!("clients or nodes have the last {CLIENTS_MAX} addresses of the cluster CIDR {pods}: remove a client")
+        format!(
+            "the last {CLIENTS_MAX} addresses of the cluster CIDR {pods} are in use by clients or nodes: \
+             remove a client"
+        )
     })
 }
 
@@ -196,7 +199,7 @@ mod tests {
         );
         for (name, relay, key, error) in [
             ("anna", None, 3, "`svcnet vpn rm anna`"),
-            ("ben", None, 2, "anna has this key"),
+            ("ben", None, 2, "anna already has this key"),
             ("ben", Some("a"), 3, "a is not a relay"),
             ("ben", Some("c"), 3, "there is no node c"),
         ] {

@@ -17,13 +17,13 @@ const QUIET_ZONE: i32 = 4;
 /// A name or address, with or without a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// An IPv6 address has its brackets.
+    /// The host; an IPv6 address includes its brackets.
     host: String,
     port: Option<u16>,
 }
 
 impl Endpoint {
-    /// Where a relay is most likely reached from outside.
+    /// Guesses the public endpoint of a relay.
     pub(crate) fn of(node: &Node, announced: &Announcement) -> Self {
         let mut external = node::addresses(node).skip(node::internal_ips(node).count());
         let given = announced.endpoint.map(|endpoint| endpoint.ip());
@@ -79,13 +79,13 @@ fn is_domain(text: &str) -> bool {
 
 #[derive(Debug)]
 pub struct ClientConfig {
-    /// `None` if the client keeps its own.
+    /// The private key; `None` if the client keeps its own.
     pub private_key: Option<PrivateKey>,
     pub addresses: Vec<IpAddr>,
     /// The name of the relay's node.
     pub relay: String,
     pub relay_key: PublicKey,
-    /// As in `192.0.2.1:51822`.
+    /// The relay's endpoint, such as `192.0.2.1:51822`.
     pub endpoint: String,
     pub network: ClusterNetwork,
 }
@@ -113,7 +113,7 @@ impl fmt::Display for ClientConfig {
             list(self.addresses.iter().copied().map(IpNet::from))
         )?;
         if !dns.is_empty() {
-            // A node wrote it, and wg-quick runs the commands that a further line could hold.
+            // Validate the domain: a node wrote it, and wg-quick would run commands from an injected line.
             let search = is_domain(domain).then(|| format!("svc.{domain}"));
             writeln!(
                 f,

@@ -19,20 +19,20 @@ use svcnet_wireguard::PrivateKey;
 pub use clients::{Listed, client_name};
 pub use config::{ClientConfig, Endpoint, qr_code};
 
-/// Attempts at a write that others keep overtaking.
+/// The maximum number of attempts at a write that keeps conflicting.
 const ATTEMPTS: u32 = 20;
-/// How long a relay may take to announce the key of its VPN: polls, and the pause between them.
+/// The number and interval of polls for the relay's VPN key.
 const KEY_POLLS: u32 = 300;
 const KEY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub struct NewClient {
     pub name: String,
-    /// `None` for the first relay.
+    /// The relay's node; `None` selects the first relay.
     pub node: Option<String>,
-    /// `None` for the relay's own address.
+    /// The relay's public endpoint; `None` selects its own address.
     pub endpoint: Option<Endpoint>,
-    /// `None` to generate a pair of keys.
+    /// The client's public key; `None` generates a key pair.
     pub key: Option<PublicKey>,
 }
 
@@ -52,7 +52,7 @@ impl Vpn {
         let key = new.key.unwrap_or(generated.public());
         let (relay, client) = self.update(|nodes| clients::add(nodes, new, key)).await?;
         let Some((node, announced, relay_key)) = self.wait_for_key(&relay).await else {
-            // Its private key is about to be lost.
+            // Roll back, because the client's private key is about to be lost.
             self.remove(&new.name).await?;
             bail!("node {relay} has not started its VPN: see `svcnet status` and the log there");
         };

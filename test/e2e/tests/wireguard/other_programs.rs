@@ -140,7 +140,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     policy("{ipBlock: {cidr: 10.244.255.254/32}}");
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
 
-    assert!(vpn(&["add", "anna"]).err.contains("has a client anna already"));
+    assert!(vpn(&["add", "anna"]).err.contains("already has a client anna"));
     assert!(
         vpn(&["add", "ben"])
             .text()

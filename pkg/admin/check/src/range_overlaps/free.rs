@@ -29,7 +29,7 @@ const SERVICES: [&str; 9] = [
     "fd8c:96::/112",
 ];
 
-/// The flags that replace the networks in conflict. `None` if no candidate is free.
+/// Suggests flags that replace the conflicting ranges. Returns `None` if no candidate is free.
 pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> Option<String> {
     let mut flags = Vec::new();
     for (kind, range, candidates, other) in [

@@ -34,7 +34,7 @@ const CLUSTER_LINKS: [&str; 15] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
     pub needed: Vec<(IpAddr, AddressRole)>,
-    /// Destinations and links.
+    /// The destination and link of each route.
     pub routes: Vec<(IpNet, String)>,
 }
 

@@ -46,13 +46,13 @@ impl RangeKind {
 /// The role of an address for this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressRole {
-    /// Its own address on this link.
+    /// The host's own address on this link.
     Own(String),
     /// The next hop of a route on this link.
     Gateway(String),
     /// A server in /etc/resolv.conf.
     Resolver,
-    /// The API server that it connects to.
+    /// The API server that the host connects to.
     Server,
 }
 
@@ -128,10 +128,10 @@ impl fmt::Display for SharedRoute {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlaps {
-    /// These prevent the start.
+    /// The conflicts that prevent the start.
     pub conflicts: Vec<Conflict>,
     pub routes: Vec<SharedRoute>,
-    /// Flags with free ranges instead of those in conflict.
+    /// Flags that replace the conflicting ranges with free ones.
     pub suggestion: Option<String>,
 }
 
