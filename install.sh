@@ -6,6 +6,8 @@
 #                                  SVCNET_TOKEN, say which cluster to join
 #                                  With --with-kubelet, this host also runs containers: it needs a kubelet, containerd and runc,
 #                                  and the script says how to install what is missing
+#                                  With --core, either installs the network-only build, without the lab, workload controllers,
+#                                  ingress and dashboard; --full switches back. Upgrades keep the installed build
 #   ./install.sh stop              stop the service and the kubelet's pods, and remove what they set up in the kernel; data and
 #                                  settings stay (--force although other containers run)
 #   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, settings and binary
@@ -108,14 +110,24 @@ need() {
 # The profile to build with: `lab`, for a first look, builds faster, but is larger and slower.
 profile=release
 
-# built PROFILE: prints the path of an existing binary.
+# The build to install: full or core. If empty, a supplied binary may be either, and anything else is full.
+wanted_build=""
+
+# build_of BINARY: prints full or core. Releases that do not report it are full builds.
+build_of() {
+  if "$1" version 2>/dev/null | grep -qx 'build: core'; then echo core; else echo full; fi
+}
+
+# built PROFILE: prints the path of an existing binary of the wanted build.
 built() {
-  for candidate in "$target/x86_64-unknown-linux-gnu/$1/svcnet" \
-    "$target/aarch64-unknown-linux-gnu/$1/svcnet" "$target/$1/svcnet"; do
-    if [ -x "$candidate" ]; then
-      printf '%s\n' "$candidate"
-      return 0
-    fi
+  for root in "$target/core" "$target"; do
+    for candidate in "$root/x86_64-unknown-linux-gnu/$1/svcnet" \
+      "$root/aarch64-unknown-linux-gnu/$1/svcnet" "$root/$1/svcnet"; do
+      if [ -x "$candidate" ] && [ "$(build_of "$candidate")" = "${wanted_build:-full}" ]; then
+        printf '%s\n' "$candidate"
+        return 0
+      fi
+    done
   done
   return 1
 }
@@ -129,7 +141,12 @@ build() {
   need cc gcc "to build"
   say "building svcnet (the first build takes some minutes)"
   [ "$profile" != lab ] || say "this quick build is for labs: \`./install.sh server\` builds a smaller and faster one"
-  cargo build --profile "$profile" --locked -p svcnet
+  if [ "$wanted_build" = core ]; then
+    # A separate directory keeps it from overwriting the full binary.
+    cargo build --profile "$profile" --locked -p svcnet --no-default-features --target-dir "$target/core"
+  else
+    cargo build --profile "$profile" --locked -p svcnet
+  fi
   binary=$(built "$profile") || fail "the build produced no binary under $target"
 }
 
@@ -144,6 +161,7 @@ machine() {
 # download: from SVCNET_URL_BASE, compared with the checksums there.
 download() {
   name=svcnet-$(machine)
+  if [ "$wanted_build" = core ]; then name=svcnet-core-$(machine); fi
   scratch=$(mktemp -d)
   trap 'rm -rf "$scratch"' EXIT
   say "downloading $SVCNET_URL_BASE/$name"
@@ -183,6 +201,10 @@ find_binary() {
     fail "there is no svcnet to install: name a binary in SVCNET_BIN, or install Rust 1.90 or later and run this in a checkout"
   fi
   "$binary" version >/dev/null 2>&1 || fail "$binary does not run on this machine ($(uname -m))"
+  found=$(build_of "$binary")
+  [ "$found" = "${wanted_build:-$found}" ] ||
+    fail "$binary is the $found build, but $wanted_because the $wanted_build build: nothing was changed.
+  Supply a binary of the $wanted_build build, or install the $found build with \`$0 server --$found\` (or agent)"
 }
 
 # put_binary: installs `binary`, and keeps the one before as svcnet.old. Sets `changed` if they differ.
@@ -249,7 +271,13 @@ lab() {
   need kubectl kubernetes-client "to talk to the cluster's API"
   need curl curl "to try the Services"
   # A service on this host runs the same binary.
-  if [ ! -e "$(unit_file server)" ] && [ ! -e "$(unit_file agent)" ]; then profile=lab; fi
+  if [ ! -e "$(unit_file server)" ] && [ ! -e "$(unit_file agent)" ]; then
+    profile=lab
+  elif [ -x "$bin" ] && [ "$(build_of "$bin")" = core ]; then
+    fail "labs need the full build, and this host's service runs the core build: switch with \`$0 server --full\` (or agent)"
+  fi
+  wanted_build=full
+  wanted_because="labs need"
   find_binary
   put_binary
   "$bin" check --quiet --lab
@@ -491,7 +519,14 @@ hint_k3s() {
   done
 }
 
-# install_role ROLE OTHER-ROLE [--no-start] [--no-enable] [--with-kubelet] [FLAGS]
+# choose_build BUILD: handles --core and --full.
+choose_build() {
+  [ "${wanted_build:-$1}" = "$1" ] || fail "--core and --full cannot be combined"
+  wanted_build=$1
+  wanted_because="--$1 selects"
+}
+
+# install_role ROLE OTHER-ROLE [--no-start] [--no-enable] [--with-kubelet] [--core|--full] [FLAGS]
 install_role() {
   role=$1
   other=$2
@@ -506,6 +541,7 @@ install_role() {
     --no-start) start="" ;;
     --no-enable) enable="" ;;
     --with-kubelet) kubelet=1 ;;
+    --core | --full) choose_build "${1#--}" ;;
     *) break ;;
     esac
     shift
@@ -513,8 +549,16 @@ install_role() {
   # After other flags too.
   for flag in "$@"; do
     shift
-    if [ "$flag" = --with-kubelet ]; then kubelet=1; else set -- "$@" "$flag"; fi
+    case "$flag" in
+    --with-kubelet) kubelet=1 ;;
+    --core | --full) choose_build "${flag#--}" ;;
+    *) set -- "$@" "$flag" ;;
+    esac
   done
+  if [ -z "$wanted_build" ] && [ -x "$bin" ]; then
+    wanted_build=$(build_of "$bin")
+    wanted_because="this host has"
+  fi
   hint_k3s
   # A joined agent removes the token from the settings, and cannot remove a file.
   if [ -n "${SVCNET_TOKEN_FILE:-}" ]; then
@@ -636,7 +680,9 @@ Next:
   kubectl get nodes,svc -o wide
   svcnet token create --role join --node NAME      # prints a token for ./install.sh agent${overlay:+ --overlay $overlay} on the host NAME
 TEXT
-  if [ -n "$kubelet" ]; then
+  if [ -n "$kubelet" ] && [ "$(build_of "$bin")" = core ]; then
+    echo "  kubectl run web --image=nginx      # runs a container here"
+  elif [ -n "$kubelet" ]; then
     echo "  kubectl create deployment web --image=nginx      # runs a container here"
   fi
 }

@@ -1,16 +1,16 @@
-//! Tells `svcnet version` which commit it is built from, and warns of builds without the flags in `.cargo/config.toml`.
+//! Embeds the commit for `svcnet version`, and warns about builds without the flags in `.cargo/config.toml`.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-/// What the binary is built from.
+/// The paths that the binary is built from.
 const SOURCES: [&str; 5] = ["Cargo.toml", "Cargo.lock", ".cargo", "cmd", "pkg"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // Debug builds name no commit, which would rebuild them after each commit.
+    // Debug builds omit the commit; otherwise every commit would trigger a rebuild.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         name_commit();
         warn_if_dynamic();
@@ -18,7 +18,7 @@ fn main() {
 }
 
 fn name_commit() {
-    // In an unpacked archive, git would find whatever repository lies around it.
+    // In an unpacked archive, git would find an unrelated enclosing repository.
     if !Path::new(ROOT).join(".git").exists() {
         return;
     }

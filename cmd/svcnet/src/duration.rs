@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use svcnet_api::types::GoDuration;
 
-/// Parses `90s`, `24h`, `1h30m` and `30d`: Go's units and days. Fractions of a second are refused: a token with a lifetime of
-/// 0 s would never expire.
+/// Parses `90s`, `24h`, `1h30m` and `30d`: Go's units, plus days. Rejects fractions of a second, because a
+/// token with a lifetime of 0 s would never expire.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let duration = GoDuration::with_days(text.trim())
         .ok()

@@ -25,7 +25,8 @@ use crate::settings::{ConfigError, GivenSettings, Problems};
 /// The cluster DNS has the tenth address of the Service range, by convention.
 const DNS_HOST: u32 = 10;
 
-/// A comma-separated value. Not written `Vec`, which clap's derive takes for a flag that may be repeated.
+/// A comma-separated value. The alias hides `Vec` from clap's derive macro, which would treat it as a
+/// repeatable flag.
 pub(crate) type List<T> = Vec<T>;
 
 /// Parses a comma-separated value.
@@ -48,7 +49,7 @@ pub(crate) fn network(text: &str) -> Result<IpNet, String> {
         .map_err(|_| format!("{text:?} is not a network like 192.0.2.0/24"))
 }
 
-/// An object of a namespace.
+/// Parses `NAMESPACE/NAME`.
 pub(crate) fn namespaced(text: &str) -> Result<ObjectKey, String> {
     let valid = |part: &str| names::dns_subdomain(part).is_empty();
     match text.split_once('/') {
@@ -68,7 +69,7 @@ pub(crate) fn address_and_port(text: &str) -> Result<SocketAddr, String> {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Process")]
 pub(crate) struct ProcessFlags {
-    /// Read settings from this YAML file; a missing file is an error only if this flag names it
+    /// Configuration file; must exist only if given explicitly
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     #[command(flatten)]
@@ -81,15 +82,15 @@ pub(crate) struct ProcessFlags {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Restarts")]
 pub(crate) struct RestartFlags {
-    /// After a stop, keep serving and keep the node's addresses and endpoints for this long, until the next process takes over;
-    /// 0 disables it
+    /// How long to keep serving, and to keep the node's addresses and endpoints, between a stop and the next
+    /// start; 0 disables this
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = up_to_a_day)]
     restart_grace_period: Duration,
-    /// After a restart, keep open requests, WebSockets and streams in the previous process for this long
+    /// How long the previous process may drain requests, WebSockets and streams after a restart
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = up_to_a_day)]
     drain_timeout: Duration,
-    /// Replace a running process that has this flag and the same --run-dir. For containers, where nothing outlives the main
-    /// process (true or false)
+    /// Take over from a running process with this flag and the same --run-dir; for containers, where no
+    /// process outlives the main one
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
@@ -120,29 +121,30 @@ impl RestartFlags {
 /// Where a process keeps its files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Directories {
-    /// Directory for state that survives a restart
+    /// Directory for persistent state
     #[arg(long, value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
     pub(crate) data_dir: PathBuf,
-    /// Directory for sockets and other files that need not survive a restart
+    /// Directory for sockets and other runtime files
     #[arg(long, value_name = "DIR", default_value = DEFAULT_RUN_DIR)]
     pub(crate) run_dir: PathBuf,
 }
 
 impl Directories {
-    /// Where roles keep the last known state of the cluster, from their first start on.
+    /// The directory where roles cache the last known state of the cluster. It exists after their first
+    /// start.
     pub(crate) fn cache(&self) -> PathBuf {
         self.data_dir.join("cache")
     }
 
     /// Whether a server has run here before.
-    pub(crate) fn has_served(&self) -> bool {
+    pub(crate) fn has_run_server(&self) -> bool {
         self.data_dir.join("pki").exists()
     }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Logging {
-    /// Log level: error, warn, info, debug or trace; for one part of svcnet: svcnet_proxy=debug
+    /// Log level: error, warn, info, debug or trace; or per crate, such as svcnet_proxy=debug
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = log_level)]
     pub(crate) log_level: String,
     /// Log format: text or json
@@ -198,8 +200,8 @@ pub(crate) fn host_name() -> String {
 pub(crate) struct NodeFlags {
     #[command(flatten)]
     pub(crate) name: NodeName,
-    /// Address of this node towards the other nodes; for dual stack one of each family, separated by a comma
-    /// [default: that of the interface with the default route]
+    /// IP address at which other nodes reach this node; two, comma-separated, for dual stack [default: the
+    /// address of the interface with the default route]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) node_ip: Option<NodeIps>,
 }
@@ -207,8 +209,8 @@ pub(crate) struct NodeFlags {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "API")]
 pub(crate) struct KubeconfigFlags {
-    /// Kubeconfig of the API server to use (https or plain http)
-    /// [default: DATA-DIR/agent/kubeconfig.yaml, which a server writes, or an agent when it joins]
+    /// Kubeconfig of the API server (HTTPS or HTTP) [default: DATA-DIR/agent/kubeconfig.yaml, written by a
+    /// server or a joined agent]
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
 }
@@ -227,8 +229,8 @@ impl KubeconfigFlags {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Process")]
 pub(crate) struct OpsFlags {
-    /// Serve /healthz, /readyz and /metrics here [default: 127.0.0.1 and a port: agent, proxy 10249; dns 9153;
-    /// announcer 7472; ingress 10254; overlay 10251; controller 10257]
+    /// Listen address for /healthz, /readyz and /metrics [default: 127.0.0.1:10249; as single roles, dns uses
+    /// port 9153, announcer 7472, ingress 10254, overlay 10251, controller 10257]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = address_and_port)]
     metrics_bind_address: Option<SocketAddr>,
 }
@@ -244,14 +246,14 @@ impl OpsFlags {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct Cluster {
-    /// Address range of pods, a /24 of it for each node; for dual stack two, separated by a comma
+    /// Pod address range, divided into a /24 per node; two, comma-separated, for dual stack
     #[arg(long, value_name = "CIDR", default_value = DEFAULT_CLUSTER_CIDR)]
     pub(crate) cluster_cidr: CidrList,
-    /// Address range of Services (ClusterIPs); two for dual stack
+    /// Service (ClusterIP) address range; two for dual stack
     #[arg(long, value_name = "CIDR", default_value = DEFAULT_SERVICE_CIDR)]
     pub(crate) service_cluster_ip_range: CidrList,
-    /// Address of the cluster DNS, or one of each family
-    /// [default: the tenth address of the Service range, as in 10.96.0.10]
+    /// Cluster DNS address, or one per IP family [default: the tenth address of the Service range, such as
+    /// 10.96.0.10]
     #[arg(long, value_name = "ADDRESS", value_parser = list::<IpAddr>)]
     cluster_dns: Option<List<IpAddr>>,
     /// DNS domain of the cluster
@@ -309,7 +311,7 @@ impl Cluster {
         }
     }
 
-    /// Refuses ranges that would cut this host off.
+    /// Rejects ranges that would make this host unreachable.
     pub(crate) fn check_on_host(
         &self,
         given: &GivenSettings,
@@ -322,7 +324,7 @@ impl Cluster {
         problems.check()
     }
 
-    /// Which of its addresses a server advertises.
+    /// Selects the address that a server advertises.
     pub(crate) fn api_address(
         &self,
         given: &GivenSettings,
@@ -337,7 +339,7 @@ impl Cluster {
         problems.check().map(|()| address)
     }
 
-    /// Takes the settings that were not given here from what the server reported when this node joined.
+    /// Fills in unspecified settings with those that the server reported when this node joined.
     pub(crate) fn adopt(&mut self, given: &GivenSettings, facts: &ClusterFacts) -> anyhow::Result<()> {
         if !given.has("cluster-cidr") {
             self.cluster_cidr = facts.cluster_cidr.parse()?;

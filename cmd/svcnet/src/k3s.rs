@@ -1,7 +1,7 @@
 //! Hints for users who bring the flags or the config.yaml of k3s.
 
 enum Equivalent {
-    /// A setting of svcnet, and a remark about its values.
+    /// The equivalent svcnet setting, and a note about its values.
     Setting(&'static str, &'static str),
     /// What to do instead.
     None(&'static str),
@@ -35,7 +35,7 @@ const SETTINGS: &[(&[&str], Equivalent)] = &[
     (&["kube-apiserver-arg", "kube-controller-manager-arg", "kube-scheduler-arg"], Equivalent::None("svcnet does not run that program: `svcnet server --help` lists its own settings")),
 ];
 
-/// What replaces a setting of k3s. `prefix` precedes names of settings: `--` for flags.
+/// Describes the replacement for a k3s setting. `prefix` precedes setting names: `--` for flags.
 pub(crate) fn hint(name: &str, prefix: &str) -> Option<String> {
     let (_, equivalent) = SETTINGS.iter().find(|(names, _)| names.contains(&name))?;
     let advice = match equivalent {
@@ -46,7 +46,7 @@ pub(crate) fn hint(name: &str, prefix: &str) -> Option<String> {
     Some(format!("this is a setting of k3s; {advice}"))
 }
 
-/// What replaces a component that k3s accepts in `--disable`.
+/// Describes the replacement for a component that k3s accepts in `--disable`.
 pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
     match name {
         "traefik" => Some("the equivalent of k3s's traefik is ingress"),
@@ -59,13 +59,11 @@ pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]
     fn hints_lead_from_unknown_settings_to_existing_ones() {
-        let command = crate::cli::Cli::command();
+        let command = crate::cli::command();
         let server = command.find_subcommand("server").unwrap();
         let exists = |name: &str| server.get_arguments().any(|arg| arg.get_long() == Some(name));
         for (names, equivalent) in SETTINGS {

@@ -1,4 +1,4 @@
-//! What long-running commands share: runtime, logs, metrics, signals, health endpoints and roles.
+//! The infrastructure of long-running commands: runtime, logs, metrics, signals, health endpoints and roles.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -29,26 +29,28 @@ use crate::restart::{Restart, RestartConfig};
 
 /// Worker threads for all roles. Agents are idle most of the time, and each thread costs memory.
 const WORKERS: usize = 2;
-/// What roles programmed stays in the kernel, even after this timeout.
+/// How long roles may take to stop. The kernel keeps their state even after a timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// For roles that complete what clients have begun. systemd kills a service after 90 s.
+/// How long roles may take to finish in-flight requests. systemd kills a service after 90 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long blocking tasks may delay the fork of the keeper.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(500);
-/// The interval of attempts to open the operations port while the previous process has it.
+/// The retry interval for binding the operations port while the previous process holds it.
 const OPS_RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Process {
     pub(crate) health: Health,
-    /// What the operations port answers below `/inspect/`.
+    /// The handlers of the operations port under `/inspect/`.
     pub(crate) routes: Routes,
     pub(crate) findings: FindingsGauge,
-    /// Ready once the roles have started; until then its reason is what the process waits for.
+    /// The health component that becomes ready once the roles have started. Until then, it reports what the
+    /// process is waiting for.
     pub(crate) start: Component,
     pub(crate) shutdown: CancellationToken,
-    /// Cancelled before `shutdown`, for roles that need the others while they complete their clients' requests.
+    /// Cancelled before `shutdown`, so that roles can drain their requests while the roles they depend on
+    /// still run.
     pub(crate) stopping: CancellationToken,
-    /// Cancelled before both if the process has to start again.
+    /// Cancelled before `stopping` and `shutdown` if the process must restart itself.
     start_again: CancellationToken,
     restart: Restart,
     draining: TaskTracker,
@@ -81,7 +83,7 @@ pub(crate) fn run(
         };
         let started = tokio::select! {
             started = starting => started.inspect(|()| start.ready()),
-            // For example while it waits for a server.
+            // A signal can interrupt the start, for example while waiting for a server.
             () = stopping.cancelled() => Ok(()),
         };
         let start_again = process.start_again.clone();
@@ -98,11 +100,11 @@ pub(crate) fn run(
     finished
 }
 
-/// Replaces this process by a new one with the same arguments. Returns only if that fails.
+/// Re-executes this program with the same arguments. Returns only on failure.
 fn start_again() -> anyhow::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
-    // An upgrade may have replaced the file. By its path, the process keeps its name in `ps`.
+    // An upgrade may have replaced the file. Prefer the real path, which preserves the process name in `ps`.
     let path = std::env::current_exe().ok().filter(|path| path.exists());
     let path = path.unwrap_or_else(|| "/proc/self/exe".into());
     let error = Command::new(path).arg0(name).args(args).exec();
@@ -125,7 +127,7 @@ fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Res
         restart.stop_requested();
         stopping.cancel();
         tracing::info!("stopping; the data plane keeps forwarding");
-        // A second signal ends the process at once.
+        // A second signal terminates the process immediately.
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
@@ -162,26 +164,27 @@ impl Process {
 
     /// Waits until the process has to stop, unless its start failed, and stops the roles.
     async fn finish(mut self, started: anyhow::Result<()>) -> anyhow::Result<()> {
-        let ended = match started {
+        let outcome = match started {
             Ok(()) => self.until_stopped().await,
             Err(error) => Err(error),
         };
-        if ended.is_err() {
+        if outcome.is_err() {
             self.restart.failed();
         }
         self.stopping.cancel();
         self.drain().await;
         self.shutdown.cancel();
         self.stop_roles().await;
-        ended
+        outcome
     }
 
-    /// For a role that takes over from the previous process and hands over to the next one.
+    /// Returns the handle with which a role takes over from the previous process and hands over to the next.
     pub(crate) fn handover(&self, part: Part) -> Handover {
         self.restart.keeper.handover(part)
     }
 
-    /// Stops what the previous process still does for roles that are now disabled. For when all roles have started.
+    /// Stops the parts of the previous process whose roles are now disabled. Call this after all roles have
+    /// started.
     pub(crate) fn release_unused_parts(&self) {
         let keeper = self.restart.keeper.clone();
         tokio::task::spawn_blocking(move || keeper.release_unused_parts());
@@ -202,7 +205,8 @@ impl Process {
         let mut failures = Backoff::default();
         let server = loop {
             match OpsServer::bind(address).await {
-                // The previous process may be of a release without --take-over: the DaemonSet controller deletes its pod.
+                // The previous process may be a release without --take-over. The DaemonSet controller will
+                // delete its pod.
                 Err(error) if self.restart.takes_over() => {
                     _ = failures.failed("waiting for the previous process to exit", &error.to_string());
                     tokio::time::sleep(OPS_RETRY).await;
@@ -217,7 +221,8 @@ impl Process {
         Ok(())
     }
 
-    /// What roles run on. With a journal directory, they start from the last known objects while the API server is away.
+    /// Creates the context of the roles. With a journal directory, they start from the last known objects
+    /// while the API server is unreachable.
     pub(crate) async fn context(
         &self,
         kubeconfig: &Path,
@@ -261,7 +266,7 @@ impl Process {
         self.roles.spawn(role);
     }
 
-    /// Starts the process again when `event` completes. The data plane keeps forwarding meanwhile.
+    /// Restarts the process when `event` completes. The data plane keeps forwarding meanwhile.
     pub(crate) fn restart_after(&self, event: impl Future<Output = ()> + Send + 'static) {
         let (restart, stopping) = (self.start_again.clone(), self.stopping.clone());
         tokio::spawn(async move {
@@ -291,30 +296,30 @@ impl Process {
             .await
             .is_err()
         {
-            tracing::warn!("a role did not complete its requests within {DRAIN_TIMEOUT:?}");
+            tracing::warn!("a role did not drain its requests within {DRAIN_TIMEOUT:?}");
         }
     }
 
-    /// Returns at shutdown, or with an error when a role ends before it.
+    /// Returns at shutdown, or with an error if a role exits earlier.
     async fn until_stopped(&mut self) -> anyhow::Result<()> {
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             () = self.stopping.cancelled() => return Ok(()),
-            Some(ended) = self.roles.join_next() => ended,
+            Some(outcome) = self.roles.join_next() => outcome,
         };
         if self.stopping.is_cancelled() {
             return Ok(());
         }
-        match ended {
+        match outcome {
             Ok((name, Err(error))) => Err(error.context(format!("the role {name} failed"))),
-            Ok((name, Ok(()))) => Err(anyhow!("the role {name} ended unexpectedly")),
+            Ok((name, Ok(()))) => Err(anyhow!("the role {name} exited unexpectedly")),
             Err(error) => Err(anyhow!(error).context("a role panicked")),
         }
     }
 
     async fn stop_roles(&mut self) {
         let all = async {
-            while let Some(ended) = self.roles.join_next().await {
-                match ended {
+            while let Some(outcome) = self.roles.join_next().await {
+                match outcome {
                     Ok((_, Ok(()))) => {}
                     Ok((role, Err(error))) => tracing::warn!(role, "stopped with an error: {error:#}"),
                     Err(error) => tracing::warn!(%error, "a role panicked while stopping"),

@@ -1,4 +1,4 @@
-//! What a process does between the shutdown of its roles and its exit: it leaves a keeper, or becomes one.
+//! The phase between stopping the roles and exiting, in which a process forks a keeper or becomes one.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ pub(crate) struct RestartConfig {
 }
 
 impl RestartConfig {
-    /// For commands without a role that serves clients of the node.
+    /// The configuration for commands whose roles serve no clients on the node.
     pub(crate) fn none() -> Self {
         Self {
             run_dir: PathBuf::new(),
@@ -32,7 +32,7 @@ impl RestartConfig {
     }
 }
 
-/// Cheap to clone.
+/// The restart state of a process. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Restart {
     pub(crate) keeper: Keeper,

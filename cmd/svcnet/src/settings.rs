@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::k3s;
 
-/// Read if it exists, unless `--config` names another file.
+/// The configuration file that is read if it exists, unless `--config` specifies another.
 pub(crate) const DEFAULT_FILE: &str = "/etc/svcnet/config.yaml";
 
 /// Invalid configuration: one line for each problem.
@@ -40,7 +40,7 @@ impl fmt::Display for ConfigError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileRequirement {
     MustExist,
-    /// For the command that creates it.
+    /// Used by `config set`, which creates the file.
     MayBeMissing,
 }
 
@@ -54,7 +54,7 @@ struct File {
 impl File {
     /// Reads the file that the arguments or the environment name, else [`DEFAULT_FILE`] if it exists.
     fn read(args: &[OsString], command: &Command, named: FileRequirement) -> Result<Self, ConfigError> {
-        let name = named_on(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
+        let name = config_path_in(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
         let may_be_missing = name.is_none() || named == FileRequirement::MayBeMissing;
         let path = name.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
         match svcnet_text::read(&path) {
@@ -102,7 +102,7 @@ impl File {
     }
 }
 
-/// The library's default messages address programmers.
+/// Formats a YAML error for users; the library's default messages are meant for programmers.
 fn yaml_error(error: &serde_saphyr::Error) -> String {
     match error.without_snippet() {
         serde_saphyr::Error::DuplicateMappingKey {
@@ -116,7 +116,7 @@ fn yaml_error(error: &serde_saphyr::Error) -> String {
     }
 }
 
-/// A value as its flag would take it.
+/// Converts a YAML value to the text that its flag would accept.
 fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -131,8 +131,8 @@ fn text_of(value: &Value) -> Option<String> {
     }
 }
 
-/// `--config` is needed before the arguments can be parsed.
-fn named_on(args: &[OsString]) -> Option<PathBuf> {
+/// Finds the value of `--config`, which is needed before the arguments can be parsed.
+fn config_path_in(args: &[OsString]) -> Option<PathBuf> {
     let mut args = args.iter().take_while(|arg| *arg != "--");
     while let Some(arg) = args.next() {
         if arg == "--config" {
@@ -146,13 +146,13 @@ fn named_on(args: &[OsString]) -> Option<PathBuf> {
 }
 
 /// Whether the command reads the environment and the configuration file.
-fn takes_settings(command: &Command) -> bool {
+pub(crate) fn takes_settings(command: &Command) -> bool {
     command
         .get_arguments()
         .any(|arg| arg.get_long() == Some("config"))
 }
 
-/// The flag's name, unless it takes no value: `--dry-run` and its like are requests, not settings.
+/// Returns the flag's name, unless it takes no value: switches such as `--dry-run` are not settings.
 fn setting(arg: &Arg) -> Option<String> {
     let flag = arg.get_long().filter(|_| arg.get_action().takes_values());
     flag.map(str::to_string)
@@ -209,12 +209,15 @@ impl GivenSettings {
         }
     }
 
-    /// Parses the command line. All invalid settings of a role are reported together, each by the name that the user gave it.
+    /// Parses the command line. Reports all invalid settings of a role together, each under the name that the
+    /// user used.
     pub(crate) fn parse(&self, mut command: Command, args: &[OsString]) -> anyhow::Result<ArgMatches> {
         let Some(file) = &self.file else {
             return Ok(command.try_get_matches_from(args)?);
         };
         command = with_settings(command, file);
+        let args = &join_booleans(&command, args);
+
         let mut invalid: BTreeMap<String, String> = BTreeMap::new();
         loop {
             match command.clone().try_get_matches_from(args) {
@@ -282,6 +285,10 @@ impl GivenSettings {
         file.values.contains_key(flag).then_some(&*file.path)
     }
 
+    pub(crate) fn is_flag(&self, flag: &str) -> bool {
+        self.source(flag) == Some(Source::Flag)
+    }
+
     pub(crate) fn is_from_file(&self, flag: &str) -> bool {
         matches!(self.source(flag), Some(Source::File(_)))
     }
@@ -301,6 +308,34 @@ impl GivenSettings {
     }
 }
 
+/// Rewrites `--flag false` as `--flag=false`. Boolean flags require the equals sign, because an optional value would
+/// otherwise consume a subcommand that follows.
+fn join_booleans(command: &Command, args: &[OsString]) -> Vec<OsString> {
+    let role = args.get(1).and_then(|role| command.find_subcommand(role));
+    let booleans = role
+        .into_iter()
+        .flat_map(Command::get_arguments)
+        .filter(|arg| arg.is_require_equals_set());
+    let booleans: Vec<String> = booleans
+        .filter_map(Arg::get_long)
+        .map(|flag| format!("--{flag}"))
+        .collect();
+
+    let mut joined: Vec<OsString> = Vec::new();
+    for arg in args {
+        match joined.last_mut() {
+            Some(last)
+                if (arg == "true" || arg == "false") && booleans.iter().any(|flag| *last == **flag) =>
+            {
+                last.push("=");
+                last.push(arg);
+            }
+            _ => joined.push(arg.clone()),
+        }
+    }
+    joined
+}
+
 /// Applies a change to every setting of every role.
 fn map_settings(command: Command, change: impl Fn(Arg, &str) -> Arg) -> Command {
     command.mut_subcommands(|role| {
@@ -314,14 +349,14 @@ fn map_settings(command: Command, change: impl Fn(Arg, &str) -> Arg) -> Command 
     })
 }
 
-/// Has clap read the settings of all roles from the environment and the file too.
+/// Makes clap also read the settings of all roles from the environment and the file.
 fn with_settings(command: Command, file: &File) -> Command {
     let command = command.mut_subcommands(|role| {
         let is_role = takes_settings(&role);
         role.args_override_self(is_role)
     });
     map_settings(command, |arg, flag| {
-        let arg = arg.env(variable(flag)).hide_env_values(true);
+        let arg = arg.env(variable(flag)).hide_env(true);
         match file.values.get(flag) {
             Some(value) => arg.default_value(value.clone()).required(false),
             None => arg,
@@ -329,7 +364,7 @@ fn with_settings(command: Command, file: &File) -> Command {
     })
 }
 
-/// Replaces clap's suggestion for an unknown flag, which goes by spelling, if k3s has that flag.
+/// Replaces clap's spelling suggestion for an unknown flag with a hint, if it is a k3s flag.
 fn with_k3s_hint(mut error: clap::Error) -> clap::Error {
     let hint = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(flag))) => {
@@ -347,7 +382,7 @@ fn with_k3s_hint(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The flag whose value clap refused, and the reason.
+/// Returns the flag whose value clap rejected, and the reason.
 fn invalid_value(error: &clap::Error) -> Option<(String, String)> {
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.as_str()),
@@ -369,7 +404,7 @@ fn invalid_value(error: &clap::Error) -> Option<(String, String)> {
     Some((flag.to_string(), why))
 }
 
-/// Collects what is wrong with the settings of a role beyond their syntax.
+/// Collects the semantic errors in the settings of a role.
 #[derive(Debug)]
 pub(crate) struct Problems<'a> {
     pub(crate) given: &'a GivenSettings,
@@ -398,7 +433,7 @@ impl<'a> Problems<'a> {
     }
 }
 
-/// The most similar flag, if one is similar enough to be meant.
+/// Returns the most similar flag, if it is close enough to suggest.
 fn nearest<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
     let near = flags
         .iter()
@@ -486,7 +521,7 @@ mod tests {
 
     #[test]
     fn the_file_is_found_before_the_arguments_are_parsed() {
-        let args = |list: &[&str]| named_on(&list.iter().map(OsString::from).collect::<Vec<_>>());
+        let args = |list: &[&str]| config_path_in(&list.iter().map(OsString::from).collect::<Vec<_>>());
         assert_eq!(args(&["svcnet", "server", "--config", "/a"]), Some("/a".into()));
         assert_eq!(args(&["svcnet", "server", "--config=/a"]), Some("/a".into()));
         assert_eq!(
@@ -503,6 +538,36 @@ mod tests {
         assert!(refused.contains("/nowhere/svcnet.yaml (--config): "), "{refused}");
         let given = read(FileRequirement::MayBeMissing).unwrap();
         assert_eq!(given.path(), Path::new("/nowhere/svcnet.yaml"));
+    }
+
+    #[test]
+    fn all_boolean_flags_accept_the_same_spellings() {
+        for flag in [
+            "disable-agent",
+            "ingress",
+            "strict-arp",
+            "take-over",
+            "wireguard-relay",
+        ] {
+            for (rest, wanted) in [
+                ("", true),
+                ("=false", false),
+                (" false", false),
+                (" true --mtu 1400", true),
+            ] {
+                let line = format!("svcnet server --{flag}{rest}");
+                let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+                let given = GivenSettings::new(&args, Some(File::default()));
+
+                let matches = given.parse(crate::cli::command(), &args).unwrap();
+                let value = matches
+                    .subcommand()
+                    .unwrap()
+                    .1
+                    .get_one::<bool>(&flag.replace('-', "_"));
+                assert_eq!(value, Some(&wanted), "{line}");
+            }
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The announcer: its flags, and the announcer alone as a command.
+//! The flags of the announcer, and `svcnet announcer`.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -19,28 +19,28 @@ use crate::process::Process;
 use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 7472;
-/// Shorter keys can be guessed.
+/// The minimum key length. Shorter keys can be guessed.
 const KEY_BYTES_MIN: usize = 16;
-/// Heartbeats are 200 ms apart on all nodes, and one may be lost.
+/// The valid failure timeouts. All nodes send heartbeats every 200 ms, and one may be lost.
 const FAILURE_TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Announcer")]
 pub(crate) struct AnnouncerFlags {
-    /// Announce LoadBalancer addresses on these interfaces only, separated by commas; eth* matches every name with that prefix
-    /// [default: all interfaces that support it]
+    /// Announce only on these interfaces, comma-separated; eth* matches by prefix [default: all capable
+    /// interfaces]
     #[arg(long, value_name = "INTERFACES", default_value = "", hide_default_value = true,
           value_parser = list::<LinkPattern>)]
     announce_on: List<LinkPattern>,
     /// Announce Services of this loadBalancerClass instead of those without one
     #[arg(long, value_name = "CLASS")]
     load_balancer_class: Option<String>,
-    /// Authenticate the heartbeats between announcers with the key in this file, which must be the same on all nodes
-    /// [default: the key that a svcnet server hands out; none under another Kubernetes]
+    /// File with the key that authenticates heartbeats; must be identical on all nodes [default: a key from
+    /// the svcnet server; none under another Kubernetes]
     #[arg(long, value_name = "FILE", value_parser = read_key)]
     announcer_key_file: Option<Key>,
-    /// Take over the LoadBalancer addresses of a node after this time without its heartbeats, from 500ms to 1m
-    #[arg(long, value_name = "TIME", default_value = "700ms", value_parser = failure_timeout)]
+    /// Heartbeat timeout after which a node's LoadBalancer addresses fail over, from 500ms to 1m
+    #[arg(long, value_name = "DURATION", default_value = "700ms", value_parser = failure_timeout)]
     announcer_failure_timeout: Duration,
 }
 
@@ -104,8 +104,9 @@ pub(super) fn start(
 
 /// Run only the announcer, which answers ARP and NDP for LoadBalancer addresses
 ///
-/// Exactly one node answers for each address that comes from an IPAddressPool and matches an L2Advertisement. Nodes exchange
-/// heartbeats (UDP 7946); when one stops sending them, another takes over within a second and announces the change.
+/// Exactly one node answers for each address that comes from an IPAddressPool and matches an L2Advertisement.
+/// Nodes exchange heartbeats on UDP port 7946. If a node fails, another takes over its addresses within a
+/// second and announces the change.
 #[derive(Debug, Args)]
 pub(crate) struct AnnouncerArgs {
     #[command(flatten)]

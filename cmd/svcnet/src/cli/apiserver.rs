@@ -24,20 +24,22 @@ use crate::process::{self, Process};
 use crate::restart::RestartConfig;
 use crate::settings::{GivenSettings, Problems};
 
-/// Shorter certificates would be renewed all the time; longer ones would outlive the CA.
+/// The valid certificate lifetimes. Shorter ones would be renewed constantly; longer ones would outlive the
+/// CA.
 const CERTIFICATE_LIFETIME: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(87_600 * 60 * 60);
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "API")]
 pub(crate) struct ApiFlags {
-    /// Port of the API
+    /// Port of the API server
     #[arg(long, value_name = "PORT", default_value_t = API_PORT)]
     secure_port: u16,
-    /// Addresses to serve the API on, separated by commas [default: 0.0.0.0, or :: if the server advertises an IPv6 address]
+    /// Listen addresses of the API server, comma-separated [default: 0.0.0.0, or :: if it advertises an IPv6
+    /// address]
     #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = list::<IpAddr>)]
     bind_address: List<IpAddr>,
-    /// More names and addresses for the server's certificate, separated by commas
+    /// Additional names and addresses for the serving certificate, comma-separated
     #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true,
           value_parser = list::<String>)]
     tls_san: List<String>,
@@ -56,28 +58,28 @@ pub(crate) struct ApiFlags {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Security")]
 struct SecurityFlags {
-    /// Log changes and refused requests to this file, one JSON line each [default: no audit log]
+    /// Log writes and rejected requests to this file as JSON lines [default: no audit log]
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
-    /// Rotate the audit log when it reaches this size in megabytes
+    /// Size at which the audit log is rotated
     #[arg(long, value_name = "MEGABYTES", default_value = "100", value_parser = positive)]
     audit_log_maxsize: usize,
     /// Number of rotated audit logs to keep; FILE.1 is the newest
     #[arg(long, value_name = "COUNT", default_value = "5", value_parser = str::parse::<usize>)]
     audit_log_maxbackup: usize,
-    /// Concurrent requests for each client, not counting watches
+    /// Maximum concurrent requests per client, excluding watches
     #[arg(long, value_name = "COUNT", default_value = "400", value_parser = positive)]
     max_requests_inflight: usize,
-    /// Watches for each client
+    /// Maximum watches per client
     #[arg(long, value_name = "COUNT", default_value = "4000", value_parser = positive)]
     max_watches: usize,
-    /// Maximum duration of a request other than a watch; clients can ask for less
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = request_timeout)]
+    /// Timeout of requests other than watches; clients can request a shorter one
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = request_timeout)]
     request_timeout: Duration,
-    /// Lifetime of certificates; clients renew them when a third of it is left
-    #[arg(long, value_name = "TIME", default_value = "8760h", value_parser = certificate_lifetime)]
+    /// Lifetime of certificates; clients renew them when a third remains
+    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = certificate_lifetime)]
     cluster_signing_duration: Duration,
-    /// Only these nodes may read the certificates and passwords of Ingresses, separated by commas [default: all nodes]
+    /// Nodes that may read the certificates and passwords of Ingresses, comma-separated [default: all]
     #[arg(long, value_name = "NODES", default_value = "", hide_default_value = true, value_parser = list::<String>)]
     ingress_nodes: List<String>,
 }
@@ -100,10 +102,10 @@ fn certificate_lifetime(text: &str) -> Result<Duration, String> {
     valid.ok_or_else(|| "must be from 10s to 87600h".to_string())
 }
 
-/// Run only the API server, which stores objects and serves them over HTTPS as Kubernetes does
+/// Run only the API server, which stores Kubernetes objects and serves them over HTTPS
 ///
-/// It writes the administrator's kubeconfig, the token for further servers (DATA-DIR/token), and kubeconfigs for the
-/// controllers and an agent on this host. /healthz, /readyz and /metrics are on the port of the API.
+/// Writes the administrator's kubeconfig, the token for additional servers (DATA-DIR/token), and kubeconfigs
+/// for the controllers and an agent on this host. The API port also serves /healthz, /readyz and /metrics.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -114,7 +116,7 @@ pub(crate) struct Args {
     api: ApiFlags,
     #[command(flatten)]
     cluster: Cluster,
-    /// Secret that all nodes may read, with the certificate for hosts of Ingresses without their own
+    /// Secret with the ingress's default certificate; all nodes may read it
     #[arg(long, value_name = "NAMESPACE/NAME", help_heading = "Security", value_parser = namespaced)]
     default_ssl_certificate: Option<ObjectKey>,
 }
@@ -122,14 +124,14 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node.name.name(&mut problems);
-    let datastore = args.api.check(args.process.dirs.has_served(), &mut problems);
+    let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
         let ips = host_address::node_ips(&process.start, args.node.node_ip, &Choice::default()).await;
         let address = args
             .cluster
-            .api_address(given, ips, args.process.dirs.has_served())?;
+            .api_address(given, ips, args.process.dirs.has_run_server())?;
         let options = ApiServerOptions {
             api: &args.api,
             datastore,
@@ -151,20 +153,20 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 }
 
 impl ApiFlags {
-    pub(super) fn check(&self, has_served: bool, problems: &mut Problems<'_>) -> Datastore {
-        if !has_served {
+    pub(super) fn check(&self, has_run_server: bool, problems: &mut Problems<'_>) -> Datastore {
+        if !has_run_server {
             tls_san::check(&self.tls_san, problems);
         }
         self.datastore.check(problems)
     }
 
-    /// Where agents reach the server.
+    /// The URL at which agents reach the server.
     pub(super) fn url(&self, node_ip: IpAddr) -> String {
         format!("https://{}", SocketAddr::new(node_ip, self.secure_port))
     }
 }
 
-/// What it takes to start an API server, in whichever command.
+/// The options for starting an API server, shared by `server` and `apiserver`.
 pub(super) struct ApiServerOptions<'a> {
     pub(super) api: &'a ApiFlags,
     pub(super) datastore: Datastore,
@@ -192,11 +194,11 @@ pub(super) async fn start(
     }
     host_address::has_addresses(&process.start, &addresses).await;
     if let Some(etcd) = &options.datastore.etcd {
-        // Before the port is bound, so that clients are refused and try another server.
+        // Wait before binding the port, so that clients get "connection refused" and try another server.
         svcnet_apiserver::wait_for_datastore(etcd, &process.start).await?;
     }
     let services = &cluster.service_cluster_ip_range;
-    // For the Services `kubernetes` and `kube-dns`, whatever else the store contains.
+    // Reserve the addresses of the Services `kubernetes` and `kube-dns`, whatever the store contains.
     let first = services.iter().filter_map(|net| nth_host(net, 1));
     let reserved: Vec<IpAddr> = first.chain(cluster.dns()).collect();
     let allocator = ServiceAllocator::new(services, api.service_node_port_range, &reserved)?;
@@ -247,7 +249,7 @@ pub(super) async fn start(
         metrics: Some(Arc::new(process.render_metrics())),
     };
     let server = ApiServer::start(config).await?;
-    Ok((server.with_page(svcnet_ui::respond), allocator))
+    Ok((super::build::extend_api(server), allocator))
 }
 
 /// Starts serving. With `detected`, the server advertises the address that this choice finds and follows its changes.

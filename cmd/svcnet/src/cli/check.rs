@@ -1,4 +1,4 @@
-//! `svcnet check`: what this host lacks, and what interferes with svcnet.
+//! `svcnet check`: finds missing prerequisites and conflicting software on this host.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,20 +20,20 @@ use svcnet_runtime::{Status, ops, reported};
 use svcnet_why::gather::{LocalNode, block_on};
 
 use super::agent::OPS_PORT;
-use super::exit_code;
 use super::kubelet::HostFlags;
 use super::local_agent::Output;
+use super::{build, exit_code};
 use crate::flags::{List, list};
 use crate::settings::GivenSettings;
 
-/// Where a svcnet that runs here answers by default.
+/// The default operations address of a local svcnet process.
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT);
 
 /// Check whether svcnet can run on this host, and print commands that fix problems
 ///
-/// Tries kernel features in a temporary network namespace; reads this host's own network without changing it. Reports
-/// firewalls, leftovers of other container networks, and programs on the ports that svcnet needs. Exits with status 1 if svcnet
-/// cannot run here.
+/// Tests kernel features in a temporary network namespace, and inspects the host's network without changing
+/// it. Reports firewalls, leftovers of other container networks, and port conflicts. Exits with status 1 if
+/// svcnet cannot run here.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Show only problems
@@ -43,33 +43,34 @@ pub(crate) struct Args {
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
     /// Check only what `svcnet lab` needs: labs do not use this host's network
-    #[arg(long)]
+    #[arg(long, hide = !build::IS_FULL)]
     lab: bool,
     /// Also check whether this host can run containers with a kubelet
     #[arg(long, conflicts_with = "lab")]
     with_kubelet: bool,
-    /// Address range of pods; a member of a cluster uses the cluster's
+    /// Pod address range; a cluster member defaults to that of its cluster
     #[arg(long, value_name = "CIDRS", default_value = DEFAULT_CLUSTER_CIDR)]
     cluster_cidr: CidrList,
-    /// Address range of Services; a member of a cluster uses the cluster's
+    /// Service address range; a cluster member defaults to that of its cluster
     #[arg(long, value_name = "CIDRS", default_value = DEFAULT_SERVICE_CIDR)]
     service_cluster_ip_range: CidrList,
     /// Addresses of the cluster DNS
     #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
-    /// Mode of the overlay to check for: vxlan, direct, auto or wireguard [default: wireguard if this host's agent uses it, else vxlan]
+    /// Overlay mode to check: vxlan, direct, auto or wireguard [default: wireguard if the local agent uses
+    /// it, otherwise vxlan]
     #[arg(long, value_name = "MODE", conflicts_with = "lab")]
     overlay: Option<Mode>,
-    /// UDP port of WireGuard [default: that of this host's agent, else 51820]
+    /// WireGuard UDP port [default: the local agent's, otherwise 51820]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65533))]
     wireguard_port: Option<u16>,
-    /// UDP port of VXLAN
+    /// VXLAN UDP port
     #[arg(long, value_name = "PORT", default_value_t = VXLAN_PORT)]
     vxlan_port: u16,
     /// VXLAN network identifier (VNI)
     #[arg(long, value_name = "NUMBER", default_value_t = VXLAN_VNI)]
     vxlan_vni: u32,
-    /// Directory from which container runtimes read their network configuration
+    /// CNI configuration directory of the container runtime
     #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
     cni_conf_dir: PathBuf,
     #[command(flatten)]
@@ -77,6 +78,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
+    if args.lab {
+        build::require_full("`svcnet lab`")?;
+    }
+
     let status = ops::status(OPS_ADDRESS).unwrap_or_default();
     let ranges = ranges(args, given, &status);
     let mut findings = if args.lab {
@@ -124,7 +129,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     Ok(exit_code(problems == 0))
 }
 
-/// The mode and WireGuard port that were given, else those of the svcnet that runs here.
+/// Returns the mode and WireGuard port from the flags, falling back to those of the local agent.
 fn overlay(args: &Args, status: &Status) -> (Mode, u16) {
     let wireguard = reported::<OverlayStatus>(status, "overlay").and_then(|overlay| overlay.wireguard);
     let running = wireguard
@@ -137,7 +142,8 @@ fn overlay(args: &Args, status: &Status) -> (Mode, u16) {
     )
 }
 
-/// The ranges that were given, else those of the svcnet that runs here, else those of the cluster that this host has joined.
+/// Returns the ranges from the flags, falling back to those of the local agent, then to those recorded at
+/// joining.
 fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
     let mut ranges = Ranges {
         pods: args.cluster_cidr.clone(),

@@ -17,18 +17,18 @@ use crate::settings::GivenSettings;
 
 /// Remove everything that svcnet set up in this host's network, and nothing else
 ///
-/// That is its interfaces with their addresses and routes, its nftables tables, the cluster DNS address on lo, its sockets, and
-/// its plugin and configuration for container runtimes. Kernel parameters get their original values. The state stays unless
-/// --data is given.
+/// Removes svcnet's interfaces with their addresses and routes, its nftables tables, the cluster DNS address
+/// on lo, its sockets, and its CNI plugin and configuration, and restores kernel parameters. Persistent state
+/// is kept unless --data is given.
 ///
-/// Finds what the current settings (flags, environment, configuration file) point to, and what earlier settings left. Stop
-/// svcnet and drain the node first: while svcnet or a pod runs here, nothing is removed without --force. If something is left
-/// in the end, it is listed, and the exit status is 1.
+/// Covers both the current settings and those of earlier runs. Stop svcnet and drain the node first: while
+/// svcnet or a pod is running, nothing is removed without --force. Lists anything that remains, and then
+/// exits with status 1.
 ///
-/// With --foreign, removes what kube-proxy or flannel left instead, and nothing of svcnet, which may run.
+/// With --foreign, removes the leftovers of kube-proxy or flannel instead; svcnet may keep running.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Read settings from this YAML file; a missing file is an error only if this flag names it
+    /// Configuration file; must exist only if given explicitly
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Determines the cluster DNS address if --cluster-dns is not given
     #[arg(long, value_name = "CIDR", default_value = DEFAULT_SERVICE_CIDR, hide = true)]
     service_cluster_ip_range: CidrList,
-    /// Remove svcnet's network configuration from this directory of the container runtimes
+    /// CNI configuration directory from which to remove svcnet's file
     #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
     cni_conf_dir: PathBuf,
     /// Remove svcnet's CNI plugin from this directory
@@ -48,26 +48,27 @@ pub(crate) struct Args {
     /// The administrator's kubeconfig, which the server wrote
     #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig_out: PathBuf,
-    /// Also remove the state: store, certificates, address leases, the administrator's kubeconfig
+    /// Also remove persistent state: the store, certificates, address leases and the administrator's
+    /// kubeconfig
     #[arg(long)]
     data: bool,
-    /// Remove rules and interfaces of these programs instead, separated by commas: kube-proxy, flannel
+    /// Remove the rules and interfaces of these programs instead, comma-separated: kube-proxy, flannel
     #[arg(long, value_name = "PROGRAMS", conflicts_with = "data", value_delimiter = ',')]
     foreign: Vec<Program>,
     /// Only print what would be removed
     #[arg(long)]
     dry_run: bool,
-    /// Continue even if svcnet or the program is running and may restore its rules, or if running pods lose
-    /// their network
+    /// Continue even if svcnet or the other program is running and may restore its rules, or if pods would
+    /// lose their network
     #[arg(long)]
     force: bool,
 }
 
-/// Their sockets would keep other programs from listening.
+/// Stops the keepers, whose sockets would prevent other programs from listening.
 fn stop_keepers(run_dirs: &[PathBuf]) {
     for dir in run_dirs {
         svcnet_handover::terminate_keepers(dir);
-        // Of an earlier release.
+        // Earlier releases had a separate keeper for DNS.
         svcnet_dns::close_kept(dir);
     }
 }
@@ -113,7 +114,8 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     )
 }
 
-/// A line of output. The reader may close the pipe early, as `head` does; the cleanup must still finish.
+/// Prints a line and ignores errors: the cleanup must finish even if the reader closes the pipe, as `head`
+/// does.
 fn say(line: impl Display) {
     _ = writeln!(io::stdout(), "{line}");
 }
@@ -154,7 +156,7 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<()> {
     )
 }
 
-/// Where to look: the current settings, and what svcnet recorded under earlier ones.
+/// Combines the locations from the current settings with those that earlier runs recorded.
 fn host_record(args: &Args, given: &GivenSettings) -> HostRecord {
     let mut dns = args.cluster_dns.clone();
     if !given.has("cluster-dns") {

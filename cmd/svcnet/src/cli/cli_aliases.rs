@@ -1,4 +1,4 @@
-//! Commands that users of kubectl, k3s, k3d and docker type out of habit, and how svcnet does the same.
+//! Tips for commands that users of kubectl, k3s, k3d and docker type out of habit.
 
 use std::ffi::OsString;
 
@@ -9,7 +9,7 @@ const SERVICE: &str = "install.sh and the packages install a service: systemctl 
 const KUBECTL: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
 const REMOVE: &str = "`install.sh uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
 
-/// Words after `svcnet`, without flags.
+/// The words after `svcnet`, without flags, and their tips.
 const ALIASES: [(&str, &str); 21] = [
     (
         "logs",
@@ -75,20 +75,21 @@ pub(crate) fn explain(mut error: clap::Error, args: &[OsString]) -> clap::Error 
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
-    use crate::cli::Cli;
 
     #[test]
     fn each_alias_is_an_unknown_command_with_a_tip() {
         for (alias, tip) in ALIASES {
+            // The core build accepts anything after `lab`, and then reports that it lacks the command.
+            if alias.starts_with("lab ") && !crate::cli::build::IS_FULL {
+                continue;
+            }
             let args: Vec<OsString> = ["svcnet"]
                 .into_iter()
                 .chain(alias.split(' '))
                 .map(Into::into)
                 .collect();
-            let error = Cli::command().try_get_matches_from(&args).unwrap_err();
+            let error = crate::cli::command().try_get_matches_from(&args).unwrap_err();
             let text = explain(error, &args).to_string();
             assert!(text.contains(&format!("tip: {tip}")), "{alias}: {text}");
             assert!(!text.contains("similar"), "{alias}: {text}");

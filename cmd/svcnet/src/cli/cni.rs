@@ -6,18 +6,20 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-/// Act as the CNI plugin that container runtimes call
+/// Run as the CNI plugin of a container runtime
 ///
-/// Reads CNI_COMMAND and the other CNI variables from the environment and the network configuration from standard input, and
-/// passes the request to the agent on this node.
+/// Reads the CNI_* variables from the environment and the network configuration from standard input, and forwards the
+/// request to the local agent.
 ///
-/// The plugin can have any name. `svcnet agent --cni-conf-dir /etc/cni/net.d --cni-bin-dir /opt/cni/bin` installs it as
-/// svcnet-cni and writes the configuration. To do it by hand, link the binary to /opt/cni/bin/svcnet and write
-/// /etc/cni/net.d/10-svcnet.conflist:
-///
-///   {"cniVersion": "1.0.0", "name": "svcnet", "plugins": [{"type": "svcnet", "capabilities": {"portMappings": true}}]}
+/// `svcnet agent --cni-conf-dir /etc/cni/net.d --cni-bin-dir /opt/cni/bin` installs the plugin as svcnet-cni and writes
+/// its configuration, but the plugin can have any name.
 #[derive(Debug, clap::Args)]
-#[command(verbatim_doc_comment)]
+#[command(
+    after_help = r#"To install it manually, link the binary to /opt/cni/bin/svcnet and write
+/etc/cni/net.d/10-svcnet.conflist:
+  {"cniVersion": "1.0.0", "name": "svcnet",
+   "plugins": [{"type": "svcnet", "capabilities": {"portMappings": true}}]}"#
+)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
@@ -25,9 +27,9 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Copy this program as the plugin to a directory, and exit: for hosts where svcnet runs in a container
+    /// Copy this binary to a directory as the CNI plugin, for hosts where svcnet runs in a container
     Install {
-        /// The directory where the container runtime looks for plugins, such as /opt/cni/bin
+        /// CNI plugin directory of the container runtime, such as /opt/cni/bin
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },

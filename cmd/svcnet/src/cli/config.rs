@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
-use clap::CommandFactory as _;
+use clap::FromArgMatches as _;
 use svcnet_text::config_file;
 
-use super::tls_san;
+use super::{Cli, build, tls_san};
 use crate::flags::List;
 use crate::settings::{FileRequirement, GivenSettings, Problems};
 
@@ -27,13 +27,13 @@ const ROLES: [&str; 9] = [
 pub(crate) enum Command {
     /// Write the flags of a role to the configuration file
     ///
-    /// Flags and SVCNET_… variables replace the settings of the same name; all other lines of the file stay as they are.
+    /// Flags and SVCNET_* variables replace the settings of the same name; all other lines are preserved.
     /// Nothing is written if a setting is invalid.
     #[command(after_help = "\
 Example:
   svcnet config set server --service-node-port-range 30000-40000 --disable dns")]
     Set(Args),
-    /// Check the settings of a role as it would read them, and start nothing
+    /// Validate the settings of a role without starting it
     Check(Args),
 }
 
@@ -49,7 +49,12 @@ pub(crate) struct Args {
 pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
     match command {
         Command::Set(args) => set(args),
-        Command::Check(args) => parse(args, FileRequirement::MustExist).map(|_| ()),
+        Command::Check(args) => {
+            if let Some(warning) = parse(args, FileRequirement::MustExist)?.warning {
+                eprintln!("svcnet: warning: {warning}");
+            }
+            Ok(())
+        }
     }
 }
 
@@ -63,17 +68,24 @@ struct Settings {
     file: PathBuf,
     /// Flags and variables, which override the file.
     overrides: Vec<(String, String)>,
+    /// Lists the settings that this build ignores.
+    warning: Option<String>,
 }
 
 fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     if !ROLES.contains(&args.role.as_str()) {
         bail!("{:?} is not a role: use one of {}", args.role, ROLES.join(", "));
     }
-    let command = super::Cli::command();
+    if args.role == "ingress" {
+        build::require_full("the role ingress")?;
+    }
+
+    let command = super::command();
     let words = [OsString::from("svcnet"), OsString::from(&args.role)];
     let line: Vec<OsString> = words.into_iter().chain(args.flags.iter().cloned()).collect();
     let given = GivenSettings::read(&line, &command, named)?;
     let matches = given.parse(command.clone(), &line)?;
+    let parsed = Cli::from_arg_matches(&matches)?;
     let (role, matches) = matches.subcommand().context("the role is missing")?;
     let role = command.find_subcommand(role).context("the role is missing")?;
 
@@ -81,9 +93,16 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     if let Ok(Some(names)) = matches.try_get_one::<List<String>>("tls_san") {
         tls_san::check(names, &mut problems);
     }
+    let warning = match &parsed.command {
+        super::Command::Server(args) => args.agent.check_build(true, &mut problems),
+        super::Command::Agent(args) => args.agent.check_build(false, &mut problems),
+        _ => None,
+    };
     problems.check()?;
+
     Ok(Settings {
         file: given.path().to_path_buf(),
         overrides: given.overrides(role, matches),
+        warning,
     })
 }

@@ -13,31 +13,39 @@ use super::exit_code;
 use super::local_agent::{InspectFlags, Output};
 use crate::duration;
 
-/// Try every kind of connection in a running cluster
+/// Test every kind of connection in a running cluster
 ///
-/// Starts two idle pods on each node in a temporary namespace, and connects from pod to pod between all nodes, from nodes to pods,
-/// to a Service, the cluster DNS, node ports and a LoadBalancer address, and through a NetworkPolicy. It then deletes the namespace,
-/// also after Ctrl-C. Needs the kubeconfig of an administrator. Exits with status 1 if a check fails or a node cannot be tested.
+/// Starts two idle pods per node in a temporary namespace, then tests pod-to-pod and node-to-pod traffic, a
+/// Service, the cluster DNS, node ports, a LoadBalancer address and a NetworkPolicy. Deletes the namespace
+/// afterwards, even after Ctrl-C. Requires an administrator's kubeconfig. Exits with status 1 if a check
+/// fails or a node cannot be tested.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  svcnet test                                  all checks on all nodes
-  svcnet test --nodes n1,n2 --throughput       and the rate between two nodes
-  svcnet test --skip load-balancer             where a LoadBalancer Service costs money")]
+  # Run all checks on all nodes
+  svcnet test
+
+  # Also measure the throughput between two nodes
+  svcnet test --nodes n1,n2 --throughput
+
+  # Do not create a LoadBalancer Service, which may cost money
+  svcnet test --skip load-balancer")]
 pub(crate) struct Args {
-    /// Only these nodes, separated by commas [default: all]
+    /// Nodes to test, comma-separated [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     nodes: Vec<String>,
-    /// Leave out checks, separated by commas: pod-to-pod, node-to-pod, service, dns, node-port, load-balancer, policy
+    /// Checks to skip, comma-separated: pod-to-pod, node-to-pod, service, dns, node-port, load-balancer,
+    /// policy
     #[arg(long, value_name = "CHECKS", value_delimiter = ',', value_parser = kind)]
     skip: Vec<CheckKind>,
-    /// Also measure one TCP connection for each pair of nodes, for this long [default: 2s]. It fills their links
+    /// Also measure TCP throughput between each pair of nodes, which saturates their links [default duration:
+    /// 2s]
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s", value_parser = measurement)]
     throughput: Option<Duration>,
-    /// Image of the pods on nodes with a kubelet; any that keeps running
+    /// Image for the test pods on nodes with a kubelet; any image that keeps running works
     #[arg(long, value_name = "IMAGE", default_value = "registry.k8s.io/pause:3.10.1")]
     image: String,
-    /// How long the pods may take to start
+    /// Timeout for the pods to start
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::parse)]
     start_timeout: Duration,
     /// Output format
@@ -60,7 +68,7 @@ fn kind(name: &str) -> Result<CheckKind, String> {
 fn measurement(text: &str) -> Result<Duration, String> {
     let most = svcnet_connectivity::DURATION_MAX;
     let duration = Some(duration::parse(text)?).filter(|duration| !duration.is_zero() && *duration <= most);
-    duration.ok_or_else(|| format!("a measurement takes from 1s to {}s", most.as_secs()))
+    duration.ok_or_else(|| format!("the duration must be from 1s to {}s", most.as_secs()))
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
@@ -72,7 +80,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         image: args.image.clone(),
         start_timeout: args.start_timeout,
     };
-    // A closed pipe must not end the test before it has cleaned up.
+    // A closed pipe must not abort the test before it has cleaned up.
     let progress = |line: &str| _ = writeln!(io::stderr(), "{line}");
     let report = block_on(async {
         let (agents, _) = args.from.agents().await?;
@@ -85,7 +93,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(exit_code(report.passed))
 }
 
-/// Completes at the first signal to stop. A second one ends the process at once.
+/// Completes on the first termination signal. A second one terminates the process immediately.
 fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
     let listen = |kind| signal(kind).context("listen for signals");
     let mut interrupt = listen(SignalKind::interrupt())?;

@@ -13,13 +13,14 @@ use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10257;
 
-/// Run only the controllers: workloads, endpoints, node lifecycle, pod networks, LoadBalancer addresses
+/// Run only the controllers: workloads, endpoints, node lifecycle, pod CIDRs, LoadBalancer addresses
 ///
-/// They run Deployments, Jobs and the like, create EndpointSlices for the pods that a Service selects, assign a pod network to each node, detect failed nodes by
-/// their Leases, assign addresses from pools to LoadBalancer Services, and finish the deletion of namespaces. If several such
-/// processes run, only the holder of the Lease kube-system/svcnet-controller works.
+/// The controllers manage Deployments, Jobs and other workloads (full build only), create EndpointSlices,
+/// assign a pod CIDR to each node, detect failed nodes by their Leases, assign LoadBalancer addresses from
+/// pools, and finalize deleted namespaces. If several processes run, only the holder of the Lease
+/// kube-system/svcnet-controller is active.
 ///
-/// Under another Kubernetes, which has controllers of its own, only `loadbalancer` runs, and touches no status that another
+/// Under another Kubernetes, only `loadbalancer` runs by default. It never changes a status that another
 /// controller wrote.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -32,9 +33,9 @@ pub(crate) struct Args {
     /// Kubeconfig of an administrator
     #[arg(long, value_name = "FILE", help_heading = "API", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig: PathBuf,
-    /// Run only these controllers, separated by commas, beside those of another Kubernetes: addresses, endpoints, loadbalancer,
-    /// namespaces, node-life, node-networks, orphans, scheduler, taints
-    /// [default: all; loadbalancer under another Kubernetes]
+    /// Controllers to run alongside those of another Kubernetes, comma-separated: addresses, endpoints,
+    /// loadbalancer, namespaces, node-life, node-networks, orphans, scheduler, taints [default: all;
+    /// loadbalancer under another Kubernetes]
     #[arg(long, value_name = "CONTROLLERS", help_heading = "Controllers")]
     only: Option<Selection>,
     /// Assign addresses to Services of this loadBalancerClass instead of those without one
@@ -79,9 +80,8 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
 pub(super) fn start(process: &mut Process, ctx: &Context, config: Config) -> anyhow::Result<()> {
     Controllers::check(&config)?;
     let ctx = ctx.clone();
-    // Another Kubernetes has its own.
-    let workloads: Option<Companion> =
-        (config.selection == Selection::All).then_some(svcnet_workloads::start);
+    // Another Kubernetes has its own workload controllers.
+    let workloads: Option<Companion> = super::build::WORKLOADS.filter(|_| config.selection == Selection::All);
     process.spawn("controller", async move {
         svcnet_controller::lead(config, workloads, &ctx, Timing::default()).await
     });

@@ -15,17 +15,17 @@ const PREFIX: &str = "/svcnet";
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Datastore")]
 pub(crate) struct EtcdFlags {
-    /// etcd to share with other servers, as in https://10.0.0.1:2379; separate its members by commas
-    /// [default: a store of this server's own in DATA-DIR/store]
+    /// URLs of an etcd cluster shared with other servers, comma-separated, such as https://10.0.0.1:2379
+    /// [default: the embedded store in DATA-DIR/store]
     #[arg(long, value_name = "URLS", value_parser = list::<Endpoint>)]
     datastore_endpoint: Option<List<Endpoint>>,
-    /// CA of etcd's certificate
+    /// CA certificate for verifying etcd
     #[arg(long, value_name = "FILE")]
     datastore_cafile: Option<PathBuf>,
     /// Client certificate for etcd
     #[arg(long, value_name = "FILE")]
     datastore_certfile: Option<PathBuf>,
-    /// Key of that certificate
+    /// Private key of the etcd client certificate
     #[arg(long, value_name = "FILE")]
     datastore_keyfile: Option<PathBuf>,
 }
@@ -35,18 +35,18 @@ pub(crate) struct EtcdFlags {
 pub(super) struct DatastoreFlags {
     #[command(flatten)]
     etcd: EtcdFlags,
-    /// Token of the cluster in the datastore (DATA-DIR/token of another server); for the first server, a secret of your own
-    /// [default: the content of DATA-DIR/token, which the server creates if it is missing]
+    /// Cluster token: DATA-DIR/token of another server, or any secret for the first server [default:
+    /// DATA-DIR/token, generated if missing]
     #[arg(long, value_name = "TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// File with the token
+    /// File that contains the token
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
 
 #[derive(Debug)]
 pub(super) struct Datastore {
-    /// None for a store of this server's own.
+    /// `None` for the embedded store.
     pub(super) etcd: Option<EtcdConfig>,
     pub(super) token: Option<String>,
 }
@@ -80,7 +80,8 @@ impl DatastoreFlags {
         if is_for_agents(&text) {
             problems.add(
                 flag,
-                "this token admits agents only; a further server needs the one in DATA-DIR/token of a running server",
+                "this token admits agents only; an additional server needs the one in DATA-DIR/token of a \
+                 running server",
             );
             return None;
         }
@@ -107,7 +108,7 @@ impl EtcdFlags {
                 ("datastore-keyfile", &self.datastore_keyfile),
             ] {
                 if file.is_some() {
-                    problems.add(flag, "needs an etcd to be named (--datastore-endpoint)");
+                    problems.add(flag, "requires --datastore-endpoint");
                 }
             }
             return None;
@@ -115,7 +116,7 @@ impl EtcdFlags {
         if endpoints.is_empty() {
             problems.add(
                 "datastore-endpoint",
-                "needs an endpoint of etcd like https://10.0.0.1:2379",
+                "needs an etcd URL such as https://10.0.0.1:2379",
             );
         }
         match (&self.datastore_certfile, &self.datastore_keyfile) {

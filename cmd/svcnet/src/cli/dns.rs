@@ -1,4 +1,4 @@
-//! The DNS server: its flags, and the server alone as a command.
+//! The flags of the DNS server, and `svcnet dns`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -20,12 +20,12 @@ const PORT: u16 = 53;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "DNS")]
 pub(crate) struct DnsFlags {
-    /// Servers for names outside the cluster, separated by commas: ADDRESS or ADDRESS:PORT
-    /// [default: those in /etc/resolv.conf]
+    /// Upstream servers for external names, comma-separated, as ADDRESS or ADDRESS:PORT [default: from
+    /// /etc/resolv.conf]
     #[arg(long, value_name = "ADDRESSES", value_parser = |text: &str| list_of(text, upstream))]
     upstream_dns: Option<List<SocketAddr>>,
-    /// Networks outside the cluster that may query the cluster DNS, separated by commas; 0.0.0.0/0,::/0 for every host
-    /// [default: only pods, nodes and containers of this host]
+    /// External networks that may query the cluster DNS, comma-separated; 0.0.0.0/0,::/0 allows all [default:
+    /// only pods, nodes and local containers]
     #[arg(long, value_name = "CIDRS", default_value = "", hide_default_value = true,
           value_parser = |text: &str| list_of(text, address_or_network))]
     dns_allow: List<IpNet>,
@@ -68,10 +68,10 @@ pub(super) fn start(
     Ok(())
 }
 
-/// Run only the DNS server, which answers names of Services and pods and forwards all others
+/// Run only the DNS server, which resolves Services and pods and forwards all other queries
 ///
-/// It answers at the cluster DNS address on this node, which it assigns to the interface lo, so that queries of pods need no
-/// address translation. /metrics and /readyz are at 127.0.0.1:9153.
+/// Assigns the cluster DNS address to lo and listens there, so that queries from pods need no NAT. Serves
+/// /metrics and /readyz at 127.0.0.1:9153.
 #[derive(Debug, Args)]
 pub(crate) struct DnsArgs {
     #[command(flatten)]

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use clap::Args;
 use svcnet_agent_api::NoParameters;
 use svcnet_api::connection_policy::ConnectionPolicy;
-use svcnet_api::types::{NodeIps, ObjectKey};
+use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_handover::Part;
 use svcnet_ingress::report::Objects;
@@ -22,50 +22,18 @@ use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::{Context, connect, ops};
 use svcnet_why::gather::ask;
 
-use super::local_agent::InspectFlags;
+use super::ingress_flags::IngressFlags;
+use super::local_agent::{InspectFlags, Output};
 use super::single_role::SingleRole;
 use super::{block_on, exit_code, input};
-use crate::flags::{Cluster, address_and_port, namespaced};
+use crate::flags::{Cluster, address_and_port};
 use crate::process::Process;
 use crate::settings::{GivenSettings, Problems};
 
 const OPS_PORT: u16 = 10254;
 
-/// Flags of the ingress.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Ingress")]
-pub(crate) struct IngressFlags {
-    /// Serve Ingresses on ports 80 and 443 of the node too: auto, while no other program uses them, or none
-    #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = host_ports,
-          action = clap::ArgAction::Set)]
-    ingress_host_ports: bool,
-    /// Append the access log of the ingress to this file, in the format of ingress-nginx
-    #[arg(long, value_name = "FILE")]
-    ingress_access_log: Option<PathBuf>,
-    /// Secret with the certificate for hosts without their own [default: one that svcnet signs]. Give it to the server too, which
-    /// lets the nodes read it
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = namespaced)]
-    pub(super) default_ssl_certificate: Option<ObjectKey>,
-    /// Service that responds where no Ingress matches, and for the errors in custom-http-errors [default: 404]
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = namespaced)]
-    default_backend_service: Option<ObjectKey>,
-    /// Service whose addresses Ingresses get [default: ingress-nginx/ingress-nginx-controller]
-    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = namespaced)]
-    pub(super) publish_service: Option<ObjectKey>,
-    /// Threads that serve requests to Ingresses [default: one for each core]
-    #[arg(long, value_name = "NUMBER")]
-    ingress_threads: Option<usize>,
-}
-
-fn host_ports(text: &str) -> Result<bool, String> {
-    match text {
-        "auto" => Ok(true),
-        "none" => Ok(false),
-        _ => Err(format!("{text:?} is not auto or none")),
-    }
-}
-
-/// `node_ips` are those of the Pod that stands for the ingress; without them there is none.
+/// Starts the ingress. `node_ips` are the addresses of the Pod that represents it; without them, no Pod is
+/// created.
 pub(super) fn start(
     process: &mut Process,
     ctx: &Context,
@@ -99,17 +67,25 @@ pub(super) fn start(
     Ok(())
 }
 
-/// Run only the ingress, which routes HTTP and HTTPS requests to Services as Ingress objects specify
+/// Run only the ingress, which routes HTTP and HTTPS requests to Services, or inspect it
 ///
-/// It serves the manifests of ingress-nginx, annotations included, without reloads. It listens on ports 10080 and 10443, and
-/// on 80 and 443 while no other program uses them. In a cluster of another API server, it also writes the addresses of
-/// Ingresses.
+/// Serves Ingresses written for ingress-nginx, including their annotations, without reloads. Listens on ports
+/// 10080 and 10443, and on 80 and 443 while they are free. Under another Kubernetes, it also writes the
+/// status of Ingresses.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    subcommand_help_heading = "Inspect Ingresses",
+    after_help = "\
 Examples:
-  svcnet ingress report -f manifests/       what svcnet makes of manifests for ingress-nginx
-  svcnet ingress report                     the same for the Ingresses of the cluster
-  svcnet ingress log shop.test              requests to a host, as they come")]
+  # Check manifests written for ingress-nginx
+  svcnet ingress report -f manifests/
+
+  # Check the Ingresses in the cluster
+  svcnet ingress report
+
+  # Follow the requests to one host
+  svcnet ingress log shop.test"
+)]
 pub(crate) struct IngressArgs {
     #[command(subcommand)]
     command: Option<Command>,
@@ -121,7 +97,7 @@ pub(crate) struct IngressArgs {
     ingress: IngressFlags,
 }
 
-/// Without one of these, the ingress runs.
+/// The subcommands. Without one, `svcnet ingress` runs the role.
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Report(ReportArgs),
@@ -130,27 +106,32 @@ enum Command {
 
 /// Report how svcnet handles Ingresses written for ingress-nginx
 ///
-/// Lists what is served, what has no effect, what is refused, and where svcnet responds differently, for the cluster or for
-/// manifests. Exits with status 1 if anything is refused or unreadable, or if an Ingress of the cluster has no IngressClass.
+/// Checks the cluster or manifest files, and lists what is served, what has no effect, what is rejected, and
+/// where svcnet behaves differently. Exits with status 1 if anything is rejected or unreadable, or if an
+/// Ingress in the cluster has no IngressClass.
 #[derive(Debug, Args)]
 struct ReportArgs {
-    /// A manifest, a directory of manifests, or - for standard input; more by repeating this
+    /// Manifest file, directory, or - for standard input; can be repeated
     #[arg(long, short, value_name = "PATH")]
     filename: Vec<PathBuf>,
     #[command(flatten)]
     inspect: InspectFlags,
 }
 
-/// Print requests to the ingress of this node as they complete
+/// Follow the access log of this node's ingress
 #[derive(Debug, Args)]
 struct LogArgs {
-    /// Only requests to this host
+    /// Show only requests to this host
     host: Option<String>,
     /// Address of the svcnet process that serves Ingresses on this host
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port,
+          hide = true)]
     metrics_bind_address: SocketAddr,
-    /// As JSON, one object a line
-    #[arg(long)]
+    /// Output format; json prints one object per line
+    #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
+    output: Output,
+    /// Alias of --output json
+    #[arg(long, hide = true, conflicts_with = "output")]
     json: bool,
 }
 
@@ -249,7 +230,7 @@ fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {
             continue;
         }
         let mut out = std::io::stdout().lock();
-        if args.json {
+        if args.json || args.output == Output::Json {
             writeln!(out, "{line}")?
         } else {
             writeln!(out, "{entry}")?

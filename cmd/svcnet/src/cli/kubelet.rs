@@ -21,22 +21,24 @@ use crate::settings::GivenSettings;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Run this host's kubelet, which starts the containers of pods
+/// Run Kubernetes' kubelet on this host, to start the containers of pods
 ///
-/// Needs Kubernetes' kubelet, and containerd or CRI-O: `svcnet check --with-kubelet` says what is missing. Waits for the agent of
-/// this host, writes the kubelet's configuration to DATA-DIR/kubelet, and becomes the kubelet. Pods keep running while it restarts.
+/// Requires the kubelet and containerd or CRI-O; `svcnet check --with-kubelet` reports what is missing. Waits
+/// for the local agent, writes the kubelet's configuration to DATA-DIR/kubelet, and executes the kubelet.
+/// Pods keep running across restarts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Your own settings override those of svcnet. /etc/svcnet/kubelet.yaml contains fields of a KubeletConfiguration:
+KubeletConfiguration fields in /etc/svcnet/kubelet.yaml override svcnet's:
   maxPods: 200
+  mergeDefaultEvictionSettings: true
   evictionHard: {memory.available: 200Mi}")]
 pub(crate) struct Args {
-    /// Read settings from this YAML file; a missing file is an error only if this flag names it
+    /// Configuration file; must exist only if given explicitly
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     #[command(flatten)]
     dirs: Directories,
-    /// Where this host's agent reports its status
+    /// Metrics address of the local agent
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port)]
     metrics_bind_address: SocketAddr,
     #[command(flatten)]
@@ -45,23 +47,23 @@ pub(crate) struct Args {
     host: HostFlags,
 }
 
-/// What the kubelet needs from this host.
+/// The flags that locate the kubelet's prerequisites on this host.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Kubelet")]
 pub(super) struct HostFlags {
-    /// Your settings for the kubelet: fields of a KubeletConfiguration, as in `maxPods: 200`
+    /// File with KubeletConfiguration fields that override svcnet's, such as `maxPods: 200`
     #[arg(long, value_name = "FILE", default_value = "/etc/svcnet/kubelet.yaml")]
     kubelet_config: PathBuf,
-    /// The kubelet's program [default: the one on the PATH]
+    /// Path of the kubelet binary [default: found on the PATH]
     #[arg(long, value_name = "FILE")]
     kubelet_path: Option<PathBuf>,
-    /// Socket of the container runtime [default: the usual one of containerd or CRI-O]
+    /// Socket of the container runtime [default: the standard socket of containerd or CRI-O]
     #[arg(long, value_name = "PATH")]
     cri_socket: Option<PathBuf>,
 }
 
 impl HostFlags {
-    /// What to start the kubelet with, unless something is missing; and what was checked.
+    /// Checks the prerequisites. Returns the installation, unless something is missing, and the findings.
     pub(super) async fn check(&self) -> anyhow::Result<(Option<KubeletInstallation>, Vec<Finding>)> {
         let own = files::own_settings(&self.kubelet_config)?;
         let requirements = Requirements {
@@ -82,7 +84,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         };
         let reason = format!("{reason:#}");
         if reason != shown {
-            eprintln!("svcnet: the kubelet does not start yet: {reason}");
+            eprintln!("svcnet: cannot start the kubelet yet: {reason}");
             shown = reason;
         }
         std::thread::sleep(RETRY_INTERVAL);
@@ -144,7 +146,7 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         .and_then(|range| nth_host(range, 1));
     let agent = kubeconfig::read(&agent).with_context(|| agent.display().to_string())?;
     let kubeconfig = settings::kubeconfig(&agent, service, &credentials)
-        .context("the agent's kubeconfig names no server")?;
+        .context("the agent's kubeconfig contains no server")?;
     let authority = settings::authority(&agent).context("the agent's kubeconfig contains no CA")?;
     files.write(&settings.configuration(&files, &own), &kubeconfig, &authority)?;
     let mut kubelet = Command::new(found.program);
@@ -152,9 +154,9 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
     Ok(kubelet)
 }
 
-/// Those of the node, once the agent is ready for pods.
+/// Returns the node's addresses once the agent is ready for pods.
 fn addresses(agent: SocketAddr) -> anyhow::Result<Vec<std::net::IpAddr>> {
-    let status = ops::status(agent).with_context(|| format!("no agent of svcnet answers at {agent}"))?;
+    let status = ops::status(agent).with_context(|| format!("no svcnet agent responds at {agent}"))?;
     if status.get("cni").is_some_and(|cni| !cni.ready) {
         bail!("the agent is not ready for pods yet");
     }

@@ -1,4 +1,4 @@
-//! What commands that inspect this host need: its agent's settings, or flags and defaults if there is no agent.
+//! Finds the settings of the local agent for diagnostic commands, falling back to flags and defaults.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -20,20 +20,19 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Output {
-    /// For people
     Text,
-    /// For programs
     Json,
 }
 
-/// Where to ask.
+/// The flags that locate the API server and the local agent.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct InspectFlags {
     /// Address of the svcnet process to inspect on this host
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port,
-          env = "SVCNET_METRICS_BIND_ADDRESS")]
+          env = "SVCNET_METRICS_BIND_ADDRESS", hide = true)]
     pub(super) metrics_bind_address: SocketAddr,
-    /// Kubeconfig of the API server [default: /etc/svcnet/kubeconfig.yaml, else that of this node's agent, else ~/.kube/config]
+    /// Kubeconfig of the API server [default: the first that exists of /etc/svcnet/kubeconfig.yaml, the local
+    /// agent's, and ~/.kube/config]
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
 }
@@ -55,25 +54,7 @@ impl InspectFlags {
         if is_member || !is_refused() {
             return Ok(());
         }
-        let Some(lab) = svcnet_lab::state::labs().into_iter().next() else {
-            anyhow::bail!(
-                "svcnet is not running on this host, which has not joined a cluster. `svcnet server` starts \
-                    a cluster, `svcnet lab up` a test lab"
-            );
-        };
-        let words: Vec<String> = std::env::args().skip(1).collect();
-        // A browser cannot reach the loopback of a lab's node.
-        if words.first().is_some_and(|command| command == "ui") {
-            anyhow::bail!(
-                "svcnet is not running on this host. There is a lab: svcnet lab ui{}",
-                lab.option()
-            );
-        }
-        anyhow::bail!(
-            "svcnet is not running on this host. There is a lab: svcnet lab exec{} n1 -- svcnet {}",
-            lab.option(),
-            words.join(" ")
-        );
+        anyhow::bail!(super::build::no_cluster_message())
     }
 
     pub(super) fn kubeconfig(&self, data_dir: &Path) -> PathBuf {
@@ -87,12 +68,12 @@ impl InspectFlags {
         })
     }
 
-    /// What the proxy of this host reports, if one runs.
+    /// Returns the facts that the local proxy reports, if one is running.
     pub(super) fn local_proxy(&self) -> Option<Facts> {
         reported(&ops::status(self.metrics_bind_address).ok()?, "proxy")
     }
 
-    /// The agents of the cluster, and the kubeconfig that leads to them.
+    /// Returns a client for the cluster's agents, and the kubeconfig that it uses.
     pub(super) async fn agents(&self) -> anyhow::Result<(Agents, PathBuf)> {
         let local = self.local_proxy();
         let data_dir = local
@@ -137,7 +118,7 @@ pub(super) struct Fallback<'a> {
 }
 
 impl LocalAgent {
-    /// Asks the agent. If there is none, uses the fallback.
+    /// Queries the agent, or uses the fallback if there is none.
     fn find(address: SocketAddr, fallback: &Fallback<'_>) -> anyhow::Result<Self> {
         let why = match ops::status(address) {
             Ok(status) => {
@@ -178,7 +159,8 @@ impl LocalAgent {
     }
 }
 
-/// How an agent would configure its proxy. If this host has an address of the cluster DNS, it answers there itself.
+/// Returns the proxy configuration that an agent would use. Cluster DNS addresses assigned to this host are
+/// served locally.
 fn proxy_config(cluster: &Cluster) -> svcnet_proxy::Config {
     let addresses = Rtnl::open().and_then(|mut rtnl| rtnl.addresses(None));
     let own: Vec<IpAddr> = addresses

@@ -16,49 +16,58 @@ use super::block_on;
 use crate::flags::{List, cluster_domain, list};
 use crate::settings::{ConfigError, GivenSettings};
 
-/// For all requests to the cluster.
+/// The total timeout for all requests to the cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Print a manifest that installs svcnet in an existing Kubernetes cluster, for `kubectl apply -f -`
 ///
-/// With a kubeconfig, it reads the cluster's address ranges, DNS address and API servers, and which kinds of MetalLB are missing;
-/// it changes nothing. Standard error says which programs to disable. Without one, it contacts no server.
+/// With --kubeconfig, reads the cluster's address ranges, DNS address and API servers, detects missing
+/// MetalLB CRDs, and lists the components to disable on standard error. It never changes the cluster. Without
+/// --kubeconfig, it contacts no server.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  # Install in the cluster of a kubeconfig
   svcnet manifest --kubeconfig ~/.kube/config | kubectl apply -f -
+
+  # Let k3s apply the manifest
   svcnet manifest --for k3s > /var/lib/rancher/k3s/server/manifests/svcnet.yaml
-  svcnet manifest --kubeconfig ~/.kube/config --roles proxy        in place of kube-proxy alone
-  svcnet manifest --kubeconfig ~/.kube/config --roles default,ingress      also in place of ingress-nginx")]
+
+  # Replace only kube-proxy
+  svcnet manifest --kubeconfig ~/.kube/config --roles proxy
+
+  # Also replace ingress-nginx
+  svcnet manifest --kubeconfig ~/.kube/config --roles default,ingress")]
 pub(crate) struct Args {
-    /// Install only these roles, separated by commas: overlay, policy, cni, proxy, dns, announcer, controller (which
-    /// assigns LoadBalancer addresses), ingress; `default` means all but ingress [default: default]
+    /// Roles to install, comma-separated: overlay, policy, cni, proxy, dns, announcer, controller (assigns
+    /// LoadBalancer addresses), ingress; `default` means all but ingress [default: default]
     #[arg(long, value_name = "ROLES")]
     roles: Option<Roles>,
-    /// Distribution of the cluster: kubeadm, k3s, rke2, k0s, microk8s or talos
-    /// [default: the one that the cluster reports, else kubeadm]
+    /// Kubernetes distribution: kubeadm, k3s, rke2, k0s, microk8s or talos [default: detected, otherwise
+    /// kubeadm]
     #[arg(long = "for", value_name = "DISTRIBUTION")]
     distribution: Option<Distribution>,
     /// Kubeconfig of the cluster
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Container image of svcnet [default: the one that images/build packs]
+    /// Container image of svcnet [default: the image that images/build produces]
     #[arg(long, value_name = "IMAGE")]
     image: Option<ImageRef>,
-    /// Address of the API server for nodes, as in https://10.0.0.1:6443; several separated by commas
-    /// [default: that of the distribution or the cluster]
+    /// API server URLs for the nodes, comma-separated, such as https://10.0.0.1:6443 [default: from the
+    /// distribution or the cluster]
     #[arg(long, value_name = "URLS", value_parser = list::<ServerUrl>)]
     api_server: Option<List<ServerUrl>>,
-    /// Address range of pods; two for dual stack [default: that of the cluster, else of the distribution]
+    /// Pod address range; two for dual stack [default: from the cluster, otherwise the distribution]
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<CidrList>,
-    /// Address range of Services; two for dual stack [default: that of the cluster, else of the distribution]
+    /// Service address range; two for dual stack [default: from the cluster, otherwise the distribution]
     #[arg(long, value_name = "CIDR")]
     service_cluster_ip_range: Option<CidrList>,
-    /// Address of the cluster DNS, or one of each family [default: that of the cluster, else the tenth of the Service range]
+    /// Cluster DNS address, or one per IP family [default: from the cluster, otherwise the tenth address of
+    /// the Service range]
     #[arg(long, value_name = "ADDRESS", value_parser = list::<IpAddr>)]
     cluster_dns: Option<List<IpAddr>>,
-    /// DNS domain of the cluster [default: that of the cluster, else cluster.local]
+    /// DNS domain of the cluster [default: from the cluster, otherwise cluster.local]
     #[arg(long, value_name = "DOMAIN", value_parser = cluster_domain)]
     cluster_domain: Option<String>,
 }

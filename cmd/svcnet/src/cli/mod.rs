@@ -1,33 +1,29 @@
 //! The command line.
 
 mod agent;
+mod agent_routes;
 mod announcer;
 mod apiserver;
+pub(crate) mod build;
 mod check;
 mod cleanup;
 pub(crate) mod cli_aliases;
 pub(crate) mod cni;
 pub(crate) mod completion;
 mod config;
-mod connectivity;
-pub(crate) mod container;
 mod controller;
 mod datastore;
 mod dns;
-mod ingress;
+mod help;
+mod ingress_flags;
 mod input;
-mod inspect;
-mod inspection;
 mod isolation;
 mod kubelet;
-mod lab;
 mod local_agent;
-mod manifest;
 mod overlay;
-mod pod;
-mod pod_logs;
 mod policy;
 mod proxy;
+mod proxy_inspect;
 mod server;
 mod single_role;
 mod status;
@@ -35,43 +31,50 @@ mod stop_keeper;
 mod store;
 mod tls_san;
 mod token;
-mod ui;
 mod version;
 mod vpn;
 mod wait;
 mod why;
 
+// Only the full build has these. `build/full.rs` connects them with the rest.
+#[cfg(feature = "full")]
+mod connectivity;
+#[cfg(feature = "full")]
+mod container;
+#[cfg(feature = "full")]
+mod ingress;
+#[cfg(feature = "full")]
+mod lab;
+#[cfg(feature = "full")]
+mod lab_completion;
+#[cfg(feature = "full")]
+mod manifest;
+#[cfg(feature = "full")]
+mod pod;
+#[cfg(feature = "full")]
+mod pod_logs;
+#[cfg(feature = "full")]
+mod ui;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use svcnet_why::gather::block_on;
 
 use crate::settings::GivenSettings;
 
-/// Kubernetes Service networking in one binary: API server, pod network, proxy, DNS and LoadBalancer addresses
 #[derive(Debug, Parser)]
-#[command(
-    name = "svcnet",
-    version,
-    propagate_version = true,
-    after_help = "\
-Try it on this machine, without installing anything or touching its network:
-  svcnet lab up                               three nodes in network namespaces
-  svcnet lab exec n1 -- kubectl get svc -o wide
-
-On real hosts:
-  svcnet server                               the API server, the controllers and an agent
-  svcnet agent --server https://BOX:6443 --token-file FILE
-
-Every flag of a role is also an environment variable (--cluster-cidr is SVCNET_CLUSTER_CIDR)
-and a key of /etc/svcnet/config.yaml (cluster-cidr: 10.244.0.0/16).
-Flags override the environment, which overrides the file."
-)]
+#[command(name = "svcnet", version, propagate_version = true, about = help::ABOUT)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+/// Builds the command line parser, with its help.
+pub(crate) fn command() -> clap::Command {
+    help::format(Cli::command())
 }
 
 #[derive(Debug, Subcommand)]
@@ -84,21 +87,13 @@ pub(crate) enum Command {
     Proxy(Box<proxy::ProxyArgs>),
     Dns(Box<dns::DnsArgs>),
     Announcer(Box<announcer::AnnouncerArgs>),
-    Ingress(Box<ingress::IngressArgs>),
     Cni(cni::Args),
     Kubelet(Box<kubelet::Args>),
-    /// Run a process as a pod: for labs, tests, and hosts without a container runtime
-    #[command(subcommand)]
-    Pod(pod::Command),
-    Lab(lab::Args),
-    Manifest(Box<manifest::Args>),
     #[command(alias = "check-config")]
     Check(Box<check::Args>),
     Status(status::Args),
     Why(Box<why::Args>),
-    Ui(ui::Args),
-    Test(connectivity::Args),
-    /// Manage tokens: for joining nodes, and for people and programs that use the API
+    /// Manage tokens for joining nodes and for API clients
     #[command(subcommand)]
     Token(token::Command),
     /// Connect laptops and phones to the cluster's Services with WireGuard
@@ -109,7 +104,7 @@ pub(crate) enum Command {
     Store(store::Command),
     Policy(policy::Args),
     Cleanup(Box<cleanup::Args>),
-    /// Write settings to the configuration file, or check them
+    /// Write or validate the configuration file
     #[command(subcommand)]
     Config(config::Command),
     Wait(wait::Args),
@@ -125,26 +120,13 @@ pub(crate) enum Command {
     },
     Completion(completion::Args),
     Version(version::Args),
+    #[command(flatten)]
+    Full(build::Command),
 }
 
 impl Command {
     pub(crate) fn run(self, given: &GivenSettings) -> anyhow::Result<ExitCode> {
-        if matches!(
-            self,
-            Self::Lab(_)
-                | Self::Manifest(_)
-                | Self::Check(_)
-                | Self::Status(_)
-                | Self::Why(_)
-                | Self::Token(_)
-                | Self::Vpn(_)
-                | Self::Store(_)
-                | Self::Policy(_)
-                | Self::Config(_)
-                | Self::Completion(_)
-                | Self::Version(_)
-        ) && !self.keeps_connections()
-        {
+        if self.exits_on_broken_pipe() {
             svcnet_netlink::signal::end_on_broken_pipe();
         }
         match self {
@@ -156,17 +138,11 @@ impl Command {
             Self::Proxy(args) => return proxy::run(&args, given),
             Self::Dns(args) => dns::run(&args, given),
             Self::Announcer(args) => announcer::run(&args, given),
-            Self::Ingress(args) => return ingress::run(&args, given),
             Self::Cni(args) => return cni::run(args),
             Self::Kubelet(args) => kubelet::run(&args, given),
-            Self::Pod(command) => pod::run(command),
-            Self::Lab(args) => return lab::run(args),
-            Self::Manifest(args) => manifest::run(&args, given),
             Self::Check(args) => return check::run(&args, given),
             Self::Status(args) => return status::run(&args),
             Self::Why(args) => return why::run(&args, given),
-            Self::Ui(args) => ui::run(&args),
-            Self::Test(args) => return connectivity::run(&args),
             Self::Token(command) => token::run(command),
             Self::Vpn(command) => vpn::run(command),
             Self::Store(command) => store::run(command),
@@ -179,23 +155,34 @@ impl Command {
             Self::KubeletCredentials { kubeconfig } => kubelet::print_credentials(&kubeconfig),
             Self::Completion(args) => completion::run(&args),
             Self::Version(args) => version::run(&args),
+            Self::Full(command) => return command.run(given),
         }
         .map(|()| ExitCode::SUCCESS)
     }
 
-    /// Whether the command must survive a socket that its peer has closed.
-    fn keeps_connections(&self) -> bool {
+    /// Whether SIGPIPE terminates the command, as it does other filters. Commands with long-lived connections must
+    /// survive a socket that its peer has closed.
+    fn exits_on_broken_pipe(&self) -> bool {
         match self {
-            Self::Lab(args) => args.is_relay(),
-            Self::Status(args) => args.watch,
+            Self::Check(_)
+            | Self::Why(_)
+            | Self::Token(_)
+            | Self::Vpn(_)
+            | Self::Store(_)
+            | Self::Policy(_)
+            | Self::Config(_)
+            | Self::Completion(_)
+            | Self::Version(_) => true,
+            Self::Status(args) => !args.watch,
+            Self::Full(command) => command.exits_on_broken_pipe(),
             _ => false,
         }
     }
 }
 
-/// The status of a command that reports problems.
-fn exit_code(is_well: bool) -> ExitCode {
-    if is_well {
+/// The exit status of a command that reports problems.
+fn exit_code(is_success: bool) -> ExitCode {
+    if is_success {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -204,18 +191,16 @@ fn exit_code(is_well: bool) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
     fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 
     #[test]
     fn every_flag_and_argument_has_a_help_text() {
-        let mut waiting = vec![Cli::command()];
+        let mut waiting = vec![command()];
         while let Some(command) = waiting.pop() {
             assert!(command.get_about().is_some(), "{} has none", command.get_name());
             for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {

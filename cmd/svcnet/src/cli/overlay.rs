@@ -1,4 +1,4 @@
-//! The overlay: its flags, which the CNI daemon shares, and the overlay alone as a command.
+//! The flags of the overlay, which the CNI daemon shares, and `svcnet overlay`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -22,41 +22,41 @@ const OPS_PORT: u16 = 10251;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Pod network")]
 pub(crate) struct NetworkFlags {
-    /// How packets reach pods on other nodes: vxlan (encapsulated), direct (routed through the other node, which must be on the
-    /// same link), auto (direct to nodes on the same link, vxlan to the others) or wireguard (encrypted, also behind routers). Use
-    /// the same mode on all nodes
+    /// Transport between nodes, the same on all of them: vxlan, direct (routed; needs a shared link), auto
+    /// (direct where possible, otherwise vxlan) or wireguard (encrypted; works behind NAT)
     #[arg(long, value_name = "MODE", default_value_t)]
     pub(super) overlay: Mode,
-    /// Interface towards the other nodes, by name or address; the first existing one of a comma-separated list
-    /// [default: the interface with --node-ip, else the one with the default route]
+    /// Interface for traffic between nodes, by name or address; of a comma-separated list, the first that
+    /// exists [default: the one with --node-ip, otherwise the default route's]
     #[arg(long, value_name = "INTERFACES", default_value = "", hide_default_value = true,
           value_parser = list::<LinkSelector>)]
     iface: List<LinkSelector>,
-    /// Choose that interface by a regular expression for its name or address, as in ^en
+    /// Select the interface by a regular expression on its name or address, such as ^en
     #[arg(long, value_name = "REGEX")]
     iface_regex: Option<Pattern>,
-    /// Choose the interface that routes to this address
+    /// Select the interface that routes to this address
     #[arg(long, value_name = "ADDRESS")]
     iface_can_reach: Option<IpAddr>,
-    /// UDP port of VXLAN
+    /// VXLAN UDP port
     #[arg(long, value_name = "PORT", default_value_t = VXLAN_PORT)]
     pub(super) vxlan_port: u16,
     /// VXLAN network identifier (VNI)
     #[arg(long, value_name = "NUMBER", default_value_t = VXLAN_VNI, value_parser = vni)]
     pub(super) vxlan_vni: u32,
-    /// UDP port of WireGuard; relayed paths use the next one, and `svcnet vpn` the one after that
+    /// WireGuard UDP port; relays use PORT+1, and `svcnet vpn` PORT+2
     #[arg(long, value_name = "PORT", default_value_t = WIREGUARD_PORT, value_parser = clap::value_parser!(u16).range(1..=65533))]
     pub(super) wireguard_port: u16,
-    /// Where other nodes reach this node's WireGuard, if a router forwards a port to it: ADDRESS or ADDRESS:PORT
-    /// [default: learnt from its packets]
+    /// Public WireGuard endpoint of a node behind NAT with port forwarding: ADDRESS or ADDRESS:PORT [default:
+    /// learned from its packets]
     #[arg(long, value_name = "ADDRESS", value_parser = endpoint)]
     wireguard_endpoint: Option<(IpAddr, Option<u16>)>,
-    /// Forward encrypted packets between nodes that have no direct path: true or false. All nodes must reach this node's
+    /// Relay encrypted packets between nodes without a direct path; all nodes must reach this node's
     /// --wireguard-port [default: true on servers]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true",
-          value_parser = str::parse::<bool>, action = clap::ArgAction::Set)]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
     wireguard_relay: Option<bool>,
-    /// MTU of pods [default: that of the interface towards the other nodes, less the encapsulation]
+    /// Pod MTU [default: the interface's MTU minus the encapsulation overhead]
     #[arg(long, value_name = "BYTES")]
     pub(super) mtu: Option<u32>,
 }
@@ -77,7 +77,7 @@ fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), String> {
 }
 
 impl NetworkFlags {
-    /// `kubeconfig` names the servers, which may be known there by another address than their own.
+    /// Returns the WireGuard settings. `kubeconfig` lists the servers, possibly under translated addresses.
     pub(super) fn wireguard(&self, cluster: &Cluster, kubeconfig: &Path, is_server: bool) -> Settings {
         let port = self.wireguard_port;
         let kubeconfig = kubeconfig::read(kubeconfig);
@@ -97,7 +97,7 @@ impl NetworkFlags {
         }
     }
 
-    /// How to find the interface towards the other nodes; `node_ip` is the value of `--node-ip`.
+    /// Returns how to select the underlay interface. `node_ip` is the value of `--node-ip`.
     pub(crate) fn underlay(&self, node_ip: Option<NodeIps>) -> Choice {
         Choice {
             address: node_ip.map(NodeIps::primary),
@@ -134,12 +134,12 @@ pub(super) fn start(
     Ok(())
 }
 
-/// Run only the overlay, which connects pods of different nodes over VXLAN, WireGuard or directly
+/// Run only the overlay, which connects pods on different nodes with VXLAN, WireGuard or direct routes
 ///
-/// It keeps a route, a neighbour entry and a forwarding entry for each node in the API; nothing is learnt from traffic.
-/// With --overlay direct, or with auto for nodes on the same link, it routes through the other node instead. It owns the
-/// interface svcnet.1, its own routes and the nftables table ip svcnet-overlay, and repairs them when other programs
-/// change them.
+/// Maintains a route, a neighbour entry and a forwarding entry for each Node; nothing is learned from
+/// traffic. With --overlay direct, or auto for nodes on the same link, it routes through the other node
+/// instead. It owns the interface svcnet.1, its routes and the nftables table ip svcnet-overlay, and repairs
+/// them if another program changes them.
 #[derive(Debug, Args)]
 pub(crate) struct OverlayArgs {
     #[command(flatten)]

@@ -28,23 +28,27 @@ enum Command {
     Audit(Audit),
 }
 
-/// Show what policies would deny before you apply them
+/// Show what NetworkPolicies would deny before you apply them
 ///
-/// With a file: the connections between pods, at their declared ports, and the routes of the ingress that only the new
-/// policies would deny. Without: what the cluster's policies deny now. Both also list open connections of this host that would be cut. Exits with status 1 if anything
-/// would be denied.
+/// With a file, lists the connections between pods (on their declared ports) and the ingress routes that the
+/// new policies would deny. Without one, lists what the cluster's policies deny now. Also lists open
+/// connections of this host that would be cut. Exits with status 1 if anything would be denied.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  svcnet policy audit -f policy.yaml       what policy.yaml would deny
+  # What policy.yaml would deny
+  svcnet policy audit -f policy.yaml
+
+  # What the policies of a Helm chart would deny
   helm template . | svcnet policy audit -f -
-                                           what the policies of a chart would deny
-  svcnet policy audit                      what is denied between pods now")]
+
+  # What is denied now
+  svcnet policy audit")]
 struct Audit {
     /// Manifest to check, in YAML or JSON; - for standard input
     #[arg(long, short, value_name = "FILE")]
     filename: Option<PathBuf>,
-    /// Namespace of policies in the file that do not name one
+    /// Namespace for policies in the file that specify none
     #[arg(long, short, value_name = "NAME", default_value = "default")]
     namespace: String,
     #[command(flatten)]

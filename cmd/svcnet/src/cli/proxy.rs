@@ -1,4 +1,4 @@
-//! The proxy: its flags, and the proxy alone as a command.
+//! The flags of the proxy, and `svcnet proxy`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
@@ -13,8 +13,8 @@ use svcnet_proxy::inspect::Inspector;
 use svcnet_proxy::{Config, Mode, NodePortAddresses, Proxy, Scheduler, Sysctls};
 use svcnet_runtime::Context;
 
-use super::inspect::Inspect;
-use super::inspection;
+use super::agent_routes;
+use super::proxy_inspect::Inspect;
 use super::single_role::SingleRole;
 use crate::flags::{Cluster, List, address_and_port, list_of, network};
 use crate::process::Process;
@@ -25,28 +25,28 @@ const OPS_PORT: u16 = 10249;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Proxy")]
 pub(crate) struct ProxyFlags {
-    /// How Services are implemented: nftables, ipvs or userspace; iptables means nftables. Without ipvs in the kernel, svcnet
-    /// uses nftables; with neither, userspace. The ConfigMap kube-proxy in kube-system overrides this flag
+    /// Service implementation: nftables, ipvs or userspace (iptables means nftables). Falls back to nftables,
+    /// then userspace, if the kernel lacks support. The ConfigMap kube-system/kube-proxy overrides it
     #[arg(long, value_name = "MODE", default_value_t)]
     proxy_mode: Mode,
-    /// In ipvs mode, stop interfaces from answering ARP for addresses of other interfaces (true or false)
+    /// In ipvs mode, do not answer ARP for the addresses of other interfaces
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
           value_parser = str::parse::<bool>, action = clap::ArgAction::Set)]
     strict_arp: bool,
-    /// Serve /healthz and /livez of the proxy here, for external load balancers; empty to disable
+    /// Listen address of the proxy's /healthz and /livez, for external load balancers; empty to disable
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "0.0.0.0:10256",
           value_parser = optional_address)]
-    // The path keeps clap from reading it as an optional flag.
+    // The full path stops clap from treating this as an optional flag.
     healthz_bind_address: std::option::Option<SocketAddr>,
-    /// Scheduler of Services without the annotation svcnet.io/scheduler: random, rr, wrr, lc, wlc, dh, sh, sed, nq, lblc,
-    /// lblcr or mh; a mode that lacks it uses the closest one and logs that
+    /// Scheduler for Services without the annotation svcnet.io/scheduler: random, rr, wrr, lc, wlc, dh, sh,
+    /// sed, nq, lblc, lblcr or mh. A mode that lacks it logs this and uses the closest one
     #[arg(long, alias = "ipvs-scheduler", value_name = "NAME", default_value = "random")]
     scheduler: Scheduler,
-    /// Addresses of the node that serve node ports, separated by commas: networks, primary, localhost or all
+    /// Node addresses that serve node ports, comma-separated: CIDRs, primary, localhost or all
     #[arg(long, value_name = "ADDRESSES", default_value = "all")]
     nodeport_addresses: NodePortAddresses,
-    /// Networks that may contain externalIPs of Services, separated by commas [default: no external addresses]
+    /// Networks in which Services may have externalIPs, comma-separated [default: none]
     #[arg(long, value_name = "CIDRS", default_value = "", hide_default_value = true,
           value_parser = |text: &str| list_of(text, network))]
     external_ip_range: List<IpNet>,
@@ -60,7 +60,8 @@ fn optional_address(text: &str) -> Result<Option<SocketAddr>, String> {
 }
 
 impl ProxyFlags {
-    /// `node_local` are Service addresses that this node answers itself; the proxy leaves them alone.
+    /// Returns the proxy's configuration. `node_local` lists Service addresses that this node serves itself,
+    /// which the proxy ignores.
     pub(super) fn config(&self, cluster: &Cluster, node_local: Vec<IpAddr>) -> Config {
         Config {
             cluster_cidrs: cluster.cluster_cidr.iter().collect(),
@@ -92,12 +93,12 @@ pub(super) fn start(
     inspector
 }
 
-/// Run only the proxy, in place of kube-proxy, or inspect that of a node
+/// Run only the Service proxy, as a replacement for kube-proxy, or inspect a node's proxy
 ///
-/// The kernel translates ClusterIPs, node ports, LoadBalancer and external addresses; changing a Service updates a few map
-/// elements, regardless of the number of Services. `nft list ruleset` shows them in the tables ip svcnet and ip6 svcnet. The
-/// other modes are ipvs, and userspace for kernels without either. Editing the mode in the ConfigMap kube-proxy in
-/// kube-system switches modes without interrupting Services.
+/// The kernel translates ClusterIPs, node ports, LoadBalancer addresses and external IPs. A Service change
+/// updates a few map elements, regardless of the number of Services; `nft list ruleset` shows them in the
+/// tables ip svcnet and ip6 svcnet. The other modes are ipvs, and userspace for kernels with neither. Editing
+/// the mode in the ConfigMap kube-system/kube-proxy switches modes without interrupting Services.
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = false,
@@ -113,7 +114,7 @@ pub(crate) struct ProxyArgs {
     cluster: Cluster,
     #[command(flatten)]
     proxy: ProxyFlags,
-    /// Remove everything that the proxy created on this host, in any mode, and exit (true or false)
+    /// Remove everything that the proxy created on this host, in any mode, and exit
     #[arg(long, value_name = "BOOL", help_heading = "Proxy", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
           value_parser = str::parse::<bool>, action = clap::ArgAction::Set)]
@@ -133,7 +134,7 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
     args.cluster.check(&mut problems);
     args.single_role.run(OPS_PORT, problems, |process, ctx| {
         let proxy = start(process, ctx, args.proxy.config(&args.cluster, Vec::new()), None);
-        inspection::serve(
+        agent_routes::serve(
             process,
             ctx,
             args.cluster.cluster_cidr.iter().collect(),

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
 use svcnet_controller::Selection;
-use svcnet_ingress::Publisher;
 use svcnet_netlink::Rtnl;
 use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
@@ -12,45 +11,47 @@ use svcnet_runtime::{Health, node_of, output};
 
 use super::agent::{self, Agent, AgentFlags};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
-use super::controller;
 use super::datastore::Datastore;
+use super::{build, controller};
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, host_name};
 use crate::process::{self, Process};
 use crate::settings::{GivenSettings, Problems};
 
 /// Run the API server and the controllers, with an agent on the same host
 ///
-/// This one command creates a single-node cluster; other nodes join it with `svcnet agent`. The server writes the
-/// administrator's kubeconfig to /etc/svcnet/kubeconfig.yaml (mode 0600) and the token for further servers to
-/// DATA-DIR/token. The API is on port 6443, with its own /healthz, /readyz and /metrics; those of the controllers and the
-/// agent are at 127.0.0.1:10249.
+/// Creates a single-node cluster, which other nodes join with `svcnet agent`. Writes the administrator's
+/// kubeconfig to /etc/svcnet/kubeconfig.yaml (mode 0600) and the token for additional servers to
+/// DATA-DIR/token. The API server listens on port 6443, with its own /healthz, /readyz and /metrics; the
+/// controllers and the agent serve theirs at 127.0.0.1:10249.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  svcnet server
+  # Use another Service range
   svcnet server --service-cluster-ip-range 10.43.0.0/16 --cluster-dns 10.43.0.10
+
+  # Dual stack
   svcnet server --cluster-cidr 10.244.0.0/16,fd00:244::/56 \\
-    --service-cluster-ip-range 10.96.0.0/12,fd00:96::/112       dual stack")]
+    --service-cluster-ip-range 10.96.0.0/12,fd00:96::/112")]
 pub(crate) struct Args {
-    #[command(flatten)]
-    process: ProcessFlags,
-    #[command(flatten)]
-    ops: OpsFlags,
     #[command(flatten)]
     node: NodeFlags,
     #[command(flatten)]
-    api: ApiFlags,
-    #[command(flatten)]
     cluster: Cluster,
-    /// Run no agent: this host is not a node of the cluster (true or false)
+    #[command(flatten)]
+    api: ApiFlags,
+    /// Do not run an agent, so that this host is not a node
     #[arg(long, value_name = "BOOL", help_heading = "Node", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
           value_parser = str::parse::<bool>, action = clap::ArgAction::Set)]
     disable_agent: bool,
     #[command(flatten)]
-    agent: AgentFlags,
+    pub(super) agent: AgentFlags,
     #[command(flatten)]
     restart: RestartFlags,
+    #[command(flatten)]
+    process: ProcessFlags,
+    #[command(flatten)]
+    ops: OpsFlags,
 }
 
 impl Args {
@@ -66,7 +67,7 @@ impl Args {
     }
 }
 
-/// Whether pods on this host have a network. If the kernel does not answer, they may have.
+/// Whether pods on this host have a network. Assumes that they do if the kernel cannot be queried.
 fn has_pods() -> bool {
     let networks = Rtnl::open().and_then(|mut rt| svcnet_cni::bridge::networks_in_use(&mut rt));
     networks.map_or(true, |networks| !networks.is_empty())
@@ -75,11 +76,13 @@ fn has_pods() -> bool {
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node_name(given, &mut problems);
-    let datastore = args.api.check(args.process.dirs.has_served(), &mut problems);
+    let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
+    let ignored = args.agent.check_build(true, &mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
+        build::warn(ignored);
         process.serve_ops(args.ops.address(agent::OPS_PORT)).await?;
         start(process, args, given, name, datastore).await
     })
@@ -103,7 +106,7 @@ async fn start(
         has_run: dirs.cache().exists(),
     };
     args.cluster.check_on_host(given, node_start)?;
-    let address = args.cluster.api_address(given, ips, dirs.has_served())?;
+    let address = args.cluster.api_address(given, ips, dirs.has_run_server())?;
     let options = ApiServerOptions {
         api: &args.api,
         datastore,
@@ -129,8 +132,7 @@ async fn start(
     };
     controller::start(process, &ctx, config)?;
     if args.agent.runs("ingress") {
-        let service = args.agent.serving.publish_service.clone();
-        process.spawn("ingress-status", Publisher::new(&ctx, true, service).run());
+        build::publish_ingress_status(process, &ctx, &args.agent.serving);
     }
     if !args.disable_agent {
         process.spawn("server-label", ServerLabel::new(&ctx).run());

@@ -1,4 +1,4 @@
-//! One role alone as a command.
+//! Runs a single role as a command.
 
 use std::path::PathBuf;
 

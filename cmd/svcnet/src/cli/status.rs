@@ -4,23 +4,23 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use svcnet_status::{ClusterStatus, HostStatus};
-use svcnet_ui::WatchFormat;
 
 use super::local_agent::{InspectFlags, Output};
-use super::{block_on, exit_code};
+use super::{build, exit_code};
 
-/// Show the health of this host's roles and the cluster's nodes, Services and routes
+/// Show the health of this host's roles and of the cluster's nodes, Services and routes
 ///
-/// Asks the agent of every node, so it works from any machine with a kubeconfig. Exits with status 1 if something does not
-/// work; warnings and notes do not change the exit status.
+/// Queries the agent of every node, so it works from any machine with a kubeconfig. If the local agent is not
+/// at 127.0.0.1:10249, pass --metrics-bind-address. Exits with status 1 if there are errors; warnings and
+/// notes do not affect the exit status.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Describe this node in place of this host
+    /// Show this node instead of this host
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Follow the cluster: fill the terminal with problems, nodes, Services and their traffic. Into a pipe, or with -o json,
-    /// print a line for each problem that begins or ends
-    #[arg(long, short, conflicts_with = "node")]
+    /// Show a live view of problems, nodes, Services and traffic. In a pipe or with -o json, print a line
+    /// whenever a problem appears or is resolved
+    #[arg(long, short, conflicts_with = "node", hide = !build::IS_FULL)]
     pub(super) watch: bool,
     /// Output format
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
@@ -30,19 +30,15 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    args.from.require_cluster()?;
     if args.watch {
-        let format = match args.output {
-            Output::Text => WatchFormat::Text,
-            Output::Json => WatchFormat::Json,
-        };
-        block_on(async { svcnet_ui::watch(args.from.agents().await?.0.client().clone(), format).await })?;
-        return Ok(ExitCode::SUCCESS);
+        return build::watch_status(&args.from, args.output).map(|()| ExitCode::SUCCESS);
     }
+    args.from.require_cluster()?;
+
     // A closed standard output does not change the exit status.
     let mut out = io::stdout().lock();
     let host = HostStatus::read(args.from.metrics_bind_address);
-    // The API server may take its time to answer.
+    // Print the host first, because the API server may be slow to respond.
     let is_early = args.output == Output::Text && args.node.is_none() && host.has_answered();
     if is_early {
         _ = write!(out, "{host}");

@@ -8,12 +8,12 @@ use svcnet_runtime::output::say;
 
 /// Stop the background process that serves this node's clients after svcnet has stopped
 ///
-/// A server or agent that is stopped leaves a keeper, which serves DNS and Ingresses and keeps the node's addresses and endpoints
-/// until the next start, for --restart-grace-period at most. This command ends that period now, and waits up to 30 seconds for open
-/// requests. It does not affect a running server or agent.
+/// A stopped server or agent leaves a keeper process, which serves DNS and Ingresses and keeps the node's
+/// addresses and endpoints until the next start, for at most --restart-grace-period. This command stops the
+/// keeper now, and waits up to 30 seconds for open requests. It does not affect a running server or agent.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Read settings from this YAML file; a missing file is an error only if this flag names it
+    /// Configuration file; must exist only if given explicitly
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     /// The run directory of the stopped process

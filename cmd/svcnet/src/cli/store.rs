@@ -35,11 +35,11 @@ pub(crate) enum Command {
 
 /// Write a consistent snapshot of a server's objects to a file
 ///
-/// Secrets in it are encrypted: also back up DATA-DIR/encryption.key and DATA-DIR/pki. Leases that the server keeps only in
-/// memory are not included.
+/// Secrets remain encrypted, so also back up DATA-DIR/encryption.key and DATA-DIR/pki. Leases that the server
+/// keeps only in memory are not included.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotArgs {
-    /// The file, which must not exist yet
+    /// Snapshot file to create; must not exist
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Data directory of a stopped server [default: query a running server]
@@ -52,24 +52,26 @@ pub(crate) struct SnapshotArgs {
 
 /// Restore a snapshot to a stopped server
 ///
-/// Revisions continue far above those of the snapshot, so that clients list again. With --datastore-endpoint, the snapshot goes
-/// to an etcd that no running server uses; etcd has its own revisions.
+/// Revisions continue far above those of the snapshot, which forces clients to relist. With
+/// --datastore-endpoint, restores to an etcd cluster that no running server uses; etcd assigns its own
+/// revisions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The snapshot
+    /// Snapshot file
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Data directory of the server
     #[arg(long, value_name = "DIR", env = "SVCNET_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
     data_dir: PathBuf,
-    /// Replace an existing store: in DATA-DIR it is renamed, in etcd saved to DATA-DIR and deleted
+    /// Replace an existing store; the embedded one is renamed, and the contents of etcd are first saved to
+    /// DATA-DIR
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     etcd: EtcdFlags,
 }
 
-/// Read all objects and report whether the store is intact, in a running server or on the disk of a stopped one
+/// Verify the store of a running or stopped server by reading all objects
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
     /// Data directory of the server
@@ -80,12 +82,12 @@ pub(crate) struct CheckArgs {
     kubeconfig: PathBuf,
 }
 
-/// Save what is readable in a stopped server's damaged store to a snapshot, and list what is lost
+/// Save the readable objects of a stopped server's damaged store to a snapshot, and list the losses
 ///
 /// The store is not changed. Review the list, then run `svcnet store restore FILE --force`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SalvageArgs {
-    /// The snapshot, which must not exist yet
+    /// Snapshot file to create; must not exist
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Data directory of the server
@@ -150,13 +152,13 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
 
     let client = connect::client(&args.kubeconfig).await?;
     let request = http::Request::get(format!("{PATH}/snapshot")).body(Body::empty())?;
-    let answer = client.send(request).await.context("query the API server")?;
-    let (head, mut body) = answer.into_parts();
+    let response = client.send(request).await.context("query the API server")?;
+    let (head, mut body) = response.into_parts();
     if !head.status.is_success() {
         let text = body.collect().await?.to_bytes();
         bail!("the server refused: {}", String::from_utf8_lossy(&text).trim());
     }
-    // Renamed when complete: the file is whole or missing.
+    // Rename the file when it is complete, so that a partial snapshot never has the final name.
     let part = svcnet_files::draft(&args.file);
     let written = write(&mut body, &part).await;
     let written = written.and_then(|bytes| Ok(svcnet_files::rename(&part, &args.file).map(|()| bytes)?));
@@ -185,10 +187,10 @@ async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
     }
     file.sync_all()?;
     drop(file);
-    // A broken connection looks like the end of the response; only the checksum tells.
+    // A broken connection looks like the end of the response; only the checksum reveals it.
     anyhow::ensure!(
         svcnet_apiserver::is_snapshot(&fs::read(path)?),
-        "the connection to the server broke"
+        "the connection to the server was interrupted"
     );
     Ok(bytes)
 }
@@ -279,7 +281,7 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
 }
 
 fn row(finding: &Finding) -> [String; 4] {
-    // Objects of the cluster have an empty namespace.
+    // Cluster-scoped objects have an empty namespace.
     let name = |path: &str| path.trim_start_matches('/').to_string();
     let (state, object, detail) = match &finding.problem {
         Problem::Unusable { path, why } => ("lost", name(path), why.clone()),

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use crate::settings::Problems;
 
-/// Adds the names that no client can match.
+/// Reports the names that no client could match.
 pub(super) fn check(names: &[String], problems: &mut Problems<'_>) {
     for why in names.iter().filter_map(|name| problem(name)) {
         problems.add("tls-san", why);

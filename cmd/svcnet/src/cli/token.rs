@@ -38,7 +38,7 @@ struct ApiArgs {
 enum Role {
     /// Full access
     Admin,
-    /// The rights of one node (--node)
+    /// The permissions of one node (--node)
     Node,
     /// Read everything except Secrets
     Viewer,
@@ -58,40 +58,43 @@ enum CreateOutput {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ListOutput {
-    /// For people
     Text,
-    /// For programs
     Json,
 }
 
-/// Create a token and print it; the server only stores a hash, so it cannot be shown again
+/// Create and print a token; the server stores only a hash, so it cannot be shown again
 ///
-/// Tokens with the role join are for `svcnet agent --token-file`. The others are bearer tokens for the API: use them with
+/// Join tokens are for `svcnet agent --token-file`. All others are bearer tokens for the API: use them with
 /// `kubectl --token` or in a kubeconfig (-o kubeconfig).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  svcnet token create --role join --node n7                       for svcnet agent --server URL --token-file FILE
-  svcnet token create --role viewer --user alice -o kubeconfig    read-only access for a person
-  svcnet token create --role node --node n7 --ttl 0               for a program with the rights of node n7")]
+  # A token with which the node n7 can join
+  svcnet token create --role join --node n7
+
+  # Read-only access for a person
+  svcnet token create --role viewer --user alice -o kubeconfig
+
+  # A permanent token with the permissions of the node n7
+  svcnet token create --role node --node n7 --ttl 0")]
 pub(crate) struct CreateArgs {
-    /// What the token permits
+    /// Permissions of the token
     #[arg(long, value_name = "ROLE")]
     role: Role,
-    /// The node whose rights the token has (role node), or the only node that it admits (role join)
+    /// Node whose permissions the token has (role node), or the only node that may join with it (role join)
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     node: String,
-    /// User name of the holder, for example in the audit log (roles admin and viewer) [default: based on the token's id]
+    /// User name, as shown in the audit log (roles admin and viewer) [default: derived from the token ID]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     user: String,
-    /// Lifetime, like 90s, 24h or 30d; 0 for a token that never expires
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse)]
+    /// Lifetime, such as 90s, 24h or 30d; 0 never expires
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration::parse)]
     ttl: Duration,
     /// A description for `svcnet token list`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     description: String,
     /// Output format
-    #[arg(long, short, value_name = "FORM", default_value = "token")]
+    #[arg(long, short, value_name = "FORMAT", default_value = "token")]
     output: CreateOutput,
     #[command(flatten)]
     api: ApiArgs,
@@ -101,21 +104,25 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     /// Output format
-    #[arg(long, short, value_name = "FORM", default_value = "text")]
+    #[arg(long, short, value_name = "FORMAT", default_value = "text")]
     output: ListOutput,
     #[command(flatten)]
     api: ApiArgs,
 }
 
-/// Revoke tokens and certificates; their open watches end at once
+/// Revoke tokens and certificates, and close their watches immediately
 ///
-/// `svcnet token revoke server` replaces the token in DATA-DIR/token of the server. `--node NAME` revokes a node's existing
-/// certificates and tokens; after that, only a token created for this node (`svcnet token create --role join --node NAME`)
-/// admits it again. Its tunnel to the other nodes stays open until you delete the Node. `--user NAME` does the same for a person or program; for svcnet-admin, the server also writes a new
+/// `svcnet token revoke server` rotates the server's token in DATA-DIR/token.
+///
+/// --node NAME revokes a node's certificates and tokens. It can then rejoin only with a token created for it
+/// (`svcnet token create --role join --node NAME`). Its tunnel to the other nodes stays open until you delete
+/// the Node.
+///
+/// --user NAME revokes those of a person or program. For svcnet-admin, the server also writes a new
 /// administrator's kubeconfig.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevokeArgs {
-    /// Ids from `svcnet token list`
+    /// Token IDs from `svcnet token list`
     #[arg(required_unless_present_any = ["node", "user"], value_name = "ID")]
     ids: Vec<String>,
     /// Revoke the certificates and tokens of this node
@@ -149,10 +156,10 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         "role": role, "node": args.node, "user": args.user, "ttlSeconds": args.ttl.as_secs(),
         "description": args.description,
     });
-    let made = ask(&args.api, Method::POST, PATH, &wanted).await?;
+    let made = request(&args.api, Method::POST, PATH, &wanted).await?;
     let token = made["token"]
         .as_str()
-        .context("the server's answer contains no token")?;
+        .context("the server's response contains no token")?;
     let mut out = io::stdout().lock();
     match args.output {
         CreateOutput::Token => writeln!(out, "{token}")?,
@@ -163,7 +170,7 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
 }
 
 async fn list(args: ListArgs) -> anyhow::Result<()> {
-    let all = ask(&args.api, Method::GET, PATH, &Value::Null).await?;
+    let all = request(&args.api, Method::GET, PATH, &Value::Null).await?;
     let mut out = io::stdout().lock();
     if args.output == ListOutput::Json {
         writeln!(out, "{all:#}")?;
@@ -205,8 +212,9 @@ fn printable(text: &str) -> String {
 }
 
 async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
-    let delete =
-        async |path: String| ask(&args.api, Method::DELETE, &format!("{PATH}/{path}"), &Value::Null).await;
+    let delete = async |path: String| {
+        request(&args.api, Method::DELETE, &format!("{PATH}/{path}"), &Value::Null).await
+    };
     if let Some(node) = &args.node {
         if let Some(problem) = names::dns_subdomain(node).first() {
             bail!("--node: {node:?}: {problem}");
@@ -248,7 +256,7 @@ async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn ask(api: &ApiArgs, method: Method, path: &str, body: &Value) -> anyhow::Result<Value> {
+async fn request(api: &ApiArgs, method: Method, path: &str, body: &Value) -> anyhow::Result<Value> {
     let client = connect::client(&api.kubeconfig).await?;
     let body = if body.is_null() {
         String::new()
@@ -283,7 +291,7 @@ fn kubeconfig(path: &Path, token: &str) -> anyhow::Result<String> {
                 cluster.certificate_authority_data.as_ref()?,
             ))
         })
-        .with_context(|| format!("{} has no server with its certificate authority", path.display()))?;
+        .with_context(|| format!("{} contains no server with a CA certificate", path.display()))?;
     Ok(format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: svcnet\n\
          clusters:\n- name: svcnet\n  cluster:\n    server: {server}\n    certificate-authority-data: {authority}\n\

@@ -1,4 +1,4 @@
-//! `svcnet ui`: the network in a browser.
+//! `svcnet ui`: serves the dashboard locally.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -9,13 +9,14 @@ use svcnet_why::gather::ask;
 use super::block_on;
 use super::local_agent::InspectFlags;
 
-/// Show the cluster's network in a browser: problems, a map with live traffic, nodes, policies, and a form for `why`
+/// Open the network dashboard: problems, a map with live traffic, nodes, policies, and `why`
 ///
-/// Prints the address of a page on this machine's loopback, and serves it until Ctrl-C. The page only reads, with the rights of
-/// your kubeconfig. The address contains a key that is new for each run.
+/// Serves the dashboard on this machine's loopback interface until Ctrl-C, and prints its URL. The dashboard
+/// is read-only and has the permissions of your kubeconfig. The URL contains a key that is generated for each
+/// run.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Port on 127.0.0.1; 0 for any [default: 10280, or any if that is in use]
+    /// Port on 127.0.0.1; 0 picks a free one [default: 10280, or a free one if that is in use]
     #[arg(long, short, value_name = "PORT")]
     port: Option<u16>,
     #[command(flatten)]
@@ -27,7 +28,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     block_on(async {
         let (agents, kubeconfig) = args.from.agents().await?;
         let client = agents.client();
-        // A wrong kubeconfig is easier to mend here than in the browser.
+        // Report a bad kubeconfig here, where it is easier to fix than in the browser.
         ask(&kubeconfig, client.list_core_api_versions()).await?;
         let server = LocalServer::bind(args.port)
             .await?
@@ -35,14 +36,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         writeln!(io::stdout(), "{}", server.url())?;
         _ = writeln!(
             io::stderr(),
-            "Open this address in a browser. Ctrl-C stops the page."
+            "Open this address in a browser. Ctrl-C stops the dashboard."
         );
         server.run(client.clone()).await;
         Ok(())
     })
 }
 
-/// The current context, unless it has the name that svcnet gives to that of every cluster.
+/// Returns the name of the current context, unless it is svcnet's default name.
 fn context_name(kubeconfig: &Path) -> Option<String> {
     let config = svcnet_runtime::kubeconfig::read(kubeconfig).ok()?;
     config.current_context.filter(|name| name != "svcnet")

@@ -6,13 +6,13 @@ use serde::Serialize;
 
 use super::local_agent::Output;
 
-/// Print the version, and the commit that it was built from
+/// Print the version, the build (full or core) and the commit
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Output format
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
-    /// Print only the number
+    /// Print only the version number
     #[arg(long, conflicts_with = "output")]
     short: bool,
     /// Accepted for compatibility with kubectl: this is always the version of the program itself
@@ -31,6 +31,8 @@ struct Version {
     #[serde(skip_serializing_if = "Option::is_none")]
     commit_date: Option<&'static str>,
     platform: &'static str,
+    /// `full` or `core`.
+    build: &'static str,
 }
 
 const VERSION: Version = Version {
@@ -44,6 +46,7 @@ const VERSION: Version = Version {
     } else {
         "linux"
     },
+    build: super::build::NAME,
 };
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
@@ -58,6 +61,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         if let (Some(commit), Some(date)) = (VERSION.commit, VERSION.commit_date) {
             writeln!(out, "commit {commit} of {date}")?;
         }
+        // install.sh reads this line.
+        writeln!(out, "build: {}", VERSION.build)?;
     }
     Ok(())
 }

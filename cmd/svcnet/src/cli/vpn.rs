@@ -32,26 +32,30 @@ struct ApiArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum AddOutput {
-    /// For wg-quick and WireGuard's apps
+    /// A configuration file for wg-quick and the WireGuard apps
     Config,
-    /// The same as a QR code, for phones
+    /// The configuration as a QR code, for phones
     Qr,
 }
 
-/// Add a client and print its WireGuard configuration; its private key is stored nowhere, so it cannot be shown again
+/// Add a client and print its WireGuard configuration
 ///
-/// The client reaches pods, Services and names of the cluster through a relay, as far as NetworkPolicies allow its address. It needs
-/// UDP port 51822 of that node (--wireguard-port plus 2).
+/// The private key is not stored, so the configuration cannot be shown again. The client reaches the
+/// cluster's pods, Services and DNS through a relay, subject to NetworkPolicies. It must reach UDP port 51822
+/// of that node (--wireguard-port plus 2).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  svcnet vpn add anna > anna.conf                       then on her laptop: wg-quick up ./anna.conf
-  svcnet vpn add anna-phone --endpoint vpn.example.com  scan the QR code with the WireGuard app")]
+  # For a laptop, which then runs `wg-quick up ./anna.conf`
+  svcnet vpn add anna > anna.conf
+
+  # For a phone: scan the QR code with the WireGuard app
+  svcnet vpn add anna-phone --endpoint vpn.example.com")]
 pub(crate) struct AddArgs {
     /// Name of the person or machine
     #[arg(value_parser = client_name)]
     name: String,
-    /// Where the client reaches the relay: HOST or HOST:PORT [default: the relay's address]
+    /// Public endpoint of the relay: HOST or HOST:PORT [default: the relay's address]
     #[arg(long, value_name = "HOST")]
     endpoint: Option<Endpoint>,
     /// The relay that the client connects to [default: the first]
@@ -60,7 +64,7 @@ pub(crate) struct AddArgs {
     /// The client's own public key (`wg pubkey`), so that its private key never leaves it
     #[arg(long, value_name = "KEY")]
     public_key: Option<PublicKey>,
-    /// Output format [default: both on a terminal, else config]
+    /// Output format [default: both on a terminal, otherwise config]
     #[arg(long, short, value_name = "FORMAT")]
     output: Option<AddOutput>,
     #[command(flatten)]
@@ -77,7 +81,7 @@ pub(crate) struct ListArgs {
     api: ApiArgs,
 }
 
-/// Remove a client; its connections end at once
+/// Remove a client and close its connections immediately
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveArgs {
     /// Name from `svcnet vpn list`

@@ -1,4 +1,4 @@
-//! `svcnet wait`: until this host's svcnet is ready.
+//! `svcnet wait`: waits until svcnet on this host is ready.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,16 +15,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Wait until svcnet on this host is ready
 ///
-/// If it does not become ready in time, the reasons are printed and the exit status is 1.
+/// On timeout, prints the reasons and exits with status 1.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Read settings from this YAML file; a missing file is an error only if this flag names it
+    /// Configuration file; must exist only if given explicitly
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     /// Address of the svcnet process to wait for
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = address_and_port)]
     metrics_bind_address: SocketAddr,
-    /// Give up after this time
+    /// Maximum time to wait
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
     timeout: Duration,
     /// Also wait until this host's kubelet has reported the node as ready

@@ -1,49 +1,59 @@
-//! `svcnet why`: explains why a connection arrives, or why not.
+//! `svcnet why`: explains why a connection works or fails.
 
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
-use svcnet_lab::names::Member;
-use svcnet_lab::state::LabDir;
-use svcnet_netlink::netns::NetNs;
-use svcnet_why::gather::{self, ClientHost, ObservationSources, Query, ask, block_on};
+use svcnet_why::gather::{self, ObservationSources, Query, ask, block_on};
 use svcnet_why::{Destination, SourceArg, Verdict};
 
-use super::exit_code;
 use super::local_agent::{Fallback, InspectFlags, Output};
+use super::{build, exit_code};
 use crate::flags::{Cluster, NodeName};
 use crate::settings::{GivenSettings, Problems};
 
-/// The exit status for the verdict "unverified" with `--strict`. 2 stands for wrong usage.
+/// The exit status for the verdict "unverified" with `--strict`. Status 2 is for usage errors.
 const EXIT_UNVERIFIED: u8 = 3;
 
-/// Explain why SOURCE reaches NAME:PORT or a URL, or why not
+/// Explain why a connection from SOURCE to NAME:PORT or a URL works or fails
 ///
-/// Follows the first packet and its reply through the routes and firewall rules of every node and pod on the path, whose agents
-/// it asks. Each step is marked as observed, inferred or unchecked. The verdict is that the connection works, that it fails at a
-/// step, or that it is unverified. Exits with status 1 if a fault is found or suspected.
+/// Queries the agents along the path, and follows the first packet and its reply through the routes and
+/// firewall rules of each node and pod. Each step is marked observed, inferred or unchecked. The verdict is
+/// "works", "fails" or "unverified". Exits with status 1 if a fault is found or suspected.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  svcnet why visitor web:80                the pod visitor to the Service web, both in the namespace default
-  svcnet why shop/deploy/till web:http     a pod of a Deployment in the namespace shop, to a port by name
-  svcnet why n2 10.96.0.10:53/udp          the node n2 to an address
-  svcnet why 192.0.2.7 n1:30080            a client outside the cluster to a node port or host port
-  svcnet why outside shop.test/api         a request that an Ingress or HTTPRoute routes
-  svcnet why vpn/anna gateway/db:5432      a VPN client to a listener of a Gateway
-  svcnet why visitor web:80 --probe        and try a connection, from the pod's own network namespace")]
+  # From the pod visitor to the Service web, both in the namespace default
+  svcnet why visitor web:80
+
+  # The same, and also open a real connection from the pod
+  svcnet why visitor web:80 --probe
+
+  # From a Deployment in the namespace shop to a named port
+  svcnet why shop/deploy/till web:http
+
+  # From the node n2 to an address
+  svcnet why n2 10.96.0.10:53/udp
+
+  # From an external client to a node port or host port
+  svcnet why 192.0.2.7 n1:30080
+
+  # A request that an Ingress or HTTPRoute routes
+  svcnet why outside shop.test/api
+
+  # From a VPN client to a Gateway listener
+  svcnet why vpn/anna gateway/db:5432")]
 pub(crate) struct Args {
-    /// Where the connection starts: a pod ([NAMESPACE/]NAME), a workload ([NAMESPACE/]deploy/NAME), a node, vpn/NAME, an address,
+    /// Client: a pod ([NAMESPACE/]NAME), a workload ([NAMESPACE/]deploy/NAME), a node, vpn/NAME, an address,
     /// `outside`, or a lab's `client`
     #[arg(value_name = "SOURCE")]
     source: SourceArg,
-    /// Where it goes: a Service, DNS name, node, pod, gateway/NAME or address, and a port by number or name; append /udp or /sctp.
-    /// Or a URL, or the host of an Ingress
+    /// Destination: a Service, DNS name, node, pod, gateway/NAME or address, with a port number or name and
+    /// an optional /udp or /sctp; or a URL or Ingress host
     #[arg(value_name = "NAME:PORT")]
     target: Destination,
-    /// Also try a TCP connection from the source, or for a URL a GET request
+    /// Also open a real TCP connection from the source, or send a GET request to a URL
     #[arg(long)]
     probe: bool,
     /// For a URL: the node or address that the client connects to [default: the address of the ingress or Gateway]
@@ -83,11 +93,10 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     let report = block_on(async {
         let (agents, kubeconfig) = args.from.agents().await?;
         let cluster = ask(&kubeconfig, gather::cluster(agents.client(), settings)).await?;
-        let name = Member::Client.to_string();
-        let is_free = cluster.pod("default", &name).is_none() && cluster.node(&name).is_none();
-        if let Some(client) = (is_free && args.source.to_string() == name)
-            .then(|| lab_client(&kubeconfig))
-            .flatten()
+        let name = args.source.to_string();
+        if cluster.pod("default", &name).is_none()
+            && cluster.node(&name).is_none()
+            && let Some(client) = build::lab_client(&name, &kubeconfig)
         {
             query.start_at(client);
         }
@@ -107,20 +116,4 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         return Ok(ExitCode::from(EXIT_UNVERIFIED));
     }
     Ok(exit_code(!report.has_fault()))
-}
-
-/// The client of the lab that has this kubeconfig.
-fn lab_client(kubeconfig: &Path) -> Option<ClientHost> {
-    let mut labs = svcnet_lab::state::labs().into_iter();
-    let lab = labs.find(|lab| LabDir::of(lab).kubeconfig() == kubeconfig)?;
-    let addresses = LabDir::of(&lab)
-        .record()
-        .ok()?
-        .stack
-        .segment_addresses(&Member::Client);
-    Some(ClientHost {
-        name: Member::Client.to_string(),
-        addresses: addresses.iter().map(ipnet::IpNet::addr).collect(),
-        netns: NetNs::open(&lab.netns(&Member::Client)).ok()?,
-    })
 }

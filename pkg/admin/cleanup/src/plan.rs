@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use svcnet_api::ingress_names::FILE_PREFIX;
 use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::Link;
@@ -32,7 +33,7 @@ pub(crate) const TABLES: [&str; 7] = [
     svcnet_dns::NFT_TABLE,
 ];
 
-/// What to remove: what the current settings and earlier ones point to.
+/// The scope of a cleanup: the locations of the current and earlier settings.
 #[derive(Debug, Clone)]
 pub struct CleanupScope {
     pub record: HostRecord,
@@ -44,7 +45,7 @@ pub struct CleanupScope {
 pub enum Operation {
     Kubelet(kubelet::Operation),
     Ipvs,
-    /// What lets answers leave by several uplinks.
+    /// The rules that route replies through the right one of several uplinks.
     Uplinks,
     /// One of the overlay's chains in the table `filter`, which belongs to iptables.
     SharedChain(Table, &'static str),
@@ -64,7 +65,7 @@ pub enum Operation {
         name: String,
         value: String,
     },
-    /// Forwarding, which another program has come to need.
+    /// IP forwarding, which stays enabled because another program now needs it.
     KeepForwarding {
         record: Sysctls,
         name: String,
@@ -112,7 +113,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// Ordered so that no operation depends on something already removed.
+/// The operations of a cleanup, ordered so that none depends on something already removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan(pub(crate) Vec<Operation>);
 
@@ -138,14 +139,14 @@ const LOCAL: [LocalFor; 6] = [
     LocalFor::IngressSource,
 ];
 
-/// Finds everything of svcnet's that exists.
+/// Finds everything that svcnet set up and that still exists.
 pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     let mut plan = Plan::default();
     let record = &scope.record;
     // Pods first: the plugin that frees their addresses is among the files.
     let pods = kubelet::plan(&record.data_dirs)?;
     plan.0.extend(pods.into_iter().map(Operation::Kubelet));
-    // Parameters before tables: one of them opens what a rule protects.
+    // Restore parameters before deleting tables: one parameter exposes what a rule protects.
     let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
     let bridges = other_bridges(&mut Rtnl::open()?)?;
     plan.0
@@ -168,7 +169,7 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
         .map(|link| link.index);
     let ours: Vec<_> = links
         .iter()
-        // The bridge's ports lead to pods; deleting a port deletes its peer in the pod.
+        // The bridge's ports connect to pods; deleting a port deletes its peer in the pod.
         .filter(|link| {
             let port = bridge.is_some() && link.master == bridge;
             let is_tunnel = link.name == VXLAN_NAME || WIREGUARD_LINKS.contains(&link.name.as_str());
@@ -210,7 +211,7 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-/// Bridges to containers and virtual machines of other programs, with an IPv4 address.
+/// Lists other programs' bridges for containers and virtual machines that have an IPv4 address.
 fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
     let links = rtnl.links()?;
     let addresses = rtnl.addresses(None)?;
@@ -249,7 +250,8 @@ fn forwards_ipv4(name: &str) -> bool {
     name == "net/ipv4/ip_forward" || name.starts_with("net/ipv4/conf/") && name.ends_with("/forwarding")
 }
 
-/// Recorded parameters, sockets, Secrets of Ingresses, the files for container runtimes, and the state if requested.
+/// Plans the removal of recorded parameters, sockets, cached Ingress Secrets, CNI files, and the state if
+/// requested.
 fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let record = &scope.record;
     let mut operations: Vec<Operation> = records.iter().cloned().map(Operation::Record).collect();
@@ -264,7 +266,7 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .run_dirs
         .iter()
         .map(|dir| svcnet_announcer::holdings_file(dir));
-    let ingress = record.run_dirs.iter().flat_map(|dir| svcnet_ingress::files(dir));
+    let ingress = record.run_dirs.iter().flat_map(|dir| ingress_files(dir));
     let left: Vec<PathBuf> = sockets
         .chain(holdings)
         .filter(|file| file.exists())
@@ -348,4 +350,11 @@ pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
         }
     }
     Ok(found)
+}
+
+/// Lists the files of the ingress in a run directory. The core build also removes those that the full build left.
+fn ingress_files(run_dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(run_dir).into_iter().flatten().flatten();
+    let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX));
+    own.map(|entry| entry.path()).collect()
 }

@@ -10,6 +10,7 @@ pub mod forwarded_port;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod gateway;
+pub mod ingress_names;
 pub mod ingress_node;
 pub mod kind;
 mod kinds;

@@ -228,6 +228,13 @@ impl ApiServer {
         self
     }
 
+    /// Adds the warning that `warning` returns for a kind to the responses to creates and updates of its objects.
+    #[must_use]
+    pub fn with_kind_warning(self, warning: fn(&svcnet_api::Kind) -> Option<String>) -> Self {
+        _ = self.server.kind_warning.set(warning);
+        self
+    }
+
     pub fn advertiser(&self) -> Advertiser {
         Advertiser(self.server.registry.servers.advertised.clone())
     }

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use svcnet_api::Kind;
 use svcnet_store::Store;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +27,8 @@ pub(crate) struct Server {
     pub(crate) audit: Option<Audit>,
     /// Serves `/ui/`.
     pub(crate) page: OnceLock<Box<dyn Page>>,
+    /// Returns a warning for writes of a kind that no controller of this process handles.
+    pub(crate) kind_warning: OnceLock<fn(&Kind) -> Option<String>>,
     /// Cancelled when the server stops.
     pub(crate) shutdown: CancellationToken,
 }
@@ -51,6 +54,7 @@ impl Server {
             tokens: Arc::new(tokens),
             signing_key,
             page: OnceLock::new(),
+            kind_warning: OnceLock::new(),
             shutdown: CancellationToken::new(),
         })
     }

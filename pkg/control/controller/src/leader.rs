@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::controllers::{COMPONENT, Controllers};
+use crate::lease_handover::LeaseHandover;
 
 /// The Lease of all controllers, in `kube-system`. A selection of controllers has its own.
 pub const LEASE: &str = svcnet_api::wellknown::LEASE_CONTROLLER;
@@ -27,20 +28,31 @@ pub async fn lead(
     timing: Timing,
 ) -> anyhow::Result<()> {
     let lease = ObjectKey::new(NAMESPACE, config.selection.lease());
-    let mut candidate = Candidate::new(context, lease, ("the controllers", COMPONENT), timing);
+    let handover = LeaseHandover::new(context, &config.selection, companion.is_some(), timing);
+    let mut candidate = Candidate::new(
+        &handover.candidate_context(context),
+        lease,
+        ("the controllers", COMPONENT),
+        timing,
+    );
     let health = context.health.component("controller");
     let mut term = LeaderTerm::new(&config, companion, context, &candidate)?;
     loop {
         health.not_ready("waiting for the controllers' Lease");
         // A standby is ready when it can take over.
-        let acquiring = candidate.acquire(|| health.ready());
+        let acquiring = handover.requesting(candidate.acquire(|| health.ready()));
         if context.shutdown.run_until_cancelled(acquiring).await.is_none() {
             return Ok(());
         }
         let mut running = Box::pin(term.controllers.run());
+        let mut hands_over = false;
         let ended = tokio::select! {
             ended = &mut running => Some(ended),
             () = candidate.hold() => None,
+            () = handover.requested() => {
+                hands_over = true;
+                None
+            }
             () = context.shutdown.cancelled() => None,
         };
         term.stop.cancel();
@@ -52,8 +64,15 @@ pub async fn lead(
             candidate.release().await;
             return Ok(());
         }
-        tracing::warn!("lost the controllers' Lease: waiting to acquire it again");
         candidate.report("stopped leading");
+        if hands_over {
+            tracing::info!("releasing the controllers' Lease to a server with the workload controllers");
+            candidate.release().await;
+            health.ready();
+            context.shutdown.run_until_cancelled(handover.pause()).await;
+        } else {
+            tracing::warn!("lost the controllers' Lease: waiting to acquire it again");
+        }
         term = LeaderTerm::new(&config, companion, context, &candidate)?;
     }
 }

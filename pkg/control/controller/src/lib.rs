@@ -11,6 +11,7 @@ mod controllers;
 mod endpoints;
 mod family;
 mod leader;
+mod lease_handover;
 mod life;
 mod loadbalancer;
 mod multimap;

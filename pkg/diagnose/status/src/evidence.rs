@@ -8,12 +8,12 @@ use svcnet_agent_api::{Agents, AskError};
 use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_api::read::{endpoint_slice, node, service};
 use svcnet_api::types::PodCidr;
-use svcnet_ingress::responses::{RESPONSES, RecentResponses};
 use svcnet_why::Cluster;
 use tokio::time::timeout;
 
 use crate::host_inspection::{HOST, HostInspection, HostQuestion, PODS_MAX};
 use crate::node_report::{NodeReport, REPORT, ReportQuestion, Reports};
+use crate::routing_objects::{RecentResponses, recent_responses};
 
 /// A report takes about a second at most, plus the comparison of the proxy's rules.
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,7 +102,7 @@ impl Inquiry {
         let state = (self.has_addresses && roles.contains_key("announcer"))
             .then(|| agents.post(node, STATE, &everything));
         let responses =
-            (self.has_routes && roles.contains_key("ingress")).then(|| agents.get(node, RESPONSES));
+            (self.has_routes && roles.contains_key("ingress")).then(|| recent_responses(agents, node));
         let (host, announcer, responses) = tokio::join!(
             until(deadline, Some(agents.post(node, HOST, &self.host))),
             until(deadline, state),

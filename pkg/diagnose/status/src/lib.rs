@@ -12,6 +12,13 @@
 //! | `cluster`, `json` | the same beside one node, as the command prints it |
 //! | `gauge` | the findings for Prometheus |
 //! | `route_audit` | the routes that new NetworkPolicies would close |
+//!
+//! Without the feature `ingress`, the files in `without_ingress/` replace the modules that check routes.
+
+#![cfg_attr(
+    not(feature = "ingress"),
+    allow(dead_code, reason = "some helpers are only needed to check routes")
+)]
 
 mod catalogue;
 mod checks;
@@ -30,7 +37,9 @@ mod node_report;
 mod problems;
 mod refused_udp_clients;
 mod replaced_programs;
+#[cfg_attr(not(feature = "ingress"), path = "without_ingress/route_audit.rs")]
 mod route_audit;
+#[cfg_attr(not(feature = "ingress"), path = "without_ingress/routing_objects.rs")]
 mod routing_objects;
 mod split_claims;
 mod survey;

@@ -6,7 +6,10 @@ use futures::future::join_all;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{DynamicObject, ListParams};
+use svcnet_agent_api::{Agents, AskError};
 use svcnet_ingress::gateway_view::{GATEWAYS, RouteKind};
+use svcnet_ingress::responses::RESPONSES;
+pub(crate) use svcnet_ingress::responses::RecentResponses;
 use svcnet_runtime::ResourceName;
 use svcnet_runtime::lenient::Lenient as _;
 
@@ -79,4 +82,9 @@ async fn list(client: &kube::Client, resource: ResourceName) -> Result<Vec<Dynam
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         listed => listed.map(|list| list.items),
     }
+}
+
+/// Queries the ingress of a node for its recent responses.
+pub(crate) async fn recent_responses(agents: &Agents, node: &str) -> Result<RecentResponses, AskError> {
+    agents.get(node, RESPONSES).await
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kube::api::DynamicObject;
 use svcnet_agent_api::Agents;
 use svcnet_why::Cluster;
 use svcnet_why::gather::Objects;
@@ -43,9 +42,10 @@ impl Survey {
     }
 
     /// Like [`Self::new`], without the findings that need routes or [`Evidence`].
+    #[cfg(feature = "ingress")]
     pub fn of<'a>(
         objects: Objects,
-        gateways: impl Iterator<Item = &'a DynamicObject>,
+        gateways: impl Iterator<Item = &'a kube::api::DynamicObject>,
         reports: Reports,
     ) -> Self {
         let routing = RoutingObjects {

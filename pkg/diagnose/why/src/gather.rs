@@ -6,6 +6,7 @@ pub mod balancing;
 mod dns;
 mod fetch;
 mod follow;
+#[cfg_attr(not(feature = "ingress"), path = "gather/without_ingress.rs")]
 mod ingress;
 mod inquiry;
 mod itineraries;
@@ -17,6 +18,7 @@ mod probe;
 mod query;
 mod question;
 mod requests;
+#[cfg(feature = "ingress")]
 mod url;
 mod wireguard;
 pub mod workloads;
@@ -41,6 +43,7 @@ pub use policies::{PolicyObjects, policy_objects, tracked_connections};
 pub use query::{ClientHost, Query, report};
 pub use question::Question;
 pub use requests::{ask, block_on};
+#[cfg(feature = "ingress")]
 pub use url::{answer_url, is_url};
 
 use self::observer::Observer;

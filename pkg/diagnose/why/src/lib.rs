@@ -18,6 +18,11 @@
 //!
 //! This crate depends on the roles, and computes with the same code as the proxy.
 
+#![cfg_attr(
+    not(feature = "ingress"),
+    allow(dead_code, reason = "some helpers are only needed to follow URLs")
+)]
+
 pub mod args;
 mod check;
 pub mod cluster;

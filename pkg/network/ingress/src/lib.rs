@@ -74,11 +74,11 @@ pub mod decide {
 }
 
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.
-pub const NAMESPACE: &str = "ingress-nginx";
+pub const NAMESPACE: &str = svcnet_api::ingress_names::NAMESPACE;
 /// The Service through which external clients reach the ingress, and the ConfigMap with its defaults.
-pub const CONTROLLER: &str = "ingress-nginx-controller";
+pub const CONTROLLER: &str = svcnet_api::ingress_names::CONTROLLER;
 /// The prefix of all files in the run directory.
-const FILE_PREFIX: &str = "ingress-";
+const FILE_PREFIX: &str = svcnet_api::ingress_names::FILE_PREFIX;
 
 /// The name of the Pod in [`NAMESPACE`] that represents the ingress of a node.
 pub fn pod_name(node: &str) -> String {

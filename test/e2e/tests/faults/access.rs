@@ -21,7 +21,7 @@ pub(crate) fn commands_agree(askers: &Askers<'_>) {
     assert!(outside.ok && outside.out.starts_with("NODE "), "{outside:?}");
     let outside = &askers.run("proxy diff")[0];
     assert!(
-        outside.err.contains("this host is no node of the cluster"),
+        outside.err.contains("this host is not a node of the cluster"),
         "{outside:?}"
     );
 }

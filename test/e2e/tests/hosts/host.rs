@@ -18,6 +18,8 @@ pub(crate) struct Host {
     pub(crate) name: &'static str,
     pub(crate) ns: OwnedNetNs,
     pub(crate) dir: PathBuf,
+    /// The svcnet that runs this host's roles and commands. Pods always use the full build.
+    pub(crate) binary: PathBuf,
     processes: Vec<(&'static str, Child)>,
 }
 
@@ -35,6 +37,7 @@ impl Host {
             name,
             ns,
             dir,
+            binary: binary(),
             processes: Vec::new(),
         }
     }
@@ -69,7 +72,7 @@ impl Host {
     }
 
     pub(crate) fn svcnet(&self, arguments: &[&str]) -> Ran {
-        self.run(&binary().to_string_lossy(), arguments)
+        self.run(&self.binary.to_string_lossy(), arguments)
     }
 
     /// Arguments common to all roles.
@@ -82,7 +85,8 @@ impl Host {
 
     pub(crate) fn start(&mut self, what: &'static str, arguments: &[String]) {
         let log = fs::File::create(self.dir.join(format!("{what}.log"))).unwrap();
-        let mut command = Command::new(binary());
+        let is_pod = arguments.first().is_some_and(|command| command == "pod");
+        let mut command = Command::new(if is_pod { binary() } else { self.binary.clone() });
         command
             .args(arguments)
             .stdin(Stdio::null())
@@ -227,7 +231,7 @@ impl Host {
             let script = r#""$0" "$@" | head -n 1"#;
             self.run(
                 "sh",
-                &[&["-c", script, &binary().to_string_lossy()], words].concat(),
+                &[&["-c", script, &self.binary.to_string_lossy()], words].concat(),
             )
         });
         assert!(cleaned.ok, "{cleaned:?}");

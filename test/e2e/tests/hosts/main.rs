@@ -9,6 +9,7 @@
 )]
 
 mod access;
+mod core_build;
 mod guest;
 mod host;
 mod same_address;

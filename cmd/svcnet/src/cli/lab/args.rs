@@ -321,7 +321,7 @@ mod tests {
     fn parsed(line: &str) -> Args {
         let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         match cli.command {
-            crate::cli::Command::Lab(args) => args,
+            crate::cli::Command::Full(crate::cli::build::Command::Lab(args)) => args,
             other => panic!("{line}: {other:?}"),
         }
     }

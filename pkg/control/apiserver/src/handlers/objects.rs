@@ -288,6 +288,11 @@ impl Call {
         ) {
             let (kind, before) = (info.kind.stored(), done.before.as_ref());
             warnings.extend(warnings::of(kind, &info.subresource, before, &done.object));
+            if let Some(warning) = self.server.kind_warning.get()
+                && info.subresource != "status"
+            {
+                warnings.extend(warning(kind));
+            }
         }
         warnings.extend(self.admission.take_warnings());
         let code = if creates { 201 } else { 200 };

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use svcnet_announcer::inspect::AddressState;
+use svcnet_api::ingress_names::{self, LABEL_GATEWAY};
 use svcnet_api::metallb::{NamespaceEffect, refusal};
 use svcnet_api::read::{node, service};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB};
 use svcnet_controller::MissingAddress;
-use svcnet_ingress::gateway_view::LABEL_GATEWAY;
 use svcnet_why::gather::Objects;
 
 use super::ServiceIndex;
@@ -120,7 +120,7 @@ fn pending(service: &Service, key: &ObjectKey, missing: Option<&MissingAddress>)
         .labels
         .as_ref()
         .is_some_and(|labels| labels.contains_key(LABEL_GATEWAY));
-    let is_of_ingress = *key == ObjectKey::new(svcnet_ingress::NAMESPACE, svcnet_ingress::CONTROLLER);
+    let is_of_ingress = *key == ObjectKey::new(ingress_names::NAMESPACE, ingress_names::CONTROLLER);
     let id = if is_of_gateway || is_of_ingress {
         predicate += ", so clients connect to the nodes' own addresses";
         Id::IngressOnNodeAddresses

@@ -1,13 +1,15 @@
 //! Derives all findings from a [`ClusterView`]. Pure: every output of findings goes through [`all`].
 
 pub(crate) mod addresses;
+#[cfg(feature = "ingress")]
 mod gateways;
 mod nodes;
 pub(crate) mod paths;
 pub(crate) mod policies;
+#[cfg_attr(not(feature = "ingress"), path = "../without_ingress/routes.rs")]
 pub(crate) mod routes;
 mod services;
-#[cfg(test)]
+#[cfg(all(test, feature = "ingress"))]
 mod tests;
 
 use std::collections::HashMap;

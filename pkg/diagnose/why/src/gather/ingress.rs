@@ -12,14 +12,13 @@ use svcnet_ingress::explain::Resolution;
 use svcnet_ingress::routing::Reason as Refusal;
 use svcnet_ingress::table::Unavailable;
 use svcnet_ingress::view::PortRef;
-use svcnet_proxy::Protocol;
 
 use super::agents::Answer;
 use super::fetch::{FETCH, Fetch};
 use super::inquiry::Inquiry;
-use super::query::Query;
+use super::query::{Query, target, unknown_host};
 use super::url::{Policies, is_url, read_objects};
-use crate::args::{Host, PortArg, SourceArg, TargetArg};
+use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, name};
 use crate::diagnose;
@@ -38,26 +37,7 @@ impl Inquiry<'_> {
         source: &SourceArg,
         target: &TargetArg,
     ) -> Option<String> {
-        let Host::Named {
-            namespace: None,
-            name,
-        } = &target.host
-        else {
-            return None;
-        };
-        let draft = plan(cluster, source, target);
-        let is_unknown = match &draft.trace.end {
-            TraceResult::Stop(reason) => matches!(reason.kind, "UnknownName" | "NotInZone"),
-            TraceResult::Leads(_) => draft.facts.service.is_none(),
-            TraceResult::Path(_) => false,
-        };
-        let host = match (&target.port, target.protocol) {
-            (None, None) if is_unknown => name.clone(),
-            (Some(PortArg::Number(port)), None | Some(Protocol::Tcp)) if is_unknown => {
-                format!("{name}:{port}")
-            }
-            _ => return None,
-        };
+        let host = unknown_host(cluster, source, target)?;
         let (_, resolution) = self.resolve(cluster, &host, None).await.ok()?;
         resolution.knows_host.then_some(host)
     }
@@ -208,18 +188,6 @@ impl Inquiry<'_> {
             outcome if outcome.is_well() => *outcome = Outcome::NotReached(reason),
             _ => {}
         }
-    }
-}
-
-fn target(host: &str, port: u16) -> TargetArg {
-    let named = || Host::Named {
-        namespace: None,
-        name: host.to_string(),
-    };
-    TargetArg {
-        host: host.parse().map_or_else(|_| named(), Host::Address),
-        port: Some(PortArg::Number(port)),
-        protocol: Some(Protocol::Tcp),
     }
 }
 

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use svcnet_agent_api::Agents;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_netlink::netns::NetNs;
+use svcnet_proxy::Protocol;
 
 use super::inquiry::Inquiry;
 use super::{ObservationSources, Settings, cluster};
 use crate::SourceArg;
-use crate::args::{Destination, Host};
+use crate::args::{Destination, Host, PortArg, TargetArg};
 use crate::cluster::Cluster;
 use crate::report::Report;
+use crate::trace::{TraceResult, plan};
 
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -107,5 +109,42 @@ impl ObservationSources<'_> {
             report.from = format!("{} ({}), outside the cluster", client.name, query.source);
         }
         Ok(report)
+    }
+}
+
+/// Returns the target as `HOST[:PORT]` if the cluster does not know its name, so that it may be the host of a URL.
+pub(super) fn unknown_host(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Option<String> {
+    let Host::Named {
+        namespace: None,
+        name,
+    } = &target.host
+    else {
+        return None;
+    };
+    let draft = plan(cluster, source, target);
+    let is_unknown = match &draft.trace.end {
+        TraceResult::Stop(reason) => matches!(reason.kind, "UnknownName" | "NotInZone"),
+        TraceResult::Leads(_) => draft.facts.service.is_none(),
+        TraceResult::Path(_) => false,
+    };
+    match (&target.port, target.protocol) {
+        (None, None) if is_unknown => Some(name.clone()),
+        (Some(PortArg::Number(port)), None | Some(Protocol::Tcp)) if is_unknown => {
+            Some(format!("{name}:{port}"))
+        }
+        _ => None,
+    }
+}
+
+/// The TCP connection to the host and port of a URL.
+pub(super) fn target(host: &str, port: u16) -> TargetArg {
+    let named = || Host::Named {
+        namespace: None,
+        name: host.to_string(),
+    };
+    TargetArg {
+        host: host.parse().map_or_else(|_| named(), Host::Address),
+        port: Some(PortArg::Number(port)),
+        protocol: Some(Protocol::Tcp),
     }
 }

@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
 use svcnet_api::forwarded_port::APP_PROTOCOL;
+use svcnet_api::ingress_names::LABEL_GATEWAY;
 use svcnet_api::read::endpoint_slice::{self, Target};
 use svcnet_api::read::pod;
 use svcnet_api::read::service::{self, ServicePort};
-use svcnet_ingress::gateway_view::LABEL_GATEWAY;
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
 
 use super::service::{TargetAddress, asked, port_of};

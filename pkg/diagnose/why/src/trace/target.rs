@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
+use svcnet_api::ingress_names::service_name;
 use svcnet_api::read::{endpoint_slice, pod, service};
-use svcnet_ingress::gateway::entrances::service_name;
 
 use super::service::AddressedBy;
 use super::{Origin, Stopped, TraceResult, Tracer};

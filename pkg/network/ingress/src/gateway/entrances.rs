@@ -15,7 +15,7 @@ use svcnet_api::types::{ObjectKey, Protocol as Transport};
 use super::attach::{Attachments, GatewayListener};
 use super::forwards::of_config_maps;
 use crate::entrance::Entrance;
-use crate::gateway_view::{Gateway, Listener, Object, Protocol, SERVICE_PREFIX};
+use crate::gateway_view::{Gateway, Listener, Object, Protocol};
 use crate::view::{PortRef, Service, View};
 use crate::{CONTROLLER, NAMESPACE};
 
@@ -27,7 +27,6 @@ pub const SHARED: [i64; 2] = [80, 443];
 const BEHIND_SHARED: [u16; 2] = [10_080, 10_443];
 /// The default of `--service-node-port-range`.
 const NODE_PORTS: Range<u16> = 30_000..32_768;
-const NAME_MAX: usize = 63;
 
 #[derive(Debug, Default)]
 pub struct Entrances<'v> {
@@ -50,30 +49,12 @@ pub enum Holder<'v> {
 
 /// The name of the Service behind a Gateway.
 pub fn service_name(gateway: &str) -> String {
-    let name = format!("{SERVICE_PREFIX}{gateway}");
-    if name.len() <= NAME_MAX && !name.contains('.') {
-        name
-    } else {
-        shortened(&name, gateway)
-    }
+    svcnet_api::ingress_names::service_name(gateway)
 }
 
 /// The value of the label that names a Gateway, whose name may be too long for that.
 pub fn label_value(gateway: &str) -> String {
-    if gateway.len() <= NAME_MAX {
-        gateway.to_string()
-    } else {
-        shortened(gateway, gateway)
-    }
-}
-
-fn shortened(name: &str, gateway: &str) -> String {
-    // FNV-1a, which distinguishes names that are cut or differ by dots only.
-    let hash = gateway.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    });
-    let start: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
-    format!("{}-{hash:08x}", start.trim_end_matches('-'))
+    svcnet_api::ingress_names::label_value(gateway)
 }
 
 /// The Service behind a Gateway, if it exists.
@@ -274,10 +255,10 @@ mod tests {
         assert_eq!(service_name("web"), "svcnet-gateway-web");
         let (dots, long) = (service_name("a.b"), service_name(&"x".repeat(253)));
         assert!(dots.starts_with("svcnet-gateway-a-b-") && dots != service_name("a-b"));
-        assert_eq!(long.len(), NAME_MAX);
+        assert_eq!(long.len(), 63);
         assert_eq!(
             (label_value("a.b").as_str(), label_value(&"x".repeat(253)).len()),
-            ("a.b", NAME_MAX)
+            ("a.b", 63)
         );
         assert_ne!(long, service_name(&"x".repeat(252)));
     }

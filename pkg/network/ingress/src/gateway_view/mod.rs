@@ -152,9 +152,9 @@ const fn resource(version: &'static str, kind: &'static str, plural: &'static st
 }
 
 /// Label of the objects behind a Gateway, as in other implementations.
-pub const LABEL_GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
+pub const LABEL_GATEWAY: &str = svcnet_api::ingress_names::LABEL_GATEWAY;
 /// Of the names of the Services behind svcnet's Gateways.
-pub const SERVICE_PREFIX: &str = "svcnet-gateway-";
+pub const SERVICE_PREFIX: &str = svcnet_api::ingress_names::SERVICE_PREFIX;
 pub const CLASSES: ResourceName = resource("v1", "GatewayClass", "gatewayclasses");
 pub const GATEWAYS: ResourceName = resource("v1", "Gateway", "gateways");
 pub const LISTENER_SETS: ResourceName = resource("v1", "ListenerSet", "listenersets");

@@ -1,4 +1,4 @@
-//! `svcnet proxy services`, `diff` and `ruleset`: ask the agent of a node about its proxy.
+//! `svcnet proxy services`, `diff` and `ruleset`, which query the agent of a node about its proxy.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -26,45 +26,49 @@ pub(super) enum Inspect {
     Ruleset(RulesetArgs),
 }
 
-/// Show the proxy's rules in the kernel of a node
+/// Show the proxy's rules in a node's kernel
 ///
-/// Prints nftables tables like `nft list table` or as its JSON, IPVS like `ipvsadm -Ln`, and the addresses and sockets of
-/// relays. It needs none of those programs. Everything comes from the kernel, so changes by other programs show up too.
+/// Prints nftables tables as `nft list table` does, IPVS services as `ipvsadm -Ln` does, and the addresses
+/// and sockets of userspace relays, without needing those programs. The data comes from the kernel, so it
+/// includes changes by other programs.
 #[derive(Debug, clap::Args)]
 pub(super) struct RulesetArgs {
-    /// Print JSON; tables look as with nft -j
-    #[arg(long)]
+    /// Output format; json prints tables as `nft -j` does
+    #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
+    output: Output,
+    /// Alias of --output json
+    #[arg(long, hide = true, conflicts_with = "output")]
     json: bool,
     #[command(flatten)]
-    of: ProxyOf,
+    of: ProxyTarget,
 }
 
 /// Show frontends, endpoints and live connections of Services on a node
 #[derive(Debug, clap::Args)]
 pub(super) struct ServicesArgs {
-    /// Only this Service: NAME, or NAMESPACE/NAME
+    /// Show only this Service: NAME or NAMESPACE/NAME
     name: Option<String>,
     /// Output format
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
     output: Output,
     #[command(flatten)]
-    of: ProxyOf,
+    of: ProxyTarget,
 }
 
-/// Compare the kernel of a node with the state that its proxy wants
+/// Compare a node's kernel with the desired state of its proxy
 ///
-/// Prints the operations that would correct the kernel, and exits with status 1 if there are any. The agent applies them on
-/// its own: a difference that remains means that the kernel refuses them, or a bug.
+/// Prints the operations that would correct the kernel, and exits with status 1 if there are any. The agent
+/// applies them automatically, so a lasting difference means that the kernel rejects them, or a bug.
 #[derive(Debug, clap::Args)]
 pub(super) struct DiffArgs {
     #[command(flatten)]
-    of: ProxyOf,
+    of: ProxyTarget,
 }
 
-/// Whose proxy to ask.
+/// The flags that select the proxy to query.
 #[derive(Debug, clap::Args)]
-struct ProxyOf {
-    /// Node to ask, from any machine with a kubeconfig [default: this host]
+struct ProxyTarget {
+    /// Node to query, from any machine with a kubeconfig [default: this host]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -82,9 +86,9 @@ impl Inspect {
     }
 }
 
-impl ProxyOf {
-    /// `None` if this host is meant, and no agent runs here.
-    async fn ask<T: DeserializeOwned>(
+impl ProxyTarget {
+    /// Queries the proxy. Returns `None` if the target is this host and no agent is running.
+    async fn query<T: DeserializeOwned>(
         &self,
         path: &str,
         question: &impl Serialize,
@@ -115,7 +119,7 @@ impl ProxyOf {
         let Some(node) = node_of_this_host(&nodes.items) else {
             let first = nodes.items.first().and_then(|node| node.metadata.name.as_deref());
             bail!(
-                "this host is no node of the cluster: name one, as in --node {}",
+                "this host is not a node of the cluster: specify one, such as --node {}",
                 first.unwrap_or("NAME")
             );
         };
@@ -130,11 +134,11 @@ impl ProxyOf {
         format!("no agent with a proxy on {address}: cannot compare the kernel with the API")
     }
 
-    /// What there is to show without an agent.
+    /// Prints the kernel's rules, which is all that is available without an agent.
     fn show_kernel(&self) -> anyhow::Result<()> {
         match answers::ruleset(RulesetQuestion::default()).with_context(|| self.no_agent())? {
             Some(rules) => {
-                eprintln!("svcnet: {}. This is what it holds:", self.no_agent());
+                eprintln!("svcnet: {}. The kernel has these rules:", self.no_agent());
                 Ok(write!(io::stdout(), "{rules}")?)
             }
             None => bail!("{}. It has no rules of svcnet's proxy", self.no_agent()),
@@ -148,14 +152,19 @@ impl ProxyOf {
 }
 
 async fn ruleset(args: &RulesetArgs) -> anyhow::Result<ExitCode> {
-    let question = RulesetQuestion { json: args.json };
+    let question = RulesetQuestion {
+        json: args.json || args.output == Output::Json,
+    };
     let rules = match &args.of.node {
         Some(node) => {
-            let rules: Option<Option<String>> = args.of.ask(answers::RULESET, &question).await?;
-            rules.flatten().with_context(|| format!("the kernel of {node} has no rules of svcnet's proxy"))?
+            let rules: Option<Option<String>> = args.of.query(answers::RULESET, &question).await?;
+            rules
+                .flatten()
+                .with_context(|| format!("the kernel of {node} has no rules of svcnet's proxy"))?
         }
         None => answers::ruleset(question)?.context(
-            "the kernel has no rules of svcnet's proxy: is it running in this network namespace? --node names another node",
+            "the kernel has no rules of svcnet's proxy: is it running in this network namespace? Use \
+             --node for another node",
         )?,
     };
     write!(io::stdout(), "{rules}")?;
@@ -168,7 +177,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
         false => format!("default/{name}"),
     });
     let question = ServicesQuestion { service };
-    let mut answer: answers::Services = match args.of.ask(answers::SERVICES, &question).await? {
+    let mut answer: answers::Services = match args.of.query(answers::SERVICES, &question).await? {
         Some(answer) => answer,
         None if args.output == Output::Json => bail!(args.of.no_agent()),
         None => return args.of.show_kernel().map(|()| ExitCode::SUCCESS),
@@ -180,7 +189,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
             why.unwrap_or_else(|_| format!("the proxy of {node} has no frontend of the Service {service}"))
         );
     }
-    // Slices written by hand may not name pods. The names are no reason to fail.
+    // Manually written EndpointSlices may not reference pods. Failing to look up their names is not an error.
     let mut endpoints = shown.iter().flat_map(|service| &service.endpoints);
     if endpoints.any(|endpoint| endpoint.pod.is_none()) {
         inspect::name_pods(shown, &pods(&args.of).await.unwrap_or_default());
@@ -208,7 +217,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn pods(of: &ProxyOf) -> anyhow::Result<Vec<Pod>> {
+async fn pods(of: &ProxyTarget) -> anyhow::Result<Vec<Pod>> {
     let (client, kubeconfig) = of.client().await?;
     let api = Api::<Pod>::all(client);
     Ok(ask(&kubeconfig, api.list_leniently(&ListParams::default()))
@@ -217,10 +226,10 @@ async fn pods(of: &ProxyOf) -> anyhow::Result<Vec<Pod>> {
 }
 
 /// Why a Service has no frontends to show.
-async fn why_not_shown(of: &ProxyOf, key: &str) -> anyhow::Result<String> {
+async fn why_not_shown(of: &ProxyTarget, key: &str) -> anyhow::Result<String> {
     let (client, kubeconfig) = of.client().await?;
     let (namespace, name) = key.split_once('/').unwrap_or_default();
-    // The agent of another Kubernetes may list Services, but not get them.
+    // Under another Kubernetes, the agent may list Services but not get them.
     let named = ListParams::default().fields(&format!("metadata.namespace={namespace},metadata.name={name}"));
     let found = ask(&kubeconfig, Api::<Service>::all(client).list_leniently(&named)).await?;
     Ok(match found.items.first().map(svcnet_proxy::view::Service::new) {
@@ -230,8 +239,8 @@ async fn why_not_shown(of: &ProxyOf, key: &str) -> anyhow::Result<String> {
     })
 }
 
-async fn diff(of: &ProxyOf) -> anyhow::Result<ExitCode> {
-    let Some(diff) = of.ask::<answers::Diff>(answers::DIFF, &NoParameters {}).await? else {
+async fn diff(of: &ProxyTarget) -> anyhow::Result<ExitCode> {
+    let Some(diff) = of.query::<answers::Diff>(answers::DIFF, &NoParameters {}).await? else {
         return of.show_kernel().map(|()| ExitCode::FAILURE);
     };
     let mut out = io::stdout();

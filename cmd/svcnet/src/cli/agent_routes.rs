@@ -1,11 +1,10 @@
-//! What an agent answers to the commands that inspect a cluster.
+//! The agent's handlers for the commands that inspect a cluster.
 
 use ipnet::IpNet;
 use svcnet_agent_api::NoParameters;
 use svcnet_proxy::inspect::{Inspector, answers};
 use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};
-use svcnet_ui::{FLOWS, FlowTable, REQUESTS, RequestCounts};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
 use svcnet_why::gather::{FETCH, Fetch, LocalNode, Question};
 use svcnet_why::walk::{Leg, WALK};
@@ -28,11 +27,7 @@ pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>,
         });
         routes.add(answers::DIFF, move |NoParameters {}| answers::diff(&c));
     }
-    let metrics = process.render_metrics();
-    routes.add(REQUESTS, move |NoParameters {}| {
-        Ok(RequestCounts::parse(&metrics()))
-    });
-    routes.add(FLOWS, |query| FlowTable::read(&query));
+    super::build::serve_dashboard_data(process);
     let node = Node {
         ctx: ctx.clone(),
         cluster_cidrs,

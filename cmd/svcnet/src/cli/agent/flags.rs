@@ -1,0 +1,91 @@
+//! The flags that `svcnet agent` and `svcnet server` share.
+
+use std::path::PathBuf;
+
+use crate::cli::announcer::AnnouncerFlags;
+use crate::cli::build::{self, LabName};
+use crate::cli::dns::DnsFlags;
+use crate::cli::ingress_flags::IngressFlags;
+use crate::cli::overlay::NetworkFlags;
+use crate::cli::proxy::ProxyFlags;
+use crate::flags::{List, list, list_of};
+use crate::k3s;
+use crate::settings::Problems;
+
+/// The values of `--disable`.
+pub(super) const ROLES: [&str; 7] = ["overlay", "policy", "cni", "proxy", "dns", "announcer", "ingress"];
+
+/// Flags of an agent, whether alone or inside a server process.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Node")]
+pub(crate) struct AgentFlags {
+    /// Roles to disable, comma-separated: overlay, policy, cni, proxy, dns, announcer, ingress
+    #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
+          value_parser = |text: &str| list_of(text, role))]
+    disable: List<&'static str>,
+    #[command(flatten)]
+    pub(crate) network: NetworkFlags,
+    #[command(flatten)]
+    pub(super) proxy: ProxyFlags,
+    #[command(flatten)]
+    pub(super) dns: DnsFlags,
+    #[command(flatten)]
+    pub(super) announcer: AnnouncerFlags,
+    /// Serve Ingresses [default: true; false with --kubeconfig, where another controller may serve them]
+    #[arg(long, value_name = "BOOL", help_heading = "Ingress", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    pub(super) ingress: Option<bool>,
+    #[command(flatten)]
+    pub(crate) serving: IngressFlags,
+    #[command(flatten)]
+    pub(super) runtimes: RuntimeFlags,
+    /// Run this node's pods as sandboxed processes of this lab; set by `svcnet lab up`, and empty if a
+    /// kubelet runs them
+    #[arg(long, value_name = "LAB", default_value = "", hide = true, value_parser = list::<LabName>)]
+    lab_pods: List<LabName>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Pod network")]
+pub(super) struct RuntimeFlags {
+    /// Write the CNI configuration to this directory (usually /etc/cni/net.d)
+    #[arg(long, value_name = "DIR")]
+    pub(super) cni_conf_dir: Option<PathBuf>,
+    /// Install the CNI plugin in this directory (usually /opt/cni/bin)
+    #[arg(long, value_name = "DIR")]
+    pub(super) cni_bin_dir: Option<PathBuf>,
+    /// Socket of the container runtime, for the labels of pods that are not in the API [default: the standard
+    /// socket of containerd or CRI-O]
+    #[arg(long, value_name = "PATH")]
+    pub(super) cri_socket: Option<PathBuf>,
+}
+
+fn role(name: &str) -> Result<&'static str, String> {
+    let known = ROLES.into_iter().find(|role| *role == name);
+    let hint = k3s::component_hint(name).map_or(String::new(), |hint| format!("; {hint}"));
+    known.ok_or_else(|| format!("{name:?} is not a role of an agent ({}){hint}", ROLES.join(", ")))
+}
+
+impl AgentFlags {
+    /// The lab whose pods this agent runs.
+    pub(crate) fn lab(&self) -> Option<&LabName> {
+        self.lab_pods.first()
+    }
+
+    pub(crate) fn runs(&self, role: &str) -> bool {
+        !self.disable.contains(&role)
+    }
+
+    /// Rejects flags that this build lacks. Returns a warning if the environment or the file has such settings.
+    pub(crate) fn check_build(&self, is_server: bool, problems: &mut Problems<'_>) -> Option<String> {
+        let is_used = |setting: &str| match setting {
+            "ingress" => self.ingress == Some(true),
+            "lab-pods" => self.lab().is_some(),
+            // The API server lets full agents read this Secret.
+            "default-ssl-certificate" => !is_server,
+            _ => true,
+        };
+        build::check_settings(is_used, problems)
+    }
+}

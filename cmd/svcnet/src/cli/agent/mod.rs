@@ -1,0 +1,250 @@
+//! `svcnet agent`: all roles of a node in one process.
+
+mod flags;
+mod roles;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use svcnet_api::types::NodeIps;
+use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
+use svcnet_join::{LeftoverToken, Member, Membership, TokenSettings, remove_token};
+use svcnet_netlink::underlay::Choice;
+use svcnet_node::host_address;
+use svcnet_runtime::join::{JoinToken, TokenReach};
+use svcnet_runtime::{Context, renew};
+
+pub(super) use self::flags::AgentFlags;
+pub(super) use self::roles::Agent;
+use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags};
+use crate::process::{self, Process};
+use crate::settings::{GivenSettings, Problems};
+
+pub(super) const OPS_PORT: u16 = 10249;
+
+/// Run a node: overlay, NetworkPolicy, CNI daemon, proxy, DNS, announcer and (full build) ingress
+///
+/// The agent joins a svcnet server with a token. The token pins the server's CA, so nothing is sent to any
+/// other server. With --kubeconfig, the agent works with any Kubernetes API server and replaces kube-proxy,
+/// flannel, CoreDNS and MetalLB. It caches the cluster's state on disk, so it can start while the server is
+/// unreachable, and its rules stay in the kernel when it stops.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  # Join a cluster; later starts need neither flag
+  svcnet agent --server https://10.0.0.1:6443 --token-file FILE
+
+  # Replace kube-proxy in another Kubernetes
+  svcnet agent --kubeconfig /etc/kubernetes/kubelet.conf \\
+    --disable overlay,cni,dns")]
+#[command(next_help_heading = "API")]
+pub(crate) struct Args {
+    /// Server to join, such as https://10.0.0.1:6443; list several, comma-separated, to fail over between
+    /// them
+    #[arg(long, value_name = "URLS")]
+    server: Option<String>,
+    /// Join token; visible to other users of this host, so prefer --token-file or SVCNET_TOKEN_FILE
+    #[arg(long, value_name = "TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// File that contains a token from `svcnet token create --role join --node NAME`
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    api: KubeconfigFlags,
+    /// Create and update this node's Node object and Lease [default: true; false with --kubeconfig, where a
+    /// kubelet does it]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    register_node: Option<bool>,
+    #[command(flatten)]
+    node: NodeFlags,
+    #[command(flatten)]
+    cluster: Cluster,
+    #[command(flatten)]
+    pub(super) agent: AgentFlags,
+    #[command(flatten)]
+    restart: RestartFlags,
+    #[command(flatten)]
+    process: ProcessFlags,
+    #[command(flatten)]
+    ops: OpsFlags,
+}
+
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
+    let mut problems = Problems::new(given);
+    let dirs = &args.process.dirs;
+    let kubeconfig = args.api.path(dirs);
+    let name = args.node.name.name(&mut problems);
+    let token = args.token(kubeconfig.exists(), &mut problems);
+    let ignored = args.agent.check_build(false, &mut problems);
+    args.cluster.check(&mut problems);
+    args.require_server(&kubeconfig, &mut problems);
+    problems.check()?;
+
+    // A kubeconfig from the user belongs to another Kubernetes, or is renewed by other means.
+    let is_own = args.api.kubeconfig.is_none();
+    let membership = Membership {
+        kubeconfig,
+        facts: svcnet_join::facts_path(&dirs.data_dir),
+        server: args.server.clone().filter(|_| is_own),
+        token,
+        node: name.clone(),
+    };
+    let restart = args.restart.config(&args.process.dirs);
+    process::run(&args.process.logging, restart, async |process| {
+        super::build::warn(ignored);
+        process.serve_ops(args.ops.address(OPS_PORT)).await?;
+        let mut underlay = args.underlay(&membership);
+        let mut ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
+        let member = svcnet_join::establish(&membership, ips.primary(), &process.start).await?;
+        if let Some((id, reach)) = member.as_ref().and_then(|member| member.unneeded_token.as_ref())
+            && let Some(left) = forget_token(given, id, reach.as_ref())
+        {
+            process.start.tell(left);
+        }
+
+        let cluster = args.cluster_of(given, member.as_ref())?;
+        let start = NodeStart {
+            server: Some(membership.server.as_deref().unwrap_or_default()),
+            has_overlay: args.agent.runs("overlay"),
+            has_run: dirs.cache().exists(),
+        };
+        cluster.check_on_host(given, start)?;
+        let ctx = process
+            .context(&membership.kubeconfig, &name, dirs, Some(dirs.cache()))
+            .await?;
+        if is_own && (member.is_some() || membership.facts.exists()) {
+            let kubeconfig = membership.kubeconfig.clone();
+            let renewing = renew::keep(ctx.client.clone(), kubeconfig, name.clone(), ctx.shutdown.clone());
+            process.spawn("certificate", renewing);
+        }
+        if underlay.is_open() && member.is_some_and(|member| member.is_new) {
+            ips = choose_address(process, &ctx, &membership, (ips, &mut underlay)).await?;
+        }
+
+        let agent = Agent {
+            flags: &args.agent,
+            cluster: &cluster,
+            ips,
+            underlay: &underlay,
+            ranges_of: RangesOf::OtherServer,
+            registers_node: args.register_node.unwrap_or(is_own),
+            kubeconfig: &membership.kubeconfig,
+            follows: is_own.then_some(&*membership.kubeconfig),
+        };
+        agent.wait_for_other_host(process, &ctx).await;
+        agent.start(process, &ctx)
+    })
+    .inspect_err(|_| svcnet_cleanup::free_gateways())
+}
+
+/// Chooses between the address of the default route and that in a server's network, once, when a node joins.
+async fn choose_address(
+    process: &Process,
+    ctx: &Context,
+    membership: &Membership,
+    (ips, underlay): (NodeIps, &mut Choice),
+) -> anyhow::Result<NodeIps> {
+    let Some(server) = host_address::server_on_another_link(&ctx.client, ips.primary()).await else {
+        return Ok(ips);
+    };
+    membership.stay_beside(server)?;
+    underlay.reach = Some(server);
+    let chosen = host_address::node_ips(&process.start, None, underlay).await;
+    tracing::info!(
+        "this node has the address {}, because the server {server} is in the same network; --node-ip {} chooses the address of the \
+         default route",
+        chosen.primary(),
+        ips.primary()
+    );
+    Ok(chosen)
+}
+
+/// Removes the join token from the configuration file once the node has joined.
+fn forget_token(given: &GivenSettings, id: &str, reach: Option<&TokenReach>) -> Option<LeftoverToken> {
+    let flag = if given.has("token") { "token" } else { "token-file" };
+    let in_effect = given.has(flag).then(|| given.name(flag));
+    let settings = TokenSettings {
+        file: given.file_with("token"),
+        in_effect: in_effect.as_deref(),
+        is_in_file: flag == "token" && given.is_from_file(flag),
+    };
+    remove_token(settings, id, reach)
+}
+
+/// Returns a hint if the environment has the variables of k3s.
+fn hint_for_k3s() -> &'static str {
+    let is_set = |name| std::env::var_os(name).is_some();
+    if ["K3S_URL", "K3S_TOKEN", "K3S_TOKEN_FILE"].into_iter().any(is_set) {
+        ". svcnet does not read the variables of k3s: set SVCNET_SERVER, and SVCNET_TOKEN or SVCNET_TOKEN_FILE"
+    } else {
+        ""
+    }
+}
+
+impl Args {
+    fn require_server(&self, kubeconfig: &Path, problems: &mut Problems<'_>) {
+        if self.server.is_none() && !kubeconfig.exists() {
+            problems.add(
+            "server",
+            format_args!(
+                "an agent needs --server and --token-file to join (the server prints the commands when it starts), or --kubeconfig; \
+                 {} does not exist{}",
+                kubeconfig.display(),
+                hint_for_k3s()
+            ),
+        );
+        }
+    }
+
+    /// Returns the cluster's settings: local ones take precedence over those that the server reported.
+    fn cluster_of(&self, given: &GivenSettings, member: Option<&Member>) -> anyhow::Result<Cluster> {
+        let mut cluster = self.cluster.clone();
+        if let Some(member) = member {
+            cluster.adopt(given, &member.facts)?;
+            let reported = member.facts.cluster_cidr.parse();
+            cluster.range_known =
+                self.api.kubeconfig.is_none() && reported.as_ref() == Ok(&cluster.cluster_cidr);
+            let mut problems = Problems::new(given);
+            cluster.check(&mut problems);
+            problems.check()?;
+        }
+        Ok(cluster)
+    }
+
+    /// Returns how to select the underlay interface: by the flags, or as chosen when the node joined.
+    fn underlay(&self, membership: &Membership) -> Choice {
+        let mut choice = self.agent.network.underlay(self.node.node_ip);
+        if choice.is_open() && self.api.kubeconfig.is_none() {
+            choice.reach = membership.beside();
+        }
+        choice
+    }
+
+    fn token(&self, has_joined: bool, problems: &mut Problems<'_>) -> Option<JoinToken> {
+        let (flag, text) = match (&self.token, &self.token_file) {
+            (Some(text), _) => ("token", text.clone()),
+            (None, Some(path)) => match svcnet_text::read(path) {
+                Ok(text) => ("token-file", text),
+                // Users are expected to delete the file after joining.
+                Err(error) if error.kind() == ErrorKind::NotFound && has_joined => return None,
+                Err(error) => {
+                    problems.add("token-file", format_args!("{}: {error}", path.display()));
+                    return None;
+                }
+            },
+            (None, None) => {
+                if self.server.is_some() && !has_joined {
+                    problems.add(
+                        "token-file",
+                        "joining needs a token; `svcnet token create --role join --node NAME` on the server creates one",
+                    );
+                }
+                return None;
+            }
+        };
+        // The error does not repeat the secret.
+        text.parse().map_err(|error| problems.add(flag, error)).ok()
+    }
+}

@@ -1,0 +1,264 @@
+//! Starts the roles of a node.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use svcnet_agent_api::NoParameters;
+use svcnet_api::types::NodeIps;
+use svcnet_api::wellknown::{OWN_LINKS, ROLE_SERVER};
+use svcnet_check::cluster_ranges::{RangesOf, gateways_stay_reachable};
+use svcnet_cleanup::HostRecord;
+use svcnet_cni::CniDaemon;
+use svcnet_cni::isolation::Isolation;
+use svcnet_handover::Part;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::nft::Family;
+use svcnet_netlink::probe_source::ProbeSource;
+use svcnet_netlink::underlay::Choice;
+use svcnet_node::{Machine, NodeRole, RolesNote};
+use svcnet_overlay::Mode;
+use svcnet_policy::PolicyRole;
+use svcnet_policy::attach::Attacher;
+use svcnet_policy::drops::DROPS;
+use svcnet_policy::userspace::Evaluator;
+use svcnet_proxy::inspect::Inspector;
+use svcnet_readiness::Prober;
+use svcnet_runtime::{Context, HostId, discover_servers, follow_servers};
+use tokio::sync::watch;
+
+use super::flags::{AgentFlags, ROLES};
+use crate::cli::isolation::PolicyIsolation;
+use crate::cli::{agent_routes, announcer, build, dns, overlay, proxy};
+use crate::flags::Cluster;
+use crate::process::Process;
+
+/// An agent that is about to start.
+pub(crate) struct Agent<'a> {
+    pub(crate) flags: &'a AgentFlags,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) ips: NodeIps,
+    /// How to select the underlay interface. It has an address only if `--node-ip` was given.
+    pub(crate) underlay: &'a Choice,
+    pub(crate) ranges_of: RangesOf,
+    /// Whether the agent registers the Node; false where a kubelet does.
+    pub(crate) registers_node: bool,
+    pub(crate) kubeconfig: &'a Path,
+    /// The kubeconfig of an agent that follows its server to another address.
+    pub(crate) follows: Option<&'a Path>,
+}
+
+impl Agent<'_> {
+    /// Waits while another host runs under this node's name.
+    pub(crate) async fn wait_for_other_host(&self, process: &Process, ctx: &Context) {
+        if self.registers_node {
+            let host = HostId::this(Some(self.ips.primary()));
+            svcnet_node::wait_for_other_host(ctx.client.clone(), &ctx.node_name, host, &process.start).await;
+        }
+    }
+
+    /// Starts the node's roles and the watches that they share.
+    pub(crate) fn start(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<()> {
+        let Self { flags, cluster, .. } = *self;
+        if self.registers_node {
+            self.start_node(process, ctx)?;
+        }
+
+        let serves_ingress =
+            build::IS_FULL && flags.runs("ingress") && flags.ingress.unwrap_or(self.registers_node);
+        let mut roles: Vec<&str> = ROLES.into_iter().filter(|role| flags.runs(role)).collect();
+        roles.retain(|role| *role != "ingress" || serves_ingress);
+        if self.ranges_of == RangesOf::ThisServer {
+            roles.push(ROLE_SERVER);
+        }
+        process.spawn("roles", RolesNote::new(ctx, &roles).run());
+        if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
+            process.spawn("servers", discover_servers(ctx, self.kubeconfig));
+        }
+
+        if flags.runs("overlay") {
+            let gateways = gateways_stay_reachable(cluster.ranges(), self.ranges_of, ctx.shutdown.clone());
+            process.spawn("gateways", gateways);
+            let wireguard =
+                flags
+                    .network
+                    .wireguard(cluster, self.kubeconfig, self.ranges_of == RangesOf::ThisServer);
+            overlay::start(process, ctx, cluster, &flags.network, self.underlay, wireguard)?;
+        }
+
+        let policy = flags.runs("policy").then(|| self.start_policy(process, ctx));
+        let (attacher, evaluator) = policy.transpose()?.unzip();
+        let probe_source = flags.runs("cni").then(|| self.start_cni(process, ctx, attacher));
+        let probe_source = probe_source.transpose()?;
+        let proxy = flags
+            .runs("proxy")
+            .then(|| self.start_proxy(process, ctx, evaluator.clone()));
+        self.start_inspection(process, ctx, proxy);
+
+        if flags.runs("dns") {
+            dns::start(process, ctx, cluster, &flags.dns)?;
+        }
+        if flags.runs("announcer") {
+            // A detected address may change: then the announcer follows the Node object.
+            let is_fixed = !self.registers_node || self.underlay.address.is_some();
+            let moved = announcer::start(process, ctx, &flags.announcer, is_fixed.then_some(self.ips))?;
+            if let Some(kubeconfig) = self.follows {
+                let (client, kubeconfig) = (ctx.client.clone(), kubeconfig.to_path_buf());
+                process.restart_after(async move { follow_servers(&client, &kubeconfig, moved).await });
+            }
+        }
+
+        if serves_ingress {
+            build::start_ingress(self, process, ctx, evaluator)?;
+        }
+        self.start_probe(process, ctx, probe_source);
+        build::start_lab_pods(self, process, ctx);
+
+        ctx.informers.start();
+        process.release_unused_parts();
+        Ok(())
+    }
+
+    fn start_proxy(&self, process: &mut Process, ctx: &Context, policy: Option<Evaluator>) -> Inspector {
+        let Self { flags, cluster, .. } = *self;
+        // The node's own DNS server answers these addresses: they must not be translated.
+        let node_local = if flags.runs("dns") {
+            cluster.dns()
+        } else {
+            Vec::new()
+        };
+        let mut config = flags.proxy.config(cluster, node_local);
+        // The announcer must be the only one to answer for an address.
+        config.strict_arp |= flags.runs("announcer");
+        proxy::start(process, ctx, config, policy)
+    }
+
+    fn start_inspection(&self, process: &mut Process, ctx: &Context, proxy: Option<Inspector>) {
+        agent_routes::serve(process, ctx, self.cluster.cluster_cidr.iter().collect(), proxy);
+        build::serve_process_pods(self, process, ctx);
+
+        // Under another Kubernetes, the kubelet forwards requests to the agent instead.
+        if self.follows.is_some() || self.registers_node {
+            let standby = svcnet_agent_api::stand_by(ctx.clone(), process.routes.clone());
+            process.spawn("standby", standby);
+        }
+    }
+
+    fn start_node(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<()> {
+        let config = svcnet_node::Config {
+            node_ips: self.ips.iter().collect(),
+            follow: Some(self.underlay.clone()).filter(|choice| choice.address.is_none()),
+            pod_networks: || {
+                let networks = Rtnl::open().and_then(|mut rt| svcnet_cni::bridge::networks_in_use(&mut rt));
+                // On failure, the node does not request its previous pod CIDR.
+                networks.unwrap_or_default()
+            },
+            machine: Machine {
+                runs_pods: self.flags.lab().is_some(),
+                ..Machine::this()
+            },
+        };
+        let handover = process.handover(Part::Lease);
+        let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
+        process.spawn("node", role.run());
+        Ok(())
+    }
+
+    fn start_policy(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<(Attacher, Evaluator)> {
+        let networks = self.cluster.cluster_cidr.iter();
+        let config = svcnet_policy::Config {
+            families: networks.map(|net| Family::of(net.addr())).collect(),
+            // Another network plugin could assign the relays' address to a pod.
+            relays: self.flags.runs("cni") && self.flags.runs("overlay"),
+        };
+        let mut role = PolicyRole::new(&config, ctx)?;
+        if self.cluster.range_known {
+            role = role.with_known_range(self.cluster.cluster_cidr.clone());
+        }
+        let (ends, evaluator) = ((role.attacher(), role.evaluator()), role.evaluator());
+        process
+            .routes
+            .add(DROPS, move |NoParameters {}| Ok(evaluator.recent_drops()?));
+        process.spawn("policy", role.run());
+        Ok(ends)
+    }
+
+    /// Starts the CNI daemon, and returns the source of the readiness probes on the pod network.
+    fn start_cni(
+        &self,
+        process: &mut Process,
+        ctx: &Context,
+        attacher: Option<Attacher>,
+    ) -> anyhow::Result<watch::Receiver<Option<ProbeSource>>> {
+        let (network, runtimes) = (&self.flags.network, &self.flags.runtimes);
+        let record = HostRecord {
+            cni_conf_dirs: runtimes.cni_conf_dir.iter().cloned().collect(),
+            cni_bin_dirs: runtimes.cni_bin_dir.iter().cloned().collect(),
+            ..HostRecord::default()
+        };
+        record.save(&ctx.data_dir);
+        let config = svcnet_cni::Config {
+            underlay: self.underlay.clone(),
+            direct: !network.overlay.encapsulates(),
+            mtu: network.mtu,
+            cluster_dns: self.cluster.dns(),
+            cluster_domain: self.cluster.cluster_domain.clone(),
+            cni_conf_dir: runtimes.cni_conf_dir.clone(),
+            cni_bin_dir: runtimes.cni_bin_dir.clone(),
+            cri_socket: runtimes.cri_socket.clone(),
+            has_kubelet: !self.registers_node,
+            resolv_conf: None,
+            isolation: attacher.map(|attacher| -> Arc<dyn Isolation> { Arc::new(PolicyIsolation(attacher)) }),
+        };
+        let mut daemon = CniDaemon::new(config, ctx)?;
+        if network.overlay == Mode::Wireguard {
+            daemon = daemon.with_wireguard();
+        }
+        let probe_source = daemon.probe_source();
+        process.spawn("cni", daemon.run());
+        Ok(probe_source)
+    }
+
+    /// Starts the probes that decide whether the node is ready. Without a pod network they start from the host itself.
+    fn start_probe(
+        &self,
+        process: &mut Process,
+        ctx: &Context,
+        probe_source: Option<watch::Receiver<Option<ProbeSource>>>,
+    ) {
+        let Self { flags, cluster, .. } = *self;
+        let dns = cluster.dns();
+        let config = svcnet_readiness::Config {
+            probe_source: probe_source.unwrap_or_else(|| watch::channel(Some(ProbeSource::host())).1),
+            peers: flags.runs("overlay"),
+            services: flags.runs("proxy"),
+            dns: if flags.runs("dns") {
+                dns.clone()
+            } else {
+                Vec::new()
+            },
+            domain: cluster.cluster_domain.clone(),
+            encapsulates: flags.network.overlay.encapsulates(),
+            host: svcnet_firewall::Settings {
+                pods: cluster.cluster_cidr.iter().collect(),
+                dns,
+                vxlan: (flags.network.vxlan_vni, flags.network.vxlan_port),
+                // Empty: this agent does not configure container runtimes.
+                cni_conf_dir: flags.runtimes.cni_conf_dir.clone().unwrap_or_default(),
+                cni_conf_file: svcnet_cni::conflist::FILE_NAME.to_string(),
+                links: OWN_LINKS.map(str::to_string).to_vec(),
+            },
+            parts: ["overlay", "cni", "proxy", "dns"]
+                .into_iter()
+                .filter(|part| flags.runs(part))
+                .collect(),
+        };
+        let mut prober = Prober::new(config, ctx);
+        if cluster.range_known {
+            prober = prober.with_known_range(cluster.cluster_cidr.clone());
+        }
+        if flags.network.overlay == Mode::Wireguard {
+            prober = prober.with_wireguard(flags.network.wireguard_port);
+        }
+        process.spawn("probe", prober.run());
+    }
+}

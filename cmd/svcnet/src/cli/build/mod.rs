@@ -1,0 +1,82 @@
+//! What differs between the two builds. `full.rs` and `network_only.rs` define the same items, and the rest of the
+//! command line calls them without knowing which one is compiled.
+//!
+//! The core build (`--no-default-features`) omits the lab, the workload controllers, the ingress and the dashboard.
+//! It stores the same objects and parses the same configuration file, so a host can switch in either direction.
+
+#[cfg(feature = "full")]
+mod full;
+#[cfg(not(feature = "full"))]
+mod network_only;
+
+#[cfg(feature = "full")]
+pub(crate) use self::full::*;
+#[cfg(not(feature = "full"))]
+pub(crate) use self::network_only::*;
+use crate::settings::{ConfigError, Problems};
+
+pub(crate) const IS_FULL: bool = cfg!(feature = "full");
+pub(crate) const NAME: &str = if IS_FULL { "full" } else { "core" };
+
+/// The settings of `server` and `agent` that have no effect in this build.
+pub(super) const MISSING_SETTINGS: &[&str] = if IS_FULL {
+    &[]
+} else {
+    &[
+        "ingress",
+        "ingress-host-ports",
+        "ingress-access-log",
+        "ingress-threads",
+        "default-ssl-certificate",
+        "default-backend-service",
+        "publish-service",
+        "lab-pods",
+    ]
+};
+
+fn missing(what: &str) -> String {
+    format!(
+        "{what} is not part of the core build of svcnet; install the full build (./install.sh server --full, or \
+         agent --full)"
+    )
+}
+
+/// Fails in the core build. `what` names a command, role or flag.
+pub(super) fn require_full(what: &str) -> Result<(), ConfigError> {
+    if IS_FULL {
+        Ok(())
+    } else {
+        Err(ConfigError(vec![missing(what)]))
+    }
+}
+
+/// Rejects flags that this build lacks. The same settings in the environment or the file may be meant for the other
+/// build, so they only produce the returned warning.
+pub(super) fn check_settings(is_used: impl Fn(&str) -> bool, problems: &mut Problems<'_>) -> Option<String> {
+    let mut ignored = Vec::new();
+    for setting in MISSING_SETTINGS
+        .iter()
+        .copied()
+        .filter(|setting| is_used(setting))
+    {
+        if problems.given.is_flag(setting) {
+            problems.add(setting, missing("this flag"));
+        } else if problems.given.has(setting) {
+            ignored.push(setting);
+        }
+    }
+
+    (!ignored.is_empty()).then(|| {
+        format!(
+            "ignoring settings that only the full build of svcnet uses: {}",
+            ignored.join(", ")
+        )
+    })
+}
+
+/// Logs the result of [`check_settings`], once logging is set up.
+pub(super) fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
+    }
+}

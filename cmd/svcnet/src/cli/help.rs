@@ -1,0 +1,246 @@
+//! The layout of `--help`: commands in groups, and flags in a compact table.
+
+use clap::{Arg, ArgAction, Command};
+
+use super::build;
+
+pub(super) const ABOUT: &str = if build::IS_FULL {
+    "Kubernetes in one binary: API server, workloads, pod network, Services, DNS,\nload balancer and ingress"
+} else {
+    "Kubernetes networking in one binary: API server, pod network, Services, DNS\nand load balancer (core build)"
+};
+
+/// The headings of the main help, with their commands and summaries. clap cannot group subcommands.
+#[rustfmt::skip]
+const GROUPS: &[(&str, &[(&str, &str)])] = &[
+    ("Run a cluster", &[
+        ("lab", "Run a test cluster in network namespaces on this machine"),
+        ("server", "Run the API server, the controllers and an agent"),
+        ("agent", "Join a cluster and run this node's network"),
+        ("token", "Manage tokens for joining nodes and for API clients"),
+    ]),
+    ("Troubleshoot", &[
+        ("status", "Show the health of this host and the cluster"),
+        ("why", "Explain why a connection works or fails"),
+        ("ui", "Open the network dashboard in a browser"),
+        ("test", "Test every kind of connection in a running cluster"),
+        ("check", "Check whether svcnet can run on this host"),
+        ("proxy services", "Show a node's frontends, endpoints and connections"),
+        ("policy audit", "Show what NetworkPolicies would deny"),
+        ("ingress log", "Follow the access log of the ingress"),
+        ("ingress report", "Check manifests written for ingress-nginx"),
+    ]),
+    ("Administer", &[
+        ("config", "Write or validate the configuration file"),
+        ("store", "Back up, restore and check a server's data"),
+        ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
+        ("manifest", "Print a manifest that installs svcnet in another Kubernetes"),
+        ("kubelet", "Run Kubernetes' kubelet on this host"),
+        ("pod", "Run a process as a pod"),
+        ("wait", "Wait until svcnet on this host is ready"),
+        ("stop-keeper", "Stop the background process that serves during restarts"),
+        ("cleanup", "Remove svcnet's network configuration from this host"),
+    ]),
+    ("Run a single role", &[
+        ("apiserver", "Run only the API server"),
+        ("controller", "Run only the controllers"),
+        ("overlay", "Run only the pod network between nodes"),
+        ("proxy", "Run only the Service proxy, or inspect it"),
+        ("dns", "Run only the cluster DNS"),
+        ("announcer", "Run only the announcer of LoadBalancer addresses"),
+        ("ingress", "Run only the ingress"),
+        ("cni", "Run as the CNI plugin of a container runtime"),
+    ]),
+    ("Other", &[
+        ("completion", "Print a shell completion script"),
+        ("version", "Print the version and the build (also -V, --version)"),
+    ]),
+];
+
+const LAB_EXAMPLE: &str = "\
+Try it on this machine, without installing it or changing the host's network:
+  svcnet lab up
+  svcnet lab exec n1 -- kubectl get nodes
+
+";
+
+const FOOTER: &str = "\
+Create a cluster on real hosts:
+  svcnet server
+  svcnet agent --server https://SERVER:6443 --token-file FILE
+
+Run `svcnet COMMAND --help` for the flags of a command.";
+
+const SETTINGS_NOTE: &str = "\
+Each setting can also be given in the environment (--data-dir is
+SVCNET_DATA_DIR) or in the configuration file (data-dir: /var/lib/svcnet).
+Flags override the environment, which overrides the file.";
+
+pub(super) fn format(root: Command) -> Command {
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{FOOTER}\n",
+        overview(&root)
+    );
+    // Every command accepts it, but only the overview lists it.
+    let version = Arg::new("version")
+        .short('V')
+        .long("version")
+        .action(ArgAction::Version)
+        .global(true)
+        .hide(true);
+
+    root.help_template(template)
+        .disable_version_flag(true)
+        .arg(version)
+        .mut_subcommands(|command| compact(with_settings_note(hide_unused_flags(command))))
+}
+
+/// Lists the commands of this build, and names those that it lacks.
+fn overview(root: &Command) -> String {
+    let (mut text, mut missing) = (String::new(), Vec::new());
+    for (heading, commands) in GROUPS {
+        text += &format!("{heading}:\n");
+        for (name, summary) in *commands {
+            let command = name.split(' ').next().and_then(|name| root.find_subcommand(name));
+            if command.is_some_and(|command| !command.is_hide_set()) {
+                text += &format!("  {name:<16}{summary}\n");
+            } else if !name.contains(' ') {
+                missing.push(*name);
+            }
+        }
+        text += "\n";
+    }
+
+    if build::IS_FULL {
+        text + LAB_EXAMPLE
+    } else {
+        format!("{text}Only in the full build: {}\n\n", missing.join(", "))
+    }
+}
+
+/// Hides flags that a command accepts but that rarely or never affect it.
+fn hide_unused_flags(command: Command) -> Command {
+    let name = command.get_name().to_string();
+    command.mut_args(|arg| {
+        let is_unused = match name.as_str() {
+            // These only apply when no agent reports its own settings.
+            "why" => matches!(arg.get_help_heading(), Some("Cluster" | "Node")),
+            "server" | "agent" => arg
+                .get_long()
+                .is_some_and(|flag| build::MISSING_SETTINGS.contains(&flag)),
+            _ => false,
+        };
+        if is_unused { arg.hide(true) } else { arg }
+    })
+}
+
+/// Explains once, instead of at each flag, where else settings come from.
+fn with_settings_note(command: Command) -> Command {
+    if !crate::settings::takes_settings(&command) {
+        return command;
+    }
+    let text = match command.get_after_help() {
+        Some(examples) => format!("{examples}\n\n{SETTINGS_NOTE}"),
+        None => SETTINGS_NOTE.to_string(),
+    };
+    command.after_help(text)
+}
+
+/// Prints the description above the compact flag table. With a `long_about`, clap would use five lines per flag.
+fn compact(command: Command) -> Command {
+    let command = command.mut_subcommands(compact);
+    let Some(description) = command.get_long_about().cloned() else {
+        return command;
+    };
+    command
+        .long_about(None)
+        .before_help(description)
+        .help_template("{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::error::ErrorKind;
+
+    use super::*;
+    use crate::cli::command;
+
+    /// The width at which clap wraps text when there is no terminal.
+    const WIDTH: usize = 100;
+
+    #[test]
+    fn the_overview_lists_exactly_the_visible_commands() {
+        let root = command();
+        let listed: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, commands)| *commands)
+            .map(|(name, _)| *name)
+            .collect();
+
+        for visible in root.get_subcommands().filter(|command| !command.is_hide_set()) {
+            let is_listed = listed
+                .iter()
+                .any(|name| name.split(' ').next() == Some(visible.get_name()));
+            assert!(is_listed, "{}", visible.get_name());
+        }
+        for name in listed {
+            let found = name
+                .split(' ')
+                .try_fold(&root, |parent, word| parent.find_subcommand(word));
+            assert!(found.is_some() || !build::IS_FULL, "{name}");
+        }
+    }
+
+    #[test]
+    fn examples_do_not_wrap() {
+        let mut pending = vec![command()];
+        while let Some(command) = pending.pop() {
+            let examples = command
+                .get_after_help()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            for line in examples.lines() {
+                assert!(line.chars().count() <= WIDTH, "{}: {line}", command.get_name());
+            }
+            pending.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn subcommands_accept_the_version_flag_without_listing_it() {
+        for flag in ["-V", "--version"] {
+            let error = command()
+                .try_get_matches_from(["svcnet", "token", "list", flag])
+                .unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::DisplayVersion);
+        }
+
+        let help = command()
+            .try_get_matches_from(["svcnet", "why", "--help"])
+            .unwrap_err()
+            .to_string();
+        assert!(help.contains("--probe") && help.contains("Exits with"), "{help}");
+        for flag in ["--version", "--cluster-cidr", "--metrics-bind-address"] {
+            assert!(!help.contains(flag), "{help}");
+        }
+    }
+
+    /// The core build rejects a configuration file with a key that none of its commands has.
+    #[test]
+    fn both_builds_know_the_settings_of_the_ingress() {
+        let root = command();
+        let agent = root.find_subcommand("agent").unwrap();
+        let of_ingress = root
+            .find_subcommand("ingress")
+            .unwrap()
+            .get_arguments()
+            .filter_map(Arg::get_long);
+
+        for flag in of_ingress.chain(build::MISSING_SETTINGS.iter().copied()) {
+            assert!(
+                agent.get_arguments().any(|arg| arg.get_long() == Some(flag)),
+                "{flag}"
+            );
+        }
+    }
+}

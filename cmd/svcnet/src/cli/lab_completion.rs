@@ -1,0 +1,73 @@
+//! Shell completion candidates for labs and their members.
+
+use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
+use svcnet_lab::names::{Member, NodeId, PodName, default_lab};
+use svcnet_lab::state::{self, LabDir};
+
+pub(super) fn labs() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| state::labs().iter().map(candidate).collect())
+}
+
+/// Nodes, the client, the layer-2 segment and pods.
+pub(super) fn members() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| {
+        let mut members: Vec<Member> = nodes_of_lab().into_iter().map(Member::Node).collect();
+        members.extend([Member::Client, Member::Lan]);
+        let record = lab().and_then(|lab| lab.record().ok());
+        members.extend(record.iter().flat_map(|record| record.routers()));
+        members.extend(pods_of_lab().into_iter().map(Member::Pod));
+        members.iter().map(candidate).collect()
+    })
+}
+
+pub(super) fn nodes() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| nodes_of_lab().iter().map(candidate).collect())
+}
+
+pub(super) fn pods() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| pods_of_lab().iter().map(candidate).collect())
+}
+
+fn candidate(name: &impl ToString) -> CompletionCandidate {
+    CompletionCandidate::new(name.to_string())
+}
+
+fn nodes_of_lab() -> Vec<NodeId> {
+    let record = lab().and_then(|lab| lab.record().ok());
+    let nodes = record.and_then(|record| NodeId::first(record.nodes).ok());
+    nodes.unwrap_or_default()
+}
+
+fn pods_of_lab() -> Vec<PodName> {
+    lab().map(|lab| lab.pods()).unwrap_or_default()
+}
+
+/// The lab of the command line that is being completed.
+fn lab() -> Option<LabDir> {
+    let words: Vec<String> = std::env::args().collect();
+    let name = chosen_lab(&words).map_or_else(default_lab, str::to_string);
+    name.parse().ok().map(|name| LabDir::of(&name))
+}
+
+fn chosen_lab(words: &[String]) -> Option<&str> {
+    let flag = words.iter().position(|word| word == "--lab");
+    let separate = flag.and_then(|at| words.get(at + 1)).map(String::as_str);
+    separate.or_else(|| words.iter().find_map(|word| word.strip_prefix("--lab=")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lab_is_read_from_the_command_line() {
+        for (line, lab) in [
+            ("svcnet lab exec --lab tour w", Some("tour")),
+            ("svcnet lab --lab=tour exec w", Some("tour")),
+            ("svcnet lab exec w", None),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_string).collect();
+            assert_eq!(chosen_lab(&words), lab, "{line}");
+        }
+    }
+}

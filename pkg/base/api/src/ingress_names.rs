@@ -1,0 +1,43 @@
+//! Names of the objects and files that the ingress creates. Builds without the ingress need them too, to
+//! recognize what other nodes or an earlier installation created.
+
+/// The namespace of ingress-nginx, where users and their tools expect the ingress.
+pub const NAMESPACE: &str = "ingress-nginx";
+/// The name of the ingress's Service and ConfigMap, and the prefix of its Pods.
+pub const CONTROLLER: &str = "ingress-nginx-controller";
+/// The prefix of the ingress's files in the run directory.
+pub const FILE_PREFIX: &str = "ingress-";
+/// The label of objects that belong to a Gateway, as in other implementations.
+pub const LABEL_GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
+/// The name prefix of the Services behind svcnet's Gateways.
+pub const SERVICE_PREFIX: &str = "svcnet-gateway-";
+
+const NAME_MAX: usize = 63;
+
+/// The name of the Service behind a Gateway.
+pub fn service_name(gateway: &str) -> String {
+    let name = format!("{SERVICE_PREFIX}{gateway}");
+    if name.len() <= NAME_MAX && !name.contains('.') {
+        name
+    } else {
+        shortened(&name, gateway)
+    }
+}
+
+/// The value of the label that names a Gateway, whose name may be too long for that.
+pub fn label_value(gateway: &str) -> String {
+    if gateway.len() <= NAME_MAX {
+        gateway.to_string()
+    } else {
+        shortened(gateway, gateway)
+    }
+}
+
+fn shortened(name: &str, gateway: &str) -> String {
+    // FNV-1a, which distinguishes names that are cut or differ by dots only.
+    let hash = gateway.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    });
+    let start: String = name.replace('.', "-").chars().take(NAME_MAX - 9).collect();
+    format!("{}-{hash:08x}", start.trim_end_matches('-'))
+}

@@ -1,0 +1,130 @@
+//! Replaces `ingress.rs` in the core build: follows the connection of a URL, and reports its routing as unchecked.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::join_all;
+use http::Uri;
+use kube::Api;
+use kube::api::{ApiResource, DynamicObject, ListParams};
+use svcnet_api::{Fields as _, gateway};
+use svcnet_runtime::lenient::Lenient as _;
+
+use super::inquiry::Inquiry;
+use super::query::{Query, target, unknown_host};
+use crate::args::{SourceArg, TargetArg};
+use crate::check::{Check, Stage};
+use crate::cluster::Cluster;
+use crate::explain::Outcome;
+use crate::reason::Reason;
+use crate::report::Report;
+
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// The group, kind and plural of the objects that declare host names.
+const HOST_KINDS: [(&str, &str, &str); 5] = [
+    ("networking.k8s.io", "Ingress", "ingresses"),
+    (gateway::GROUP, "Gateway", "gateways"),
+    (gateway::GROUP, "HTTPRoute", "httproutes"),
+    (gateway::GROUP, "GRPCRoute", "grpcroutes"),
+    (gateway::GROUP, "TLSRoute", "tlsroutes"),
+];
+
+impl Inquiry<'_> {
+    /// Returns the target as a URL without a scheme if an Ingress, a Gateway or a route declares its host.
+    pub(super) async fn as_url(
+        &self,
+        cluster: &Cluster,
+        source: &SourceArg,
+        target: &TargetArg,
+    ) -> Option<String> {
+        let authority = unknown_host(cluster, source, target)?;
+        let host = authority.split(':').next()?.to_ascii_lowercase();
+
+        let lists = HOST_KINDS.map(|(group, kind, plural)| async move {
+            let resource = ApiResource {
+                group: group.to_string(),
+                version: "v1".to_string(),
+                api_version: format!("{group}/v1"),
+                kind: kind.to_string(),
+                plural: plural.to_string(),
+            };
+            let api = Api::<DynamicObject>::all_with(self.agents.client().clone(), &resource);
+            api.list_leniently(&ListParams::default()).await
+        });
+        let lists = tokio::time::timeout(API_TIMEOUT, join_all(lists)).await.ok()?;
+
+        let mut objects = lists.into_iter().flatten().flat_map(|list| list.items);
+        objects
+            .any(|object| declares(&object, &host))
+            .then_some(authority)
+    }
+
+    pub(super) async fn url(
+        &self,
+        cluster: &mut Cluster,
+        query: &Query,
+        url: &str,
+    ) -> anyhow::Result<Report> {
+        let url = if url.contains("://") {
+            url.to_string()
+        } else {
+            format!("http://{url}")
+        };
+        let uri: Uri = url.parse().with_context(|| format!("{url} is not a valid URL"))?;
+        let default_port = if uri.scheme_str() == Some("https") {
+            443
+        } else {
+            80
+        };
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let entry = target(
+            query.via.as_deref().unwrap_or(host),
+            uri.port_u16().unwrap_or(default_port),
+        );
+
+        // Only the routing table can determine where clients of an external name connect.
+        let is_external = query.via.is_none() && unknown_host(cluster, &query.source, &entry).is_some();
+        let mut report = if is_external {
+            Report {
+                from: query.source.to_string(),
+                to: String::new(),
+                checks: Vec::new(),
+                outcome: Outcome::Leads("the ingress, if an Ingress or a route matches".to_string()),
+                is_proven: false,
+                sentences: None,
+            }
+        } else {
+            self.connection(cluster, &query.source, &entry, query.probe)
+                .await
+                .report
+        };
+
+        let reason = Reason::not_checked("the core build of svcnet cannot check Ingresses and routes")
+            .hint("run this command with the full build, from any machine with a kubeconfig");
+        report.checks.push(Check::doubt(Stage::Ingress, reason));
+        // A successful TCP probe says nothing about the request.
+        report.is_proven = false;
+        report.to = uri.to_string();
+        report.sentences = Some(report.checks.iter().map(|check| check.text.clone()).collect());
+        Ok(report)
+    }
+}
+
+/// Whether a rule, a listener or a route declares the host, exactly or with a wildcard.
+fn declares(object: &DynamicObject, host: &str) -> bool {
+    let spec = &object.data["spec"];
+    let rules = spec.list("rules").iter().map(|rule| rule.text("host"));
+    let listeners = spec
+        .list("listeners")
+        .iter()
+        .map(|listener| listener.text("hostname"));
+    let routes = spec.list("hostnames").iter().filter_map(|name| name.as_str());
+
+    rules
+        .chain(listeners)
+        .chain(routes)
+        .any(|name| match name.strip_prefix('*') {
+            Some(suffix) => host.ends_with(suffix),
+            None => name == host,
+        })
+}
