@@ -279,6 +279,7 @@ impl Process {
     }
 
     /// Runs a role that stops at `stopping`, while the others still run.
+    #[cfg_attr(not(feature = "full"), expect(dead_code, reason = "only the ingress drains"))]
     pub(crate) fn spawn_draining<E>(
         &mut self,
         name: &'static str,

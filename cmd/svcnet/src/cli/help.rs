@@ -219,7 +219,10 @@ mod tests {
             .try_get_matches_from(["svcnet", "why", "--help"])
             .unwrap_err()
             .to_string();
-        assert!(help.contains("--probe") && help.contains("Exits with"), "{help}");
+        assert!(
+            help.contains("--probe") && help.contains("Queries the agents"),
+            "{help}"
+        );
         for flag in ["--version", "--cluster-cidr", "--metrics-bind-address"] {
             assert!(!help.contains(flag), "{help}");
         }

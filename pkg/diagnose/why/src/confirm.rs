@@ -26,6 +26,7 @@ use crate::reason::{Reason, count, list, reason};
 use crate::report::Report;
 use crate::trace::{ConnectionPath, Origin, Plan, PlanFacts, Trace, TraceResult};
 use client::reply_lost;
+#[cfg(feature = "ingress")]
 pub(crate) use journeys::journey_checks;
 
 /// Without observations, the result is based on the API only.
