@@ -1,10 +1,10 @@
-//! The tables in `suites`: the tests that they name exist, and the docs show their counts.
+//! The tables in `suites`: the tests that they name exist, and `suites/README.md` has their counts.
 #![allow(clippy::unwrap_used, reason = "a test says what it expects")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-const RESULTS: [&str; 4] = ["held", "in part", "differs", "not applicable"];
+const RESULTS: [&str; 4] = ["covered", "partial", "differs", "not applicable"];
 
 fn read(path: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -39,7 +39,7 @@ fn check(table: &str) -> usize {
         };
         assert!(seen.insert((group, name)) && !reason.is_empty(), "{row}");
         assert!(
-            !tests.is_empty() || !matches!(result, "held" | "in part"),
+            !tests.is_empty() || !matches!(result, "covered" | "partial"),
             "no test: {row}"
         );
         for test in tests.split(", ").filter(|test| !test.is_empty()) {
@@ -47,14 +47,14 @@ fn check(table: &str) -> usize {
         }
         counts.entry(group).or_default()[RESULTS.iter().position(|known| *known == result).unwrap()] += 1;
     }
-    let docs = read("docs/conformance.md");
+    let summary = read("test/conformance/suites/README.md");
     for (group, counts) in counts {
         let (total, each) = (
             counts.iter().sum::<usize>(),
             counts.map(|count| count.to_string()).join(" | "),
         );
         let row = format!("| {group} | {total} | {each} |");
-        assert!(docs.contains(&row), "docs/conformance.md lacks the row {row}");
+        assert!(summary.contains(&row), "suites/README.md lacks the row {row}");
     }
     seen.len()
 }

@@ -36,7 +36,7 @@ VARIABLE = (
     (r"-[bcdfghjklmnpqrstvwxz2456789]{5}\b", "-XXXXX"),
     (r" +", " "),
 )
-# What differs on purpose, and why. docs/lab.md has the same reasons.
+# What differs on purpose, and why. docs/lab-reference.md has the same reasons.
 INTENDED = {
     r"(?m)^unknown-image .*\n": "a lab has a stand-in for every image, where a kubelet cannot pull it",
     r"(?<= 128 ).*/missing.*": "a lab says how to add a missing program, where containerd repeats runc's error",

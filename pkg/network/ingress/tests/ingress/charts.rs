@@ -34,7 +34,7 @@ fn charts_are_served_in_full_or_with_the_line_that_differs() {
         full + differing
     );
     assert!(
-        include_str!("../../../../../docs/conformance.md").contains(&sentence),
+        include_str!("../../../../../test/conformance/suites/README.md").contains(&sentence),
         "{sentence}"
     );
 }

@@ -197,7 +197,7 @@ fn modules_name_the_fields_that_they_implement() {
     );
 }
 
-/// `docs/api-and-access.md` has the numbers, and every field without effect.
+/// `docs/differences.md` has the numbers, and every field without effect.
 #[test]
 fn the_documentation_lists_fields_without_effect() {
     let entries = entries();
@@ -207,8 +207,8 @@ fn the_documentation_lists_fields_without_effect() {
         by.count()
     };
     let mut text = format!(
-        "The API has {} fields. svcnet acts on {}, stores {} for clients, and ignores {}: these, and the fields below them.\n\n\
-         | field | warning |\n|---|---|\n",
+        "The API has {} fields. svcnet acts on {}, stores {} for clients, and ignores {}: the following, and their subfields.\n\n\
+         | Field | Warning |\n|---|---|\n",
         accounted.len(),
         count(|by| by != CLIENTS && by != NO_EFFECT),
         count(|by| by == CLIENTS),
@@ -219,9 +219,9 @@ fn the_documentation_lists_fields_without_effect() {
             text += &format!("| `{kind}.{field}` | {why} |\n");
         }
     }
-    let page = fs::read_to_string(repository().join("docs/api-and-access.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/differences.md")).unwrap();
     assert!(
         page.contains(&text),
-        "docs/api-and-access.md should contain:\n{text}"
+        "docs/differences.md should contain:\n{text}"
     );
 }
