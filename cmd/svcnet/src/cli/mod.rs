@@ -224,4 +224,28 @@ mod tests {
             waiting.extend(command.get_subcommands().cloned());
         }
     }
+
+    #[test]
+    fn the_documented_configuration_file_has_every_key() {
+        use std::collections::BTreeSet;
+
+        let page = include_str!("../../../../docs/configuration.md");
+        let file = page.split("```").nth(1).unwrap();
+        let documented: BTreeSet<&str> = file
+            .lines()
+            .filter_map(|line| line.trim_start_matches("# ").split_once(": "))
+            .map(|(key, _)| key)
+            .filter(|key| key.starts_with(char::is_lowercase))
+            .collect();
+
+        let command = command();
+        let keys: BTreeSet<&str> = ["server", "agent"]
+            .into_iter()
+            .flat_map(|role| command.find_subcommand(role).unwrap().get_arguments())
+            .filter(|arg| arg.get_action().takes_values())
+            .filter_map(|arg| arg.get_long())
+            .filter(|key| *key != "config")
+            .collect();
+        assert_eq!(documented, keys);
+    }
 }

@@ -348,4 +348,19 @@ mod tests {
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]));
     }
+
+    #[test]
+    fn the_documentation_lists_every_annotation() {
+        let page = include_str!(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../../docs/annotations.md"
+        ));
+        let (_, tables) = page.split_once("\n### Supported\n").unwrap();
+        let mut documented: Vec<&str> = tables.split('`').skip(1).step_by(2).collect();
+        let mut names: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
+
+        documented.sort_unstable();
+        names.sort_unstable();
+        assert_eq!(documented, names);
+    }
 }
