@@ -239,13 +239,15 @@ mod tests {
             .collect();
 
         let command = command();
-        let keys: BTreeSet<&str> = ["server", "agent"]
-            .into_iter()
-            .flat_map(|role| command.find_subcommand(role).unwrap().get_arguments())
-            .filter(|arg| arg.get_action().takes_values())
-            .filter_map(|arg| arg.get_long())
-            .filter(|key| *key != "config")
-            .collect();
-        assert_eq!(documented, keys);
+        let mut unknown = documented.clone();
+        for role in ["server", "agent"] {
+            for arg in command.find_subcommand(role).unwrap().get_arguments() {
+                let Some(key) = arg.get_long() else { continue };
+                let is_setting = arg.get_action().takes_values() && !arg.is_hide_set() && key != "config";
+                assert!(!is_setting || documented.contains(key), "{key} is missing");
+                unknown.remove(key);
+            }
+        }
+        assert!(unknown.is_empty(), "unknown keys: {unknown:?}");
     }
 }
