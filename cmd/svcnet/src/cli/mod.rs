@@ -209,4 +209,30 @@ mod tests {
             waiting.extend(command.get_subcommands().cloned());
         }
     }
+
+    #[test]
+    fn the_documented_configuration_file_has_every_key() {
+        use std::collections::BTreeSet;
+
+        let page = include_str!("../../../../docs/configuration.md");
+        let file = page.split("```").nth(1).unwrap();
+        let documented: BTreeSet<&str> = file
+            .lines()
+            .filter_map(|line| line.trim_start_matches("# ").split_once(": "))
+            .map(|(key, _)| key)
+            .filter(|key| key.starts_with(char::is_lowercase))
+            .collect();
+
+        let command = command();
+        let mut unknown = documented.clone();
+        for role in ["server", "agent"] {
+            for arg in command.find_subcommand(role).unwrap().get_arguments() {
+                let Some(key) = arg.get_long() else { continue };
+                let is_setting = arg.get_action().takes_values() && !arg.is_hide_set() && key != "config";
+                assert!(!is_setting || documented.contains(key), "{key} is missing");
+                unknown.remove(key);
+            }
+        }
+        assert!(unknown.is_empty(), "unknown keys: {unknown:?}");
+    }
 }
