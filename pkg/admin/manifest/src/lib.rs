@@ -6,6 +6,7 @@
 mod access;
 mod agent;
 mod cluster;
+mod compat;
 mod controller;
 mod crds;
 mod distribution;
@@ -25,6 +26,7 @@ use serde::Serialize;
 use svcnet_api::wellknown::{LEASE_INGRESS, LEASE_LOADBALANCER, NAMESPACE_METALLB, NAMESPACE_SYSTEM};
 
 pub use cluster::Cluster;
+pub use compat::*;
 pub use distribution::Distribution;
 pub use request::{ImageRef, Request, ServerUrl};
 pub use role::Roles;

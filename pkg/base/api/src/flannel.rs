@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+pub use crate::compat::flannel::*;
 use crate::types::MacAddr;
 use crate::wireguard_key::PublicKey;
 

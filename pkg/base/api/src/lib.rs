@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod columns;
+mod compat;
 pub mod connection_policy;
 pub mod error;
 pub mod field;

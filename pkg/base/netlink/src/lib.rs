@@ -11,6 +11,7 @@ pub mod addr;
 mod attr;
 pub mod bridge_filter;
 pub mod changes;
+mod compat;
 pub mod conntrack;
 pub mod descriptors;
 pub mod ethtool;
@@ -57,4 +58,5 @@ pub mod udp;
 pub mod underlay;
 pub mod wireguard;
 
+pub use compat::*;
 pub use rt::Rtnl;

@@ -23,6 +23,7 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::proto::Connection;
 
 use crate::addr::Address;
+pub use crate::compat::monitor::*;
 use crate::link::{Link, Mac};
 use crate::local;
 use crate::neigh::{self, FdbEntry, Neighbour};

@@ -14,6 +14,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
 
 use crate::addr::family;
+pub use crate::compat::route::*;
 use crate::rt::{Answer, Rtnl, Shared, Socket};
 
 /// The protocol of svcnet's routes, which identifies their owner. It is not registered (`/etc/iproute2/rt_protos`); `ip route`

@@ -11,6 +11,7 @@ use regex_automata::nfa::thompson;
 use regex_automata::util::syntax;
 
 use crate::addr::Address;
+pub use crate::compat::underlay::*;
 use crate::link::{Kind, Link};
 pub use crate::pod_mtu::{IPV6_MTU_MIN, TooSmallForIpv6, WIREGUARD_OVERHEAD, vxlan_overhead};
 use crate::route::{Route, RouteFilter};

@@ -8,6 +8,7 @@ pub mod any_certificate;
 pub mod backoff;
 mod causes;
 pub mod clock;
+mod compat;
 pub mod connect;
 pub mod connections;
 pub mod controller;
@@ -59,6 +60,7 @@ use std::path::PathBuf;
 
 use tokio_util::sync::CancellationToken;
 
+pub use compat::*;
 pub use create::create;
 pub use discover_servers::discover_servers;
 pub use follow_servers::follow_servers;

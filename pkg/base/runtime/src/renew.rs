@@ -14,6 +14,7 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
+pub use crate::compat::renew::*;
 use crate::join::key_and_request;
 use crate::node_kubeconfig::NodeKubeconfig;
 use crate::reason;

@@ -58,6 +58,7 @@
 mod blobs;
 mod commit_marker;
 mod compaction;
+mod compat;
 mod directory;
 mod disk;
 mod error;
@@ -80,6 +81,7 @@ mod watch;
 mod write;
 mod writer;
 
+pub use compat::*;
 pub use disk::FREE_MIN;
 pub use error::{CommitError, EtcdTlsError, OpenError, SyncError};
 pub use etcd::{Endpoint, EndpointError, EtcdConfig, Resolve, SharedValues, restore_etcd};

@@ -18,6 +18,7 @@
 mod account_secrets;
 mod auth;
 mod bootstrap;
+mod compat;
 mod config;
 mod data_dir;
 mod datastore;
@@ -68,6 +69,7 @@ use crate::records::Records;
 pub use crate::registry::Advertiser;
 use crate::registry::{compaction, garbage_collector, quota};
 use crate::server::Server;
+pub use compat::*;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -6,6 +6,7 @@
 
 mod addresses;
 pub mod alloc;
+mod compat;
 mod config;
 mod controllers;
 mod endpoints;
@@ -24,6 +25,7 @@ mod selection;
 mod taints;
 mod versioned_index;
 
+pub use compat::*;
 pub use config::Config;
 pub use controllers::Controllers;
 pub use leader::{Companion, LEASE, lead};

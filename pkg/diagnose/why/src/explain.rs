@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde::ser::{SerializeStruct, Serializer};
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::explain::*;
 use crate::reason::Reason;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -33,6 +33,7 @@ use svcnet_proxy::inspect;
 use svcnet_readiness::Fault;
 use svcnet_runtime::Status;
 
+pub use crate::compat::gather::*;
 pub use agents::{ObservationSources, answer};
 pub use api::{Lists, Objects, Settings, cluster, objects};
 pub use dns::ask as query_dns;

@@ -21,6 +21,7 @@
 pub mod args;
 mod check;
 pub mod cluster;
+mod compat;
 pub mod confirm;
 mod diagnose;
 pub mod explain;
@@ -44,5 +45,6 @@ pub use explain::{Explanation, Mark, Outcome, Step, StepKind};
 pub use reason::Reason;
 pub use report::{Report, Verdict};
 
+pub use compat::*;
 pub use observations::Observations;
 pub use trace::{Trace, trace};

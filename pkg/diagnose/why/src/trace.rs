@@ -15,6 +15,7 @@ use svcnet_proxy::{Frontend, Masquerade, Protocol};
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
+pub use crate::compat::trace::*;
 use crate::explain::{Endpoint, Step};
 use crate::reason::Reason;
 pub(crate) use policy::denial;

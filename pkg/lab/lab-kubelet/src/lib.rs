@@ -14,6 +14,7 @@
 //! | [`server`] | the kubelet's port |
 
 pub mod cni;
+mod compat;
 mod confined_path;
 pub mod container;
 pub mod images;

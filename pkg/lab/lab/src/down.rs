@@ -7,6 +7,7 @@ use svcnet_lab_kubelet::sandbox::{self, SandboxRuntime};
 use svcnet_netlink::netns::{self, NetNs};
 
 use crate::cluster_pods;
+pub use crate::compat::down::*;
 use crate::exec::resolv_conf_of;
 use crate::names::{LabName, Member, NodeId};
 use crate::plan::namespaces;

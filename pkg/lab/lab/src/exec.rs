@@ -14,6 +14,7 @@ use svcnet_files::READABLE;
 use svcnet_netlink::netns::{self, NetNs};
 
 use crate::cluster_pods::{self, ClusterPod};
+pub use crate::compat::exec::*;
 use crate::names::{LAB_VARIABLE, LabName, Member};
 use crate::state::{LabDir, StateError};
 

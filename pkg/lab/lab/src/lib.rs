@@ -18,6 +18,7 @@
 //! | [`pod`] | `svcnet pod run`: a process as a pod, in a lab or not |
 
 pub mod cluster_pods;
+mod compat;
 pub mod down;
 pub mod exec;
 pub mod interrupt;

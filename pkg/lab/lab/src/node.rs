@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
 use svcnet_netlink::netns::NetNs;
 
+pub use crate::compat::node::*;
 use crate::names::{LabName, Member, NodeId};
 use crate::plan::NodePlan;
 use crate::process::{self, ProcessId};

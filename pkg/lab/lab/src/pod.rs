@@ -15,6 +15,7 @@ pub mod spec;
 pub mod supervisor;
 mod teardown;
 
+pub use crate::compat::pod::*;
 pub use output::PodLogs;
 pub use responder::Responder;
 pub use spec::{ContainerPort, PodSpec};

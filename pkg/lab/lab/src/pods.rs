@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use svcnet_netlink::netns::NetNs;
 
 use crate::cluster_pods;
+pub use crate::compat::pods::*;
 use crate::names::{LabName, Member, NameError, NodeId, PodName};
 use crate::pod::ContainerPort;
 use crate::pod::cleanup_record::{CleanupRecord, Stage};

@@ -11,6 +11,7 @@ use svcnet_netlink::link::{Change, VethEnd};
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_netlink::route::Route;
 
+pub use crate::compat::segment::*;
 use crate::names::{LabName, Member};
 use crate::plan::{BRIDGE, Cable, LabPlan, MEMBER_LINK};
 use crate::router;

@@ -21,6 +21,7 @@ use svcnet_lab_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::lenient::Lenient as _;
 
+pub use crate::compat::up::*;
 use crate::names::{LabName, Member, NameError, NodeId, Stack};
 use crate::plan::{LabPlan, NodePlan};
 use crate::process::{Launch, ProcessId, last_lines};

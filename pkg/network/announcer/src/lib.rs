@@ -18,6 +18,7 @@
 //! Elections need only the nodes: if the API is down, an address still moves when its owner dies.
 
 mod apply;
+mod compat;
 mod config;
 mod core;
 mod desired;
@@ -44,6 +45,7 @@ mod tenure;
 mod trust;
 mod view;
 
+pub use compat::*;
 pub use config::{
     Config, DEFAULT_EXCLUDED, DEFAULT_HEARTBEAT_PORT, DEFAULT_INTERVAL, DEFAULT_TIMEOUT, LinkPattern,
     PatternError,

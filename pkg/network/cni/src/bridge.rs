@@ -13,6 +13,7 @@ use svcnet_netlink::rt::{Answer, Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, rt, sysctl};
 
+pub use crate::compat::bridge::*;
 use crate::link::mac_of;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use serde_json::{Map, Value, json};
 use svcnet_files::{READABLE, draft, remove, rename};
 
+pub use crate::compat::conflist::*;
 use crate::loopback;
 use crate::protocol::{CAPABILITIES, Version};
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use svcnet_api::types::MacAddr;
 
+pub use crate::compat::isolation::*;
 use crate::ipam::Lease;
 use crate::link::{host_name, mac_of};
 use crate::protocol::{Attachment, PodRef};
@@ -22,9 +23,6 @@ pub struct IsolatedContainer<'a> {
     /// must have no traffic.
     pub late: bool,
 }
-
-#[deprecated = "renamed to `IsolatedContainer`"]
-pub type Subject<'a> = IsolatedContainer<'a>;
 
 impl IsolatedContainer<'_> {
     /// The host's end of its link, a port of the bridge.

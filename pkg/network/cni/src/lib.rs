@@ -16,6 +16,7 @@ pub mod bandwidth;
 pub mod bridge;
 mod claims;
 pub mod client;
+mod compat;
 pub mod conflist;
 pub mod cri;
 mod daemon;
@@ -33,6 +34,7 @@ pub mod plugin;
 pub mod protocol;
 mod registrar;
 
+pub use compat::*;
 pub use daemon::CniDaemon;
 pub use network_loss::{NetworkLoss, pods_without_network};
 

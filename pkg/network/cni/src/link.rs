@@ -22,6 +22,7 @@ use svcnet_netlink::netns::{self, NetNs};
 use svcnet_netlink::route::{Route, RouteFilter};
 use svcnet_netlink::{Rtnl, rt};
 
+pub use crate::compat::link::*;
 use crate::protocol::Attachment;
 
 /// `RTPROT_BOOT`, as if the pod's own scripts had set its routes.

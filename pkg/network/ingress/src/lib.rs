@@ -20,6 +20,7 @@ mod built_in;
 pub mod certificate;
 mod certificate_status;
 pub mod client_auth;
+mod compat;
 pub mod defaults;
 pub mod desired;
 pub mod entrance;
@@ -64,13 +65,14 @@ pub mod wire;
 
 use std::path::{Path, PathBuf};
 
+pub use compat::*;
 pub use publisher::Publisher;
 pub use restart::Restart;
 pub use role::{Config, IngressRole};
 
 #[deprecated = "renamed to `routing`"]
 pub mod decide {
-    pub use crate::routing::{RouteMatch as Found, *};
+    pub use crate::routing::{RouteMatch as Found, SelectedBackend as Chosen, *};
 }
 
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.

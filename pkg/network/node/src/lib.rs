@@ -9,6 +9,7 @@
 
 mod apply;
 mod clone_guard;
+mod compat;
 mod desired;
 mod heartbeat;
 pub mod host_address;
@@ -24,6 +25,7 @@ mod roles;
 mod server_label;
 
 pub use clone_guard::wait_for_other_host;
+pub use compat::*;
 pub use desired::Machine;
 pub use node_name::NodeName;
 pub use role::{Config, Facts, NodeRole};

@@ -15,6 +15,7 @@ use svcnet_netlink::rt::{Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, nft, rt, solicit, sysctl};
 
+pub use crate::compat::apply::*;
 use crate::desired::{Entry, RouteLink, VxlanLink};
 use crate::plan::{Operation, Plan};
 use crate::{Kernel, masquerade};

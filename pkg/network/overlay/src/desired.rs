@@ -18,6 +18,7 @@ use svcnet_netlink::underlay::{IPV6_MTU_MIN, TooSmallForIpv6, Underlay, vxlan_ov
 use sysctls::sysctls;
 pub use unreachable::Unreachable;
 
+pub use crate::compat::desired::*;
 pub use crate::disagreement::disagreement;
 use crate::shared_filter::SharedFilter;
 use crate::tunnels::{Channel, RANGE, Tunnels};

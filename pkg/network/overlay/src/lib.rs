@@ -22,6 +22,7 @@
 //! Services too, and peers can answer without masquerading.
 
 pub mod apply;
+mod compat;
 pub mod desired;
 mod disagreement;
 mod masquerade;
@@ -46,6 +47,7 @@ use svcnet_netlink::rt::{Blocking, Shared};
 use svcnet_netlink::underlay::Choice;
 use svcnet_netlink::{Rtnl, nft};
 
+pub use compat::*;
 pub use role::Overlay;
 pub use shared_filter::{SHARED_CHAINS, SharedFilter};
 pub use status::{Checksums, OverlayStatus};

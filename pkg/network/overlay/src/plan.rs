@@ -9,6 +9,7 @@ use svcnet_api::wellknown::VXLAN_NAME;
 use svcnet_netlink::link::Vxlan;
 use svcnet_netlink::route::Route;
 
+pub use crate::compat::plan::*;
 use crate::desired::{
     Desired, Entry, Facts, IPV6_FORWARD, Key, Masquerade, VxlanLink, has_small_path_mtu, peer,
 };

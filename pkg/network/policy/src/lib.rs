@@ -15,6 +15,7 @@ pub mod antispoofing;
 pub mod apply;
 pub mod attach;
 pub mod audit;
+mod compat;
 pub mod desired;
 pub mod drops;
 pub mod engine;
@@ -36,13 +37,9 @@ pub mod view;
 
 use svcnet_netlink::nft::Family;
 
+pub use compat::*;
 pub use role::PolicyRole;
 pub use shared::IndexedView;
-
-#[deprecated = "renamed to `userspace`"]
-pub mod evaluate {
-    pub use crate::userspace::*;
-}
 
 #[derive(Debug, Clone)]
 pub struct Config {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use svcnet_api::manifest;
 use svcnet_api::{ApiError, Kind, registry, schema};
 
+pub use crate::compat::manifests::*;
 use crate::model::{ObjectKey, Policy};
 use crate::view::View;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use svcnet_netlink::nft::Family;
 
+pub use crate::compat::plan::*;
 use crate::desired::{ChainSpec, Element, Entry, Name, SetSpec};
 use crate::model::Direction;
 
@@ -51,9 +52,6 @@ pub enum Operation {
     DeleteElement(Name, Element),
     DeleteSet(Name),
 }
-
-#[deprecated = "renamed to `Operation`"]
-pub type Op = Operation;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {

@@ -66,7 +66,7 @@ impl Evaluator {
         Ok(recent)
     }
 
-    fn evaluate(
+    fn evaluate_in(
         &self,
         view: &IndexedView,
         (client, from): (Client<'_>, ConnectionEnd<'_>),
@@ -128,7 +128,7 @@ impl ConnectionPolicy for Evaluator {
         let pod = match client {
             Client::Address(address) if is_held(address) => return PolicyDecision::Denied,
             Client::Address(address) => {
-                return self.evaluate(&view, (client, view.end_at(address)), endpoint, protocol);
+                return self.evaluate_in(&view, (client, view.end_at(address)), endpoint, protocol);
             }
             Client::Pod(pod) => pod,
         };
@@ -149,7 +149,7 @@ impl ConnectionPolicy for Evaluator {
             address: address.copied().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             pod: Some(known),
         };
-        self.evaluate(&view, (client, from), endpoint, protocol)
+        self.evaluate_in(&view, (client, from), endpoint, protocol)
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+pub use crate::compat::verdict::*;
 use crate::model::{Direction, ObjectKey, Peer, Policy, PortMatch, Protocol, Rule};
 use crate::view::{PodFacts, View};
 

@@ -9,6 +9,7 @@
 
 mod backend;
 mod cleanup;
+mod compat;
 mod config;
 pub mod desired;
 mod engine;
@@ -41,6 +42,7 @@ pub mod weights;
 
 pub use backend::{Backend, HostSettings, Report};
 pub use cleanup::cleanup;
+pub use compat::*;
 pub use config::Config;
 pub use desired::Settings;
 pub use engine::{Engine, Update};

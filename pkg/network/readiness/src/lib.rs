@@ -21,6 +21,7 @@
 mod api_servers;
 mod ask;
 mod cause;
+mod compat;
 mod condition;
 mod failures;
 mod peer_selection;
@@ -36,6 +37,7 @@ use svcnet_netlink::probe_source::ProbeSource;
 use tokio::sync::watch;
 
 pub use cause::Cause;
+pub use compat::*;
 pub use condition::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 pub use role::Prober;
 pub use status::{Facts, Fault};

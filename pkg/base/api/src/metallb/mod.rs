@@ -7,6 +7,7 @@ mod legacy;
 mod range;
 mod rank;
 
+pub use crate::compat::metallb::*;
 pub use conflict::{Conflict, Neighbours};
 pub use legacy::{CONFIG_MAP_KEY, CONFIG_MAP_NAME, LegacyConfig, LegacyError};
 pub use range::{AddressRange, RangeError};

@@ -19,6 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 
+pub use crate::compat::ipvs::*;
 use crate::genl;
 pub use crate::genl::Error;
 use crate::nft::Family;
@@ -210,9 +211,6 @@ pub enum Operation {
     SetDestination(Identity, Destination),
     DeleteDestination(Identity, SocketAddr),
 }
-
-#[deprecated = "renamed to `Operation`"]
-pub type Op = Operation;
 
 impl Operation {
     /// The service that it changes.

@@ -42,6 +42,7 @@ mod watch;
 #[cfg(any(test, fuzzing))]
 pub(crate) use listing::fuzzing::read_any;
 
+pub use crate::compat::nft::*;
 pub use active::{ActiveTable, Attributes, BaseChain};
 pub use batch::{Batch, Data, Element};
 pub use concat::{Concat, Fields};
@@ -61,6 +62,3 @@ pub use table_monitor::TableMonitor;
 pub use trace::{Decision, Packet, TraceEvent, Tracer};
 pub use userdata::{TypeOf, comment_kept};
 pub use watch::{Event, Watch};
-
-#[deprecated = "renamed to `TraceEvent`"]
-pub type Step = TraceEvent;

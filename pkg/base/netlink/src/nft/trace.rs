@@ -52,7 +52,7 @@ pub struct Packet {
 }
 
 /// Receives the traces of a network namespace.
-pub struct Tracer(Subscription);
+pub struct Tracer(pub(crate) Subscription);
 
 impl std::fmt::Debug for Tracer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

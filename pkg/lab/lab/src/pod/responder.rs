@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
 use super::spec::ContainerPort;
+pub use crate::compat::pod_responder::*;
 
 /// Limit of the plain-text protocol.
 const LINE_MAX: u64 = 512;

@@ -22,6 +22,7 @@ use super::output::PodLogs;
 use super::program::Program;
 use super::spec::PodSpec;
 use super::teardown;
+pub use crate::compat::pod_supervisor::*;
 use crate::exec::resolv_conf_of;
 use crate::process::{self, ProcessId};
 

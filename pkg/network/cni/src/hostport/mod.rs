@@ -10,6 +10,7 @@ mod apply;
 mod plan;
 mod table;
 
+pub use crate::compat::hostport::*;
 pub(crate) use apply::mappings_to;
 pub use apply::{Error, HostPorts, forget, missing};
 pub use plan::{EmptyTables, Observed, Operation, Plan, plan};

@@ -39,6 +39,7 @@ use std::time::SystemTime;
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::ipam::*;
 use crate::link;
 use crate::protocol::{Attachment, PodRef, RuntimeConfig};
 pub use ring::RangeSet;

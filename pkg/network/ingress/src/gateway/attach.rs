@@ -10,6 +10,7 @@ use super::entrances::shares_address;
 use super::mutual_tls::client_auth;
 use crate::certificate::Certificate;
 use crate::client_auth::ClientAuth;
+pub use crate::compat::gateway_attach::*;
 use crate::gateway_view::{Gateway, Listener, Object, Parent, Protocol, Route, RouteKind, View, covers};
 use crate::view;
 

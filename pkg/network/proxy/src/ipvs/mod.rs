@@ -39,6 +39,7 @@ use svcnet_netlink::ipvs::{self as kernel, Identity, Operation};
 use svcnet_netlink::monitor::{self, ChangeKind, Group, Listener};
 use svcnet_netlink::nft::{self, Family, Socket, Watch};
 
+pub use crate::compat::ipvs::*;
 pub use crate::error::{IpvsError as Error, Unavailable};
 pub use crate::tuning::{BadTimeout, Timeouts, Tuning};
 pub use desired::{DesiredService, ElementKey, Host};
@@ -61,9 +62,6 @@ use apply::Kernel;
 use schedule::Lacking;
 use stale::StaleConnections;
 use support::{families, has_scheduler};
-
-#[deprecated = "renamed to `DrainResult`"]
-pub type Step = DrainResult;
 
 /// The link with the service addresses. Other programs know the name from kube-proxy and ignore the link.
 pub const LINK: &str = "kube-ipvs0";

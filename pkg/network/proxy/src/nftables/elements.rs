@@ -79,6 +79,11 @@ pub trait Key: Copy + Ord + Hash + fmt::Display {
     fn kind(self) -> FrontendKind;
     fn concat(self) -> Concat;
     fn read(fields: &mut Fields<'_>, family: Family, kind: FrontendKind) -> Option<Self>;
+
+    #[deprecated = "renamed to `kind`"]
+    fn place(self) -> FrontendKind {
+        self.kind()
+    }
 }
 
 impl Key for FrontendKey {

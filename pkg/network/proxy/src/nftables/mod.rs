@@ -30,6 +30,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::nft::{Batch, Error, Event, Family, Fields, Listing, Socket, Table, Watch};
 
+pub use crate::compat::nftables::*;
 pub use affinity::KnownClient;
 pub use choice::Choice;
 pub use elements::{ElementKey, FrontendKind, Key, List, Value};

@@ -1,0 +1,72 @@
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+
+#![allow(deprecated)]
+
+#[deprecated = "renamed to `ComponentStatus`"]
+pub type Part = crate::ComponentStatus;
+
+#[deprecated = "moved to `svcnet_api::read::node`"]
+pub mod nodes {
+    pub use svcnet_api::read::node::{internal_ips, pod_cidrs};
+}
+
+#[deprecated = "replaced by the crate `svcnet-files`"]
+pub mod private {
+    use std::fs::File;
+    use std::io::{self, Write};
+    use std::os::unix::fs::OpenOptionsExt;
+    use std::path::Path;
+
+    /// Creates a private directory. If it exists, makes it and its files private.
+    pub fn directory(dir: &Path) -> io::Result<()> {
+        svcnet_files::private_directory(dir)
+    }
+
+    /// Overwrites a file in place. A new file is private.
+    pub fn write(path: &Path, text: &str) -> io::Result<()> {
+        let mut options = File::options();
+        options
+            .create(true)
+            .write(true)
+            .truncate(true)
+            .mode(svcnet_files::PRIVATE);
+        options.open(path)?.write_all(text.as_bytes())
+    }
+
+    /// Replaces a private file atomically and durably. Creates missing directories.
+    pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+        svcnet_files::replace(path, content, svcnet_files::PRIVATE)
+    }
+}
+
+pub(crate) mod health {
+    #[deprecated = "renamed to `ComponentStatus`"]
+    pub type Part = crate::health::ComponentStatus;
+}
+
+pub(crate) mod renew {
+    #[deprecated = "replaced by `anyhow::Error`"]
+    pub type RenewError = anyhow::Error;
+}
+
+#[cfg(test)]
+mod tests {
+    #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
+    use crate::{
+        Part as _, health::Part as _, nodes::internal_ips as _, nodes::pod_cidrs as _,
+        private::directory as _, private::replace as _, private::write as _, renew::RenewError as _,
+    };
+
+    #[test]
+    fn written_files_are_private_and_truncated() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        crate::private::write(&path, "first text").unwrap();
+        crate::private::write(&path, "second").unwrap();
+
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "second");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}

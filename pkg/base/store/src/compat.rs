@@ -1,0 +1,12 @@
+//! Deprecated items of earlier releases.
+
+#![allow(deprecated)]
+
+#[deprecated = "replaced by `anyhow::Error`"]
+pub type RestoreError = anyhow::Error;
+
+#[cfg(test)]
+mod tests {
+    #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
+    use crate::RestoreError as _;
+}

@@ -1,0 +1,63 @@
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+
+#![allow(deprecated)]
+
+#[deprecated = "renamed to `SourceArg`"]
+pub type SourceAsk = crate::SourceArg;
+
+#[deprecated = "renamed to `TargetArg`"]
+pub type TargetAsk = crate::TargetArg;
+
+#[deprecated = "renamed to `StepKind`"]
+pub type What = crate::StepKind;
+
+#[deprecated = "renamed to `args`"]
+pub mod ask {
+    pub use crate::args::Host;
+
+    #[deprecated = "replaced by `args::ArgError`"]
+    pub type AskError = crate::args::ArgError;
+
+    #[deprecated = "replaced by `args::PortArg`"]
+    pub type PortAsk = crate::args::PortArg;
+
+    #[deprecated = "replaced by `args::SourceArg`"]
+    pub type SourceAsk = crate::args::SourceArg;
+
+    #[deprecated = "replaced by `args::TargetArg`"]
+    pub type TargetAsk = crate::args::TargetArg;
+}
+
+pub(crate) mod explain {
+    #[deprecated = "renamed to `BrokenEndpoint`"]
+    pub type Broken = crate::explain::BrokenEndpoint;
+
+    #[deprecated = "renamed to `StepKind`"]
+    pub type What = crate::explain::StepKind;
+}
+
+pub(crate) mod gather {
+    #[deprecated = "renamed to `LocalNode`"]
+    pub type Here = crate::gather::LocalNode;
+}
+
+pub(crate) mod trace {
+    #[deprecated = "renamed to `TraceResult`"]
+    pub type End = crate::trace::TraceResult;
+
+    #[deprecated = "renamed to `ClientAddress`"]
+    pub type SeenAs = crate::trace::ClientAddress;
+
+    #[deprecated = "renamed to `ConnectionPath`"]
+    pub type Way = crate::trace::ConnectionPath;
+}
+
+#[cfg(test)]
+mod tests {
+    #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
+    use crate::{
+        SourceAsk as _, TargetAsk as _, What as _, ask::AskError as _, ask::Host as _, ask::PortAsk as _,
+        ask::SourceAsk as _, ask::TargetAsk as _, explain::Broken as _, explain::What as _,
+        gather::Here as _, trace::End as _, trace::SeenAs as _, trace::Way as _,
+    };
+}

@@ -1,0 +1,42 @@
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+
+#![allow(deprecated)]
+
+#[deprecated = "replaced by `anyhow::Error`"]
+pub type Error = anyhow::Error;
+
+/// The labels of the Pods that represent the ingress.
+#[deprecated = "read the labels from the Pod"]
+pub const POD_LABELS: [(&str, &str); 3] = crate::pod::LABELS;
+
+impl crate::gateway_view::Gateway {
+    /// Whether `addresses` contains every address that the Gateway requests.
+    #[deprecated = "read the field `addresses`"]
+    pub fn is_satisfied_with(&self, addresses: &[String]) -> bool {
+        self.addresses
+            .iter()
+            .all(|requested| addresses.contains(requested))
+    }
+}
+
+impl crate::table::Route {
+    /// Whether the path of the route is that of ACME challenges, or below it.
+    #[deprecated = "read the fields `needs_no_auth` and `stays_http`, which follow the ConfigMap"]
+    pub fn is_acme(&self) -> bool {
+        let rest = self.path.strip_prefix("/.well-known/acme-challenge");
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+pub(crate) mod gateway_attach {
+    #[deprecated = "renamed to `GatewayListener`"]
+    pub type Bound<'v> = crate::gateway::attach::GatewayListener<'v>;
+}
+
+#[cfg(test)]
+mod tests {
+    #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
+    use crate::{
+        Error as _, POD_LABELS as _, decide::Chosen as _, decide::Found as _, gateway::attach::Bound as _,
+    };
+}

@@ -1,0 +1,78 @@
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+
+#![allow(deprecated)]
+
+use std::net::{IpAddr, SocketAddr};
+
+use svcnet_api::connection_policy::{Client, ConnectionPolicy, HostNetworkPod, PolicyDecision};
+use tokio::sync::watch;
+
+use crate::model::{ObjectKey, Protocol};
+use crate::view::PodFacts;
+
+#[deprecated = "replaced by `anyhow::Error`"]
+pub type Error = anyhow::Error;
+
+impl crate::userspace::Evaluator {
+    #[deprecated = "use `ConnectionPolicy::decide` with `Client::Address`"]
+    pub fn evaluate(&self, client: IpAddr, endpoint: SocketAddr, protocol: Protocol) -> PolicyDecision {
+        self.decide(Client::Address(client), endpoint, protocol)
+    }
+
+    #[deprecated = "use `ConnectionPolicy::decide` with `Client::Pod`"]
+    pub fn evaluate_pod(
+        &self,
+        (client, facts): (&ObjectKey, &PodFacts),
+        address: IpAddr,
+        endpoint: SocketAddr,
+        protocol: Protocol,
+    ) -> PolicyDecision {
+        let pod = HostNetworkPod {
+            key: client.clone(),
+            labels: facts.labels.clone(),
+            addresses: vec![address],
+        };
+        self.decide(Client::Pod(&pod), endpoint, protocol)
+    }
+
+    /// Calls [`ConnectionPolicy::changes`].
+    // Not deprecated: an inherent method takes precedence, so callers of the trait's method would get the warning.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        ConnectionPolicy::changes(self)
+    }
+}
+
+#[deprecated = "renamed to `userspace`"]
+pub mod evaluate {
+    pub use crate::userspace::*;
+
+    #[deprecated = "replaced by `svcnet_api::connection_policy::PolicyDecision`"]
+    pub type Decision = svcnet_api::connection_policy::PolicyDecision;
+}
+
+pub(crate) mod manifests {
+    #[deprecated = "replaced by `anyhow::Error`"]
+    pub type Error = anyhow::Error;
+}
+
+pub(crate) mod plan {
+    #[deprecated = "renamed to `BaseChain`"]
+    pub type Hooked = crate::plan::BaseChain;
+
+    #[deprecated = "renamed to `Operation`"]
+    pub type Op = crate::plan::Operation;
+}
+
+pub(crate) mod verdict {
+    #[deprecated = "renamed to `ConnectionEnd`"]
+    pub type End<'a> = crate::verdict::ConnectionEnd<'a>;
+}
+
+#[cfg(test)]
+mod tests {
+    #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
+    use crate::{
+        Error as _, evaluate::Decision as _, evaluate::Evaluator as _, manifests::Error as _,
+        plan::Hooked as _, plan::Op as _, verdict::End as _,
+    };
+}

@@ -1,0 +1,150 @@
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+
+#![allow(deprecated)]
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use svcnet_api::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
+use tokio::sync::watch;
+
+use crate::Protocol;
+
+#[deprecated = "replaced by `anyhow::Error`"]
+pub type Error = anyhow::Error;
+
+#[deprecated = "renamed to `PortsWithoutLocalEndpoints`"]
+pub type Lack = crate::PortsWithoutLocalEndpoints;
+
+#[deprecated = "replaced by `svcnet_api::connection_policy::PolicyDecision`"]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admitted {
+    No,
+    Yes {
+        /// The source address to connect from. If unset, any address of the node.
+        from: Option<IpAddr>,
+    },
+}
+
+impl Admitted {
+    pub fn is_yes(self) -> bool {
+        self != Self::No
+    }
+}
+
+#[deprecated = "replaced by `svcnet_api::connection_policy::ConnectionPolicy`"]
+pub trait Admission: fmt::Debug + Send + Sync {
+    /// Whether a client other than this node may connect to an endpoint. Must not block for long.
+    fn admits(&self, client: IpAddr, endpoint: SocketAddr, protocol: Protocol) -> Admitted;
+
+    /// Signals that decisions may have changed, including those for open connections.
+    fn changes(&self) -> watch::Receiver<u64>;
+}
+
+#[derive(Debug)]
+struct AdmissionPolicy(Arc<dyn Admission>);
+
+impl ConnectionPolicy for AdmissionPolicy {
+    fn decide(&self, client: Client<'_>, endpoint: SocketAddr, protocol: Protocol) -> PolicyDecision {
+        // Relays always identify their clients by address.
+        let Client::Address(client) = client else {
+            return PolicyDecision::Denied;
+        };
+        match self.0.admits(client, endpoint, protocol) {
+            Admitted::No => PolicyDecision::Denied,
+            Admitted::Yes { from } => PolicyDecision::Allowed { from },
+        }
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.0.changes()
+    }
+}
+
+impl crate::Proxy {
+    #[deprecated = "replaced by `with_policy`"]
+    #[must_use]
+    pub fn with_admission(self, admission: Arc<dyn Admission>) -> Self {
+        self.with_policy(Arc::new(AdmissionPolicy(admission)))
+    }
+}
+
+pub(crate) mod ipvs {
+    #[deprecated = "renamed to `ObservedService`"]
+    pub type Held = crate::ipvs::ObservedService;
+
+    #[deprecated = "renamed to `ServiceListing`"]
+    pub type Listed = crate::ipvs::ServiceListing;
+
+    #[deprecated = "renamed to `ElementKey`"]
+    pub type Slot = crate::ipvs::ElementKey;
+
+    #[deprecated = "renamed to `DrainResult`"]
+    pub type Step = crate::ipvs::DrainResult;
+
+    #[deprecated = "renamed to `DesiredService`"]
+    pub type Wanted = crate::ipvs::DesiredService;
+}
+
+pub(crate) mod nftables {
+    #[deprecated = "renamed to `FrontendKind`"]
+    pub type Place = crate::nftables::FrontendKind;
+
+    #[deprecated = "renamed to `SharedChain`"]
+    pub type Shape = crate::nftables::SharedChain;
+
+    #[deprecated = "renamed to `SharedChainAt`"]
+    pub type ShapeAt = crate::nftables::SharedChainAt;
+
+    #[deprecated = "renamed to `ElementKey`"]
+    pub type Slot<K = crate::FrontendKey> = crate::nftables::ElementKey<K>;
+
+    #[deprecated = "renamed to `AffinityTimeouts`"]
+    pub type Stays = crate::nftables::AffinityTimeouts;
+}
+
+#[cfg(test)]
+mod tests {
+    #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
+    use crate::{
+        Admission as _, Admitted as _, Error as _, Lack as _, ipvs::Held as _, ipvs::Listed as _,
+        ipvs::Slot as _, ipvs::Step as _, ipvs::Wanted as _, nftables::Place as _, nftables::Shape as _,
+        nftables::ShapeAt as _, nftables::Slot as _, nftables::Stays as _,
+    };
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct OnlyHttp;
+
+    impl Admission for OnlyHttp {
+        fn admits(&self, client: IpAddr, endpoint: SocketAddr, _: Protocol) -> Admitted {
+            match endpoint.port() {
+                80 => Admitted::Yes { from: Some(client) },
+                _ => Admitted::No,
+            }
+        }
+
+        fn changes(&self) -> watch::Receiver<u64> {
+            watch::channel(7).1
+        }
+    }
+
+    #[test]
+    fn an_admission_acts_as_a_connection_policy() {
+        let policy = AdmissionPolicy(Arc::new(OnlyHttp));
+        let client = IpAddr::from([10, 244, 0, 2]);
+        let decide = |port| {
+            policy.decide(
+                Client::Address(client),
+                ([10, 244, 1, 2], port).into(),
+                Protocol::Tcp,
+            )
+        };
+
+        assert_eq!(decide(80), PolicyDecision::Allowed { from: Some(client) });
+        assert_eq!(decide(81), PolicyDecision::Denied);
+        assert_eq!(*policy.changes().borrow(), 7);
+    }
+}
