@@ -17,12 +17,12 @@ pub enum Operation {
     Delete,
 }
 
-/// A write that is not stored yet.
+/// A write that has not been stored yet.
 #[derive(Debug)]
 pub struct Request<'a> {
     pub operation: Operation,
     pub kind: &'static Kind,
-    /// Empty for kinds without namespaces.
+    /// Empty for cluster-scoped kinds.
     pub namespace: &'a str,
     /// Already generated, if the client sent `generateName`.
     pub name: &'a str,
@@ -53,7 +53,8 @@ pub struct Claims {
 
 /// Runs on the write path, so it must not block.
 pub trait Admission: Send + Sync {
-    /// May change `new`, which is `None` on delete. The client receives an error, and nothing is stored then.
+    /// May modify `new`, which is `None` on delete. An error is returned to the client, and nothing is
+    /// stored.
     fn admit(
         &self,
         request: &Request<'_>,

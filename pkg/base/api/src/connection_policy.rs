@@ -1,5 +1,5 @@
-//! Whether NetworkPolicies let a connection pass, for roles that relay connections: the proxy's relays and the ingress. The
-//! kernel's tables see the relay's own connection, not the client behind it. The policy role decides.
+//! NetworkPolicy decisions for roles that relay connections: the proxy's relays and the ingress. The kernel
+//! sees only the relay's own connection, not the original client, so these roles query the policy role.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,20 +24,21 @@ impl PolicyDecision {
     }
 }
 
-/// Who connects. Not this node itself: the kernel recognises its connections.
+/// The client of a connection. It is never this node itself, whose connections the kernel recognises.
 #[derive(Debug, Clone, Copy)]
 pub enum Client<'a> {
     Address(IpAddr),
     Pod(&'a HostNetworkPod),
 }
 
-/// A pod on this node's network. Its packets look like the node's own, but policies apply to it as to other pods.
+/// A host-network pod on this node. Its packets look like the node's own, but policies apply to it as to
+/// other pods.
 #[derive(Debug, Clone)]
 pub struct HostNetworkPod {
     pub key: ObjectKey,
-    /// Used until the Pod exists.
+    /// The labels to use until the Pod object exists.
     pub labels: BTreeMap<String, String>,
-    /// Those of the node, the primary one first.
+    /// The node's addresses, primary first.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -45,6 +46,6 @@ pub trait ConnectionPolicy: fmt::Debug + Send + Sync {
     /// Whether a client may connect to an endpoint on any node. Must not block for long.
     fn decide(&self, client: Client<'_>, endpoint: SocketAddr, protocol: Protocol) -> PolicyDecision;
 
-    /// Changes when decisions may have changed, also for open connections.
+    /// Signals that decisions may have changed, including those for open connections.
     fn changes(&self) -> watch::Receiver<u64>;
 }

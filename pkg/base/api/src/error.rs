@@ -56,7 +56,7 @@ impl Reason {
 #[error("{message}")]
 pub struct ApiError {
     pub reason: Reason,
-    /// Same as kube-apiserver's, where it has one.
+    /// The message, identical to kube-apiserver's where there is an equivalent.
     pub message: String,
     /// `Status.details`: the object, and the causes by field.
     pub details: Option<Value>,

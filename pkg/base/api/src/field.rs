@@ -1,4 +1,4 @@
-//! Paths of fields and errors about them, in the words of k8s.io/apimachinery, pkg/util/validation/field.
+//! Field paths and field errors, with the messages of k8s.io/apimachinery, pkg/util/validation/field.
 
 use std::fmt;
 
@@ -48,7 +48,7 @@ pub enum Problem {
     Invalid(Value),
     InvalidStruct(String),
     Required,
-    /// The value names something that does not exist.
+    /// The value refers to something that does not exist.
     NotFound(Value),
     Duplicate(Value),
     DuplicateStruct(String),
@@ -124,7 +124,7 @@ impl FieldError {
         Self::new(path, Problem::TooMany(count, max), "")
     }
 
-    /// Several errors are in brackets.
+    /// Formats a list of errors. Multiple errors are enclosed in brackets.
     pub fn list(errors: &[Self]) -> String {
         match errors {
             [one] => one.to_string(),

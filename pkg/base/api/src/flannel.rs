@@ -1,7 +1,8 @@
-//! The annotations by which flannel's nodes find each other. svcnet writes and reads them, so that pods on nodes with flannel
-//! and on nodes with svcnet reach each other.
+//! The Node annotations that flannel uses for peer discovery. svcnet writes and reads them, so that pods on
+//! flannel nodes and on svcnet nodes can reach each other.
 //!
-//! Names and formats as in flannel's pkg/subnet/kube/annotations.go, pkg/backend/vxlan and pkg/backend/wireguard.
+//! Names and formats follow flannel's pkg/subnet/kube/annotations.go, pkg/backend/vxlan and
+//! pkg/backend/wireguard.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ use crate::wireguard_key::PublicKey;
 /// flannel ignores Nodes without this annotation, whose value is `true`.
 const MANAGED: &str = "flannel.alpha.coreos.com/kube-subnet-manager";
 const BACKEND: &str = "flannel.alpha.coreos.com/backend-type";
-/// Data and address of each family, IPv4 first.
+/// The backend-data and public-IP annotations of each family, IPv4 first.
 const ENDS: [[&str; 2]; 2] = [
     [
         "flannel.alpha.coreos.com/backend-data",
@@ -29,7 +30,7 @@ const ENDS: [[&str; 2]; 2] = [
     ],
 ];
 const VXLAN: &str = "vxlan";
-/// Routes without encapsulation.
+/// The backend that routes without encapsulation.
 const HOST_GW: &str = "host-gw";
 const WIREGUARD: &str = "wireguard";
 
@@ -41,7 +42,8 @@ pub fn vxlan_mac(node: &str) -> MacAddr {
     MacAddr::local_from(&first)
 }
 
-/// Where a node receives packets for its pods. flannel has a link for each address family between the nodes.
+/// The endpoints at which a node receives packets for its pods. flannel uses one link for each address
+/// family.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Announcement {
     pub v4: Option<FlannelEndpoint>,
@@ -55,11 +57,11 @@ pub struct FlannelEndpoint {
     pub vtep: Option<Vtep>,
 }
 
-/// The end of a VXLAN tunnel.
+/// A VXLAN tunnel endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vtep {
     pub mac: MacAddr,
-    /// The lower 16 bits; old releases of flannel do not announce it.
+    /// The lower 16 bits of the VNI. Old releases of flannel do not announce it.
     pub vni: Option<u16>,
 }
 
@@ -72,7 +74,8 @@ struct BackendData {
 }
 
 impl Announcement {
-    /// `None` without annotations, or if they name another backend than `vxlan` and `host-gw`.
+    /// Reads the annotations. Returns `None` if they are missing, or if the backend is neither `vxlan` nor
+    /// `host-gw`.
     pub fn of(node: &Node) -> Option<Self> {
         let annotations = node.metadata.annotations.as_ref()?;
         let text = |name: &str| annotations.get(name).map(String::as_str);
@@ -90,7 +93,8 @@ impl Announcement {
         (!is_empty).then_some(Self { v4, v6 })
     }
 
-    /// Whether flannel serves the node's pods, rather than svcnet. Without encapsulation both announce the same.
+    /// Whether flannel, rather than svcnet, runs the node's pod network. Without encapsulation, their
+    /// annotations are identical.
     pub fn is_of_flannel(&self, node: &str) -> bool {
         let own = vxlan_mac(node);
         self.vteps().any(|vtep| vtep.mac != own)
@@ -145,7 +149,7 @@ impl Vtep {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WireguardAnnouncement {
     pub key: PublicKey,
-    /// Where it receives the packets of pods of each family.
+    /// The address at which the node receives pod traffic, for each family.
     pub v4: Option<IpAddr>,
     pub v6: Option<IpAddr>,
 }

@@ -1,7 +1,9 @@
-//! Ports of a node that lead to a Service: those of TCPRoutes, UDPRoutes and `tcp-services` where no pool has an address.
+//! Node ports that forward to a Service, for TCPRoutes, UDPRoutes and `tcp-services` when no pool provides an
+//! address.
 //!
-//! The node's ingress lists them in the Node's annotation `svcnet.io/ingress-ports`, and its proxy serves them as node ports.
-//! They are not part of the Service, so that its authors cannot take a port from the programs of a node.
+//! The node's ingress lists them in the Node's annotation `svcnet.io/ingress-ports`, and its proxy serves
+//! them as node ports. They are not part of the Service, so that a Service's author cannot take a port from a
+//! process on the node.
 
 use std::fmt;
 
@@ -14,10 +16,10 @@ use crate::wellknown::ANNOTATION_INGRESS_PORTS;
 /// ingresses, so `externalTrafficPolicy: Local` would give all connections to the pods of the node that announces the address.
 pub const APP_PROTOCOL: &str = "svcnet.io/forwarded";
 
-/// Written as `5432/TCP=default/db`.
+/// A forwarded port, formatted as `5432/TCP=default/db`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForwardedPort {
-    /// Of the node, and of the Service.
+    /// The port number, on both the node and the Service.
     pub port: u16,
     pub protocol: Protocol,
     pub service: ObjectKey,

@@ -1,5 +1,5 @@
-//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`: no input panics, and accepted input fulfils the
-//! parsers' invariants.
+//! Entry points for the fuzzer in `fuzz/`, which the tests run over `fuzz/seeds`. No input may panic, and
+//! accepted input must satisfy the parsers' invariants.
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "panics are findings")]
 
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! What the API server and the ingress both know about the Gateway API: names, and references between namespaces.
+//! Gateway API definitions that the API server and the ingress share: names and cross-namespace references.
 
 use std::time::Duration;
 

@@ -30,9 +30,9 @@ pub struct Kind {
     /// Empty for the core group.
     pub group: &'static str,
     pub version: &'static str,
-    /// The version that objects are stored in, for an older one.
+    /// The storage version, if this entry is an older version.
     pub stored_version: Option<&'static str>,
-    /// For a view whose fields differ from those of the stored kind.
+    /// The conversion, for a view whose fields differ from those of the stored kind.
     pub conversion: Option<Conversion>,
     /// In CamelCase, as in `Service`.
     pub kind: &'static str,
@@ -44,9 +44,9 @@ pub struct Kind {
     pub categories: &'static [&'static str],
     pub namespaced: bool,
     pub name_rule: NameRule,
-    /// Whether there is a subresource `status`. Plain writes do not change the status then.
+    /// Whether the kind has a `status` subresource. If so, regular writes do not change the status.
     pub status: bool,
-    /// Fields of the metadata that a write of the status does not change.
+    /// Metadata fields that a status update does not change.
     pub status_keeps: &'static [&'static str],
     /// Fields for field selectors, besides `metadata.name` and `metadata.namespace`.
     pub selectable_fields: &'static [&'static str],
@@ -57,39 +57,42 @@ pub struct Kind {
     /// Validates everything but the metadata.
     pub(crate) validate: fn(new: &Value, old: Option<&Value>) -> Vec<FieldError>,
 
-    /// What an object uses of ResourceQuotas, unless only its number counts.
+    /// Computes an object's ResourceQuota usage. `None` if only the object count applies.
     pub(crate) usage: Option<fn(&Value) -> Usage>,
-    /// Heartbeats are kept in memory and never written to disk.
+    /// Whether objects are kept in memory only, as heartbeats are, and never written to disk.
     pub volatile: bool,
     /// Which objects of a volatile kind a restart may lose, by namespace and name.
     pub lost_on_restart: fn(namespace: &str, name: &str) -> bool,
     /// Whether objects are encrypted on disk.
     pub encrypted: bool,
-    /// Objects expire this long after their last change.
+    /// The time to live of an object, from its last change.
     pub lifetime: Option<Duration>,
     /// Why the kind has no objects and accepts none. Clients may still list it.
     pub always_empty: Option<&'static str>,
     /// A warning for all clients that use the kind.
     pub deprecated: Option<&'static str>,
-    /// `spec.finalizers` delay the deletion. They change through the subresource `finalize` alone and determine `status.phase`.
+    /// Whether `spec.finalizers` delay the deletion. They change only through the `finalize` subresource, and
+    /// determine `status.phase`.
     pub finalize: bool,
-    /// A new object keeps the status that it is created with: an agent registers its Node with one request.
+    /// Whether a new object keeps the status in the create request, so that an agent can register its Node
+    /// with one request.
     pub status_on_create: bool,
-    /// An object bound to a node is deleted once the node confirms that it has stopped.
+    /// Whether deletion is graceful: an object bound to a node is deleted once the node confirms that it has
+    /// stopped.
     pub graceful: bool,
-    /// Schedulers assign objects to nodes through the subresource `binding`, and the kubelets there answer for their containers
-    /// (`exec`, `log`, …).
+    /// Whether schedulers assign objects to nodes through the `binding` subresource, and kubelets serve the
+    /// container subresources (`exec`, `log`, …). To test for Pods, use [`Kind::is_pod`].
     pub binds: bool,
     /// Whether requests are forwarded to the object's pods, or to a node, through the subresource `proxy`.
     pub forwards: bool,
-    /// Whether the subresource `token` issues tokens for programs that act in the object's name.
+    /// Whether the `token` subresource issues tokens that authenticate as the object.
     pub issues_tokens: bool,
     /// Whether the subresource `scale` reads and writes the number of replicas.
     pub scales: bool,
     /// Whether an update of a missing object creates it.
     pub create_on_update: bool,
-    /// Whether an update must name the revision it is based on (`AllowUnconditionalUpdate` in kube-apiserver). That keeps a client
-    /// from taking over a Lease whose holder has just changed.
+    /// Whether an update must specify the revision it is based on (`AllowUnconditionalUpdate` in
+    /// kube-apiserver). This prevents a client from taking over a Lease whose holder has just changed.
     pub revision_required: bool,
     /// Whether `metadata.generation` counts changes.
     pub generation: bool,
@@ -113,7 +116,7 @@ pub struct Conversion {
     pub to_served: fn(Value) -> Value,
 }
 
-/// Where objects name their class, and where the classes are.
+/// Describes how objects refer to their class, and the kind of the classes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClassRule {
     /// `apiVersion` and `kind` of the classes.
@@ -135,7 +138,7 @@ pub enum NameRule {
     Label1123,
     /// RFC 1123 subdomain: nearly all kinds.
     Subdomain,
-    /// Any text that can stand in a URL: roles and their bindings.
+    /// Any valid URL path segment: roles and their bindings.
     PathSegment,
     /// An IP address in canonical form: IPAddresses.
     Address,
@@ -149,6 +152,10 @@ impl Kind {
         } else {
             format!("{}/{}", self.group, self.version)
         }
+    }
+
+    pub fn is_pod(&self) -> bool {
+        self.group.is_empty() && self.kind == "Pod"
     }
 
     /// Whether Kubernetes itself would serve the kind as a custom resource.

@@ -129,7 +129,7 @@ fn yaml_documents(text: &str) -> Result<Vec<Document>, ManifestError> {
 
 /// `None` for a document without content.
 fn yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestError> {
-    // Errors then have the line numbers of the file.
+    // Pad the document, so that errors report line numbers in the file.
     let text = "\n".repeat(first_line - 1) + document;
     match serde_saphyr::from_str::<Value>(&text) {
         Ok(Value::Null) => Ok(None),

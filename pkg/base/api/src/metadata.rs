@@ -102,7 +102,8 @@ fn validate_owners(owners: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Errors name the list, except for names without a domain. Custom resources only get a warning about those.
+/// Errors are reported at the path of the list, except for unqualified names. Custom resources only get a
+/// warning about those.
 fn validate_finalizers(finalizers: &Field<'_>, old: Option<&Value>, is_custom: bool) -> Vec<FieldError> {
     const STANDARD: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
     let names: Vec<&str> = finalizers.items().map(|finalizer| finalizer.text()).collect();

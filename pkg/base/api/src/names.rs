@@ -273,7 +273,7 @@ pub fn path_segment(value: &str) -> Vec<String> {
     within.map(|part| format!("may not contain '{part}'")).collect()
 }
 
-/// Name of an object. `prefix`: a `generateName`, which the server completes.
+/// Validates an object name. With `prefix`, the value is a `generateName`, which the server completes.
 pub fn object_name(rule: NameRule, value: &str, prefix: bool) -> Vec<String> {
     // As in NameIsDNSLabel: "abc-" is checked as "aba", since more characters will follow.
     let masked = match value.strip_suffix('-') {

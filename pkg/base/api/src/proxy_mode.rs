@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Node;
 use crate::read::node;
 use crate::wellknown::CONDITION_PROXY_MODE;
 
-/// Ends the condition's message while connections from userspace mode are still relayed.
+/// The suffix of the condition's message while connections from userspace mode are still relayed.
 pub const STILL_RELAYING: &str = "connections of userspace mode are still relayed";
 
 /// Whether the node's proxy relays connections in user space, so that pods see the node's address instead of the client's.

@@ -1,4 +1,4 @@
-//! ResourceQuotas: what objects use of them, by the rules of Kubernetes (pkg/quota/v1/evaluator/core).
+//! Computes the ResourceQuota usage of objects, by the rules of Kubernetes (pkg/quota/v1/evaluator/core).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::kind::Kind;
 use crate::rules::Fields;
 use crate::types::{Total, Usage};
 
-/// Amounts that each container must state if a quota limits them.
+/// Resources that each container must specify if a quota limits them.
 const REQUIRED: [(&str, &str, &str); 6] = [
     ("cpu", "requests", "cpu"),
     ("limits.cpu", "limits", "cpu"),
@@ -18,7 +18,7 @@ const REQUIRED: [(&str, &str, &str); 6] = [
     ("requests.memory", "requests", "memory"),
 ];
 
-/// What an object uses.
+/// The quota usage of an object.
 pub fn usage(kind: &Kind, object: &Value) -> Usage {
     let mut usage = match kind.usage {
         Some(usage) => usage(object),
@@ -35,7 +35,7 @@ pub fn concerns(quota: &Value, kind: &Kind) -> bool {
     kind.namespaced && (kind.usage.is_some() || is_counted || hard.has(&format!("count/{}", kind.resource())))
 }
 
-/// Whether a quota with scopes counts an object: scopes are for Pods.
+/// Whether a quota's scopes match an object. Scopes apply to Pods only.
 pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let spec = &quota["spec"];
     let scopes = spec.list("scopes").iter().filter_map(Value::as_str);
@@ -51,7 +51,7 @@ pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
             term.list("values"),
         )
     };
-    kind.binds
+    kind.is_pod()
         && scopes
             .into_iter()
             .all(|scope| is_in_scope(object, scope, "Exists", &[]))
@@ -81,7 +81,7 @@ fn is_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bo
     }
 }
 
-/// Whether an affinity names pods of other namespaces.
+/// Whether an affinity selects pods in other namespaces.
 fn names_namespaces(affinity: &Value) -> bool {
     let kinds = ["podAffinity", "podAntiAffinity"].into_iter();
     kinds.map(|kind| &affinity[kind]).any(|affinity| {
@@ -95,7 +95,7 @@ fn names_namespaces(affinity: &Value) -> bool {
     })
 }
 
-/// What a quota requires the containers of a Pod to state, and they do not.
+/// Reports the requests and limits that a quota requires and a Pod's containers do not specify.
 pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
     let containers = ["initContainers", "containers"].map(|list| pod["spec"].list(list));
     let hard = &quota["spec"]["hard"];
@@ -110,8 +110,8 @@ pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
     (!gaps.is_empty()).then(|| format!("must specify {}", gaps.join("; ")))
 }
 
-/// The most that the containers of a Pod request at any time, or what they are limited to: init containers run one after another, and
-/// sidecars go on.
+/// The peak requests or limits of a Pod's containers: init containers run sequentially, and sidecars keep
+/// running.
 pub(crate) fn amounts(spec: &Value, part: &str) -> Usage {
     let of = |object: &Value| -> Usage {
         let amounts = object.entries(part);
@@ -137,7 +137,7 @@ pub(crate) fn amounts(spec: &Value, part: &str) -> Usage {
     let most = merged(running, most, Total::max);
     let overhead = spec.entries("overhead");
     let overhead = overhead.map(|(name, amount)| (name.clone(), Total::of(amount)));
-    // A sandbox has no limit of its own.
+    // Overhead alone does not create a limit.
     let overhead = overhead.filter(|(name, _)| part == "requests" || most.contains_key(name));
     let overhead = overhead.collect();
     merged(most, overhead, Total::plus)

@@ -1,4 +1,4 @@
-//! Validation rules that several kinds share, in kube-apiserver's words, and access to objects held as JSON.
+//! Validation rules that several kinds share, with kube-apiserver's messages, and accessors for JSON objects.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use crate::types::legacy;
 /// Values of `protocol`, as error messages list them.
 pub(crate) const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
-/// Reads fields that may be missing. Their types are right: validation comes after the schema check.
+/// Reads fields that may be missing. Their types are correct, because validation runs after the schema check.
 pub trait Fields {
     fn text(&self, name: &str) -> &str;
     fn list(&self, name: &str) -> &[Value];
@@ -142,7 +142,7 @@ impl<'a> Field<'a> {
         check_text(&self.path, self.text(), rule)
     }
 
-    /// The same, unless the text is missing or empty.
+    /// Like [`Self::check`], but accepts a missing or empty string.
     pub(crate) fn check_optional(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         if self.text().is_empty() {
             Vec::new()
@@ -151,7 +151,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The same, unless the text is missing: where Go has a pointer, an empty text is a value.
+    /// Like [`Self::check`], but accepts a missing string. For Go's pointer fields, where an empty string is
+    /// a value.
     pub(crate) fn check_if_set(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         if self.is_set() {
             self.check(rule)
@@ -160,7 +161,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The same, for a text that must not be empty.
+    /// Like [`Self::check`], for a string that must not be empty.
     pub(crate) fn check_required(&self, rule: impl Fn(&str) -> Vec<String>) -> Vec<FieldError> {
         if self.text().is_empty() {
             vec![self.required("")]
@@ -169,14 +170,14 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Whether a number is a port.
+    /// Requires a valid port number.
     pub(crate) fn check_port(&self) -> Option<FieldError> {
         let number = self.number();
         let detail = "must be between 1 and 65535, inclusive";
         (!(1..=65535).contains(&number)).then(|| FieldError::invalid(self.path.clone(), number, detail))
     }
 
-    /// Whether a required text is one of the known ones.
+    /// Requires one of the known strings.
     pub(crate) fn check_known(&self, known: &[&str]) -> Option<FieldError> {
         match self.text() {
             "" => Some(self.required("")),
@@ -185,7 +186,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Whether a text is one of the known ones, if it is set.
+    /// Requires one of the known strings, if the field is set.
     pub(crate) fn check_supported(&self, known: &[&str]) -> Option<FieldError> {
         let is_unknown = self.is_set() && !known.contains(&self.text());
         is_unknown.then(|| FieldError::not_supported(self.path.clone(), self.text(), known))
@@ -223,7 +224,8 @@ impl<'a> Field<'a> {
         errors
     }
 
-    /// The same, with the message of older kinds for an invalid address.
+    /// Like [`Self::check_endpoint_address`], but with the message that older kinds use for an invalid
+    /// address.
     pub(crate) fn check_any_endpoint_address(&self) -> Vec<FieldError> {
         let malformed = self.check(names::ip_address);
         if malformed.is_empty() {

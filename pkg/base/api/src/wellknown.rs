@@ -19,13 +19,13 @@ pub const CAUSE_SECRET_NOT_REFERENCED: &str = "SecretNotReferenced";
 pub const ANNOTATION_ALIASES: &str = "svcnet.io/aliases";
 /// Annotation of a Pod that the CNI daemon created: the container runtime's uid. It appears together with the labels.
 pub const ANNOTATION_RUNTIME_UID: &str = "svcnet.io/runtime-uid";
-/// Annotation of a Pod that a kubelet must not start, because it runs already: a process or container that svcnet has found or started.
-/// The API server hides these Pods from kubelets.
+/// Annotation of a Pod that a kubelet must not start, because it is already running: a process or container
+/// that svcnet has discovered or started. The API server hides these Pods from kubelets.
 pub const ANNOTATION_NOT_FOR_KUBELETS: &str = "svcnet.io/not-for-kubelets";
 /// Label with the value `cni` on Pods that the CNI daemon creates.
 pub const LABEL_CREATED_BY: &str = "svcnet.io/created-by";
 pub const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
-/// The ClusterRoles whose bindings grant rights.
+/// The ClusterRoles whose bindings grant permissions.
 pub const GRANTED_ROLES: [&str; 4] = ["view", "edit", "admin", "cluster-admin"];
 /// Label of a Node that does not announce LoadBalancer addresses.
 pub const LABEL_EXCLUDE_LB: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -33,9 +33,10 @@ pub const LABEL_EXCLUDE_LB: &str = "node.kubernetes.io/exclude-from-external-loa
 pub const ANNOTATION_HOST_PORTS: &str = "svcnet.io/host-ports";
 /// Annotation of a Node that registers again while pods run on it: the networks of their addresses.
 pub const ANNOTATION_POD_NETWORKS: &str = "svcnet.io/pod-networks";
-/// Annotation of a Node: the SHA-256 of the certificate that its kubelet serves with, in hexadecimal.
+/// Annotation of a Node: the SHA-256 of its kubelet's serving certificate, in hexadecimal.
 pub const ANNOTATION_KUBELET_CERTIFICATE: &str = "svcnet.io/kubelet-certificate";
-/// Annotation of a Node, with the value `signed`: its announcer signs heartbeats, and others drop unsigned ones in its name.
+/// Annotation of a Node, with the value `signed`: its announcer signs heartbeats, and other nodes drop
+/// unsigned ones that claim to be from it.
 pub const ANNOTATION_HEARTBEATS: &str = "svcnet.io/heartbeats";
 /// Annotation of a Node: the roles that svcnet runs there, as in `proxy,dns`.
 pub const ANNOTATION_ROLES: &str = "svcnet.io/roles";
@@ -46,7 +47,8 @@ pub const ANNOTATION_HOST: &str = "svcnet.io/host";
 /// Annotation of a Node: the host ports on which it serves Ingresses, as in `80,443`, and its
 /// [forwarded ports](crate::forwarded_port).
 pub const ANNOTATION_INGRESS_PORTS: &str = "svcnet.io/ingress-ports";
-/// Annotation of a Pod that a kubelet did not get from the API. Kubelets never start such a Pod, and `kubectl drain` leaves it alone.
+/// Annotation of a mirror Pod, which a kubelet did not get from the API. Kubelets never start such a Pod, and
+/// `kubectl drain` skips it.
 pub const ANNOTATION_MIRROR: &str = "kubernetes.io/config.mirror";
 /// Condition of a Node: whether its pods reach other nodes, Services and DNS.
 pub const CONDITION_POD_NETWORK: &str = "PodNetworkReady";
@@ -54,7 +56,7 @@ pub const CONDITION_POD_NETWORK: &str = "PodNetworkReady";
 pub const CONDITION_PROXY_MODE: &str = "ProxyMode";
 /// Condition of a Node: whether it serves Ingresses. [`crate::ingress_node`] reads it.
 pub const CONDITION_INGRESS: &str = "IngressServing";
-/// Reason of [`CONDITION_POD_NETWORK`]: no other node answers, without a known cause on this one.
+/// Reason of [`CONDITION_POD_NETWORK`]: no other node responds, and there is no known local cause.
 pub const REASON_PEERS_SILENT: &str = "PeersSilent";
 /// Name of the ServiceCIDR for `--service-cluster-ip-range`, which every cluster has.
 pub const DEFAULT_SERVICE_CIDR_NAME: &str = "kubernetes";
@@ -63,12 +65,13 @@ pub const FINALIZER_SERVICE_CIDR: &str = "networking.k8s.io/service-cidr-finaliz
 pub const NAMESPACE_NODE_LEASE: &str = "kube-node-lease";
 /// Lease in [`NAMESPACE_SYSTEM`], held by the server that runs svcnet's controllers.
 pub const LEASE_CONTROLLER: &str = "svcnet-controller";
-/// The same for the controller `loadbalancer` alone, beside those of another Kubernetes.
+/// Lease of the `loadbalancer` controller when it runs alone, alongside the controllers of another Kubernetes
+/// cluster.
 pub const LEASE_LOADBALANCER: &str = "svcnet-controller-loadbalancer";
-/// The same for the agent that writes the statuses of Ingresses and Gateways in another Kubernetes.
+/// Lease of the agent that writes the statuses of Ingresses and Gateways in another Kubernetes cluster.
 pub const LEASE_INGRESS: &str = "svcnet-ingress";
 pub const NAMESPACE_SYSTEM: &str = "kube-system";
-/// Label of a ServiceL2Status: the node that announces.
+/// Label of a ServiceL2Status: the announcing node.
 pub const LABEL_L2_STATUS_NODE: &str = "metallb.io/node";
 pub const NAMESPACE_METALLB: &str = "metallb-system";
 pub const GROUP_GATEWAY: &str = "gateway.networking.k8s.io";
@@ -81,7 +84,7 @@ pub fn is_kubelet(version: &str) -> bool {
     !version.is_empty() && !version.ends_with(VERSION_SUFFIX)
 }
 
-/// At a PersistentVolumeClaim: the node that holds its data.
+/// Annotation of a PersistentVolumeClaim: the node that holds its data.
 pub const ANNOTATION_SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The directories of PersistentVolumeClaims on each node, named `VOLUME_NAMESPACE_CLAIM`.
 pub const CLAIMS_DIR: &str = "/var/lib/svcnet-volumes";

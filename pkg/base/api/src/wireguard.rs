@@ -1,4 +1,4 @@
-//! The annotations by which nodes find each other's WireGuard devices, and the clients of a node's VPN.
+//! The Node annotations for WireGuard peer discovery, and for the clients of a node's VPN.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,46 +12,47 @@ pub use crate::wireguard_key::{BadKey, PublicKey};
 
 /// Annotation of a Node: its [`Announcement`], as JSON.
 pub const ANNOTATION: &str = "svcnet.io/wireguard";
-/// Annotation of a Node, with any value: asks the node to replace its key. The node removes it afterwards.
+/// Annotation of a Node, with any value: requests a key rotation. The node removes it afterwards.
 pub const ANNOTATION_REPLACE_KEY: &str = "svcnet.io/replace-wireguard-key";
 /// Annotation of a Node: its [`VpnClient`]s, as JSON. The node itself cannot change it.
 pub const ANNOTATION_VPN_CLIENTS: &str = "svcnet.io/vpn-clients";
 
-/// What a node with `--overlay wireguard` tells the others.
+/// The settings that a node with `--overlay wireguard` publishes to its peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Announcement {
     pub key: PublicKey,
-    /// The UDP port of its direct paths. Relayed paths use the next one, and the VPN the one after that.
+    /// The UDP port for direct paths. Relayed paths use `port + 1`, and the VPN `port + 2`.
     pub port: u16,
-    /// Its address on the link towards the other nodes.
+    /// The node's underlay address.
     pub address: IpAddr,
     /// `--wireguard-endpoint`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<SocketAddr>,
-    /// Seconds since 1970 by the node's clock, when its agent started or the clock was last set.
+    /// The Unix time on the node's clock at which its agent started or the clock was last set.
     pub time: i64,
-    /// Present if it forwards packets between nodes that have no direct path.
+    /// Present if the node forwards packets between nodes that have no direct path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<Relay>,
-    /// The nodes with WireGuard to which it still sends through VXLAN, while the cluster changes its mode.
+    /// The WireGuard nodes that this node still reaches through VXLAN, while the cluster changes its mode.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub vxlan_to: BTreeSet<String>,
-    /// Whether it has another mode now, and keeps WireGuard only until the others have noticed.
+    /// Whether the node has switched to another mode, and keeps WireGuard only until its peers have noticed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
-    /// The key of its VPN, if it has clients.
+    /// The key of the node's VPN, if it has clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vpn_key: Option<PublicKey>,
 }
 
-/// What a relay observes. It lists only exceptions, so that it stays small in a large cluster on one network.
+/// A relay's observations of the other nodes. Only exceptions are listed, so that the annotation stays small
+/// in a large cluster on one network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relay {
-    /// The nodes whose packets come from another address than their own: that of their router.
+    /// The nodes behind NAT, with the public address that their packets come from.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub seen: BTreeMap<String, SocketAddr>,
-    /// The nodes that do not answer it.
+    /// The nodes that do not respond to the relay.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub silent: BTreeSet<String>,
     #[serde(default)]
@@ -68,7 +69,7 @@ pub struct ClusterNetwork {
 }
 
 impl Announcement {
-    /// `None` without the annotation, and if flannel has taken the node over since.
+    /// Reads the annotation. Returns `None` if it is missing, or if flannel has since taken over the node.
     pub fn of(node: &Node) -> Option<Self> {
         let announced: Self = serde_json::from_str(annotation(node, ANNOTATION)?).ok()?;
         let name = node.metadata.name.as_deref().unwrap_or_default();

@@ -91,7 +91,7 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
-    /// Adds an address to a link, which may have it already.
+    /// Adds an address to a link. Succeeds if the link already has it.
     pub fn replace_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewAddress(address.message());
         self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)

@@ -38,7 +38,7 @@ impl<'a> Writer<'a> {
         self.raw(kind, &value.to_be_bytes())
     }
 
-    /// An attribute that contains what `inside` writes.
+    /// Appends a nested attribute whose contents `inside` writes.
     pub(crate) fn nest(&mut self, kind: u16, inside: impl FnOnce(&mut Writer<'_>)) -> &mut Self {
         let start = open(self.bytes, kind);
         inside(&mut Writer { bytes: self.bytes });
@@ -65,14 +65,14 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Starts a nested attribute, which [`close`] ends: for attributes that are filled step by step.
+/// Starts a nested attribute that is filled incrementally. [`close`] completes it.
 pub(crate) fn open(bytes: &mut Vec<u8>, kind: u16) -> usize {
     let start = bytes.len();
     Writer::new(bytes).header(kind | NESTED, 0);
     start
 }
 
-/// Ends the attribute that begins at `start`.
+/// Completes the attribute that begins at `start`.
 pub(crate) fn close(bytes: &mut [u8], start: usize) {
     let length = u16::try_from(bytes.len() - start).unwrap_or(u16::MAX);
     bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());

@@ -81,12 +81,12 @@ impl<S: Socket> Rtnl<S> {
     }
 }
 
-/// The name under which [`crate::sysctls::Sysctls`] records a bridge's former setting.
+/// The key under which [`crate::sysctls::Sysctls`] records a bridge's previous setting.
 pub fn note(bridge: &str, family: Family) -> String {
     format!("{NOTE}{bridge}/{family}")
 }
 
-/// The bridge and family of such a name.
+/// Parses a key from [`note`] into its bridge and family.
 pub fn of_note(note: &str) -> Option<(&str, Family)> {
     let (bridge, family) = note.strip_prefix(NOTE)?.rsplit_once('/')?;
     let all = [Family::Ip, Family::Ip6].into_iter();
@@ -94,7 +94,7 @@ pub fn of_note(note: &str) -> Option<(&str, Family)> {
     Some((bridge, family))
 }
 
-/// No kernel parameter begins like this: there is no such directory in `/proc/sys`.
+/// This prefix cannot collide with a sysctl: `/proc/sys` has no such directory.
 const NOTE: &str = "bridge-filter/";
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ use crate::rt::{Error, parse};
 const PENDING_BYTES: usize = 1 << 20;
 /// `RTM_NEWNETCONF`
 const NEW_NETCONF: u16 = 80;
-/// Notifications from other namespaces that are read in one call, so that a container cannot starve the caller.
+/// The maximum number of notifications from other namespaces to read per call, so that a container cannot
+/// starve the caller.
 const PEER_BATCH_MAX: usize = 1024;
 
 /// What to subscribe to.
@@ -89,7 +90,7 @@ pub enum Notification {
     Route(ChangeKind, AnyRoute),
     /// A routing rule, with the table that it selects.
     Rule(ChangeKind, u32),
-    /// A bridge or bridge port, by index, has lost an FDB entry.
+    /// An FDB entry was deleted from the bridge or bridge port with this index.
     BridgeEntryDeleted(u32),
     Ipv4Settings,
 }
@@ -197,17 +198,17 @@ impl ChangeMonitor {
     }
 }
 
-/// Where addresses or routes were deleted.
+/// The namespace in which addresses or routes were deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerDeletion {
     /// In the namespace with this ID, as in [`Link::peer_netns`](crate::link::Link::peer_netns).
     In(i32),
-    /// The kernel dropped notifications.
+    /// The namespace is unknown, because the kernel dropped notifications.
     Anywhere,
 }
 
-/// Reports deleted addresses and routes in all namespaces that a link of this one leads to. It needs one socket, and keeps none
-/// of them alive.
+/// Reports deleted addresses and routes in all namespaces that contain a peer of a link in this one. It uses
+/// a single socket, and keeps none of the namespaces alive.
 pub struct PeerMonitor(AsyncFd<netlink_sys::Socket>);
 
 impl PeerMonitor {

@@ -34,6 +34,18 @@ pub(crate) mod ipvs {
     pub type Op = crate::ipvs::Operation;
 }
 
+pub(crate) mod memory {
+    #[deprecated = "renamed to `trim_heap`"]
+    pub fn give_back() {
+        crate::memory::trim_heap();
+    }
+
+    #[deprecated = "renamed to `drop_code_pages`"]
+    pub fn let_go_of_text() {
+        crate::memory::drop_code_pages();
+    }
+}
+
 pub(crate) mod monitor {
     #[deprecated = "renamed to `ChangeKind`"]
     pub type Happened = crate::monitor::ChangeKind;
@@ -61,7 +73,8 @@ pub(crate) mod underlay {
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
-        holder::Holder as _, holder::holders as _, ipvs::Op as _, monitor::Happened as _, nft::Slot as _,
-        nft::Step as _, route::Way as _, underlay::Which as _, vantage::Vantage as _,
+        holder::Holder as _, holder::holders as _, ipvs::Op as _, memory::give_back as _,
+        memory::let_go_of_text as _, monitor::Happened as _, nft::Slot as _, nft::Step as _, route::Way as _,
+        underlay::Which as _, vantage::Vantage as _,
     };
 }

@@ -1,4 +1,4 @@
-//! The kernel's connection table: listing and deleting entries. Numbers as in
+//! Lists and deletes conntrack entries. Constants are from
 //! `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::fmt;
@@ -30,7 +30,7 @@ const CTA_STATUS_MASK: u16 = 26;
 /// `IPS_SEEN_REPLY`
 const SEEN_REPLY: u32 = 1 << 1;
 
-/// `TCP_CONNTRACK_SYN_SENT`: the client's SYN has no answer yet.
+/// `TCP_CONNTRACK_SYN_SENT`: the client's SYN has not been answered yet.
 const TCP_SYN_SENT: u8 = 1;
 /// `TCP_CONNTRACK_ESTABLISHED`; later states follow the first FIN.
 const TCP_ESTABLISHED: u8 = 3;
@@ -51,20 +51,20 @@ pub struct Tuple {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// As the client sent the first packet.
+    /// The tuple of the client's first packet.
     pub original: Tuple,
-    /// As answers arrive: the source is the server after translation.
+    /// The tuple of replies: the source is the server after NAT.
     pub reply: Tuple,
     /// `enum tcp_conntrack`
     tcp_state: Option<u8>,
     /// Distinguishes the entry from a later one with the same addresses.
     id: u32,
     zone: u16,
-    /// Until the kernel forgets it, rounded down.
+    /// The time until the entry expires, rounded down.
     seconds_left: u32,
 }
 
-/// For how many seconds the kernel keeps TCP connections that have ended.
+/// How long conntrack keeps closed TCP connections, in seconds.
 #[derive(Debug, Clone, Copy)]
 pub struct EndTimeouts {
     time_wait: u32,
@@ -72,7 +72,7 @@ pub struct EndTimeouts {
 }
 
 impl EndTimeouts {
-    /// Of the calling thread's network namespace; the kernel's defaults where they cannot be read.
+    /// Reads the timeouts of the calling thread's network namespace. Falls back to the kernel's defaults.
     pub fn read() -> Self {
         let seconds = |state: &str| {
             let text = crate::sysctl::read(&format!("net/netfilter/nf_conntrack_tcp_timeout_{state}"));
@@ -86,7 +86,7 @@ impl EndTimeouts {
 }
 
 impl Entry {
-    /// Whether it is a TCP connection without an answer yet.
+    /// Whether this is a TCP connection that has not received a reply yet.
     pub fn is_unanswered(&self) -> bool {
         self.tcp_state == Some(TCP_SYN_SENT)
     }
@@ -96,12 +96,13 @@ impl Entry {
         self.tcp_state.is_none_or(|state| state <= TCP_ESTABLISHED)
     }
 
-    /// Whether data may still come. A TCP connection that both sides have closed stays in the table for a while.
+    /// Whether the connection may still carry data. A TCP connection that both sides have closed remains in
+    /// the table until it expires.
     pub fn is_live(&self) -> bool {
         self.tcp_state.is_none_or(|state| state < TCP_LAST_ACK)
     }
 
-    /// How many seconds ago a TCP connection has ended, rounded up.
+    /// The number of seconds since a TCP connection was closed, rounded up.
     pub fn seconds_since_end(&self, timeouts: EndTimeouts) -> Option<u32> {
         let timeout = match self.tcp_state? {
             TCP_TIME_WAIT => timeouts.time_wait,

@@ -1,4 +1,4 @@
-//! Passes open descriptors to another process over a Unix socket (`SCM_RIGHTS`), and releases inherited ones.
+//! Passes file descriptors to another process over a Unix socket (`SCM_RIGHTS`), and releases inherited ones.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -16,12 +16,15 @@ use tokio::io::unix::AsyncFd;
 /// Descriptors per message. The kernel accepts up to 253 (`SCM_MAX_FD`).
 pub const MAX: usize = 64;
 
-/// Sends up to [`MAX`] descriptors, which stay open here.
+/// Sends up to [`MAX`] descriptors, which remain open in this process.
 pub fn send(stream: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     if descriptors.len() > MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("{} descriptors do not fit a message of {MAX}", descriptors.len()),
+            format!(
+                "{} file descriptors exceed the limit of {MAX} per message",
+                descriptors.len()
+            ),
         ));
     }
     let raw: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
@@ -63,10 +66,11 @@ pub fn register_for_reading(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>>
     Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
 }
 
-/// Replaces the descriptors of locked files and of listening sockets by /dev/null, except those with the `retained` inodes.
+/// Replaces the descriptors of locked files and listening sockets with /dev/null, except those with the
+/// `retained` inodes.
 ///
-/// For a forked child without other threads: it inherits the descriptors of threads that it does not have, and they would keep the
-/// next process from opening a store or a port.
+/// For use in a forked, single-threaded child. It inherits descriptors that belong to the parent's other
+/// threads, and they would prevent the next process from opening a store or binding a port.
 pub fn release_locks_and_listeners(retained: &[u64]) -> io::Result<()> {
     let null = std::fs::File::open("/dev/null")?;
     let retained: BTreeSet<&u64> = retained.iter().collect();

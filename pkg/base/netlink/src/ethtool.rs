@@ -1,4 +1,4 @@
-//! Checksum offload of links. Numbers as in
+//! Checksum offload of links. Constants as in
 //! `include/uapi/linux/ethtool.h`.
 
 use std::io;
@@ -33,17 +33,17 @@ impl Ethtool {
 
     /// Whether the link computes the checksums of outgoing packets (`tx-checksumming`).
     pub fn tx_checksum(&self, link: &str) -> io::Result<bool> {
-        self.ask(link, GET_TX_CHECKSUM, 0).map(|on| on != 0)
+        self.transact(link, GET_TX_CHECKSUM, 0).map(|on| on != 0)
     }
 
     /// As `ethtool -K LINK tx on|off`. Without checksum offload the link does no segmentation offload either.
     pub fn set_tx_checksum(&self, link: &str, on: bool) -> io::Result<()> {
-        self.ask(link, SET_TX_CHECKSUM, on.into()).map(drop)
+        self.transact(link, SET_TX_CHECKSUM, on.into()).map(drop)
     }
 
-    fn ask(&self, link: &str, command: u32, data: u32) -> io::Result<u32> {
+    fn transact(&self, link: &str, command: u32, data: u32) -> io::Result<u32> {
         let mut value = Value { command, data };
-        // SAFETY: a structure of bytes, numbers and pointers, for all of which zero is a value.
+        // SAFETY: the struct contains only bytes, integers and pointers, for which all-zero is valid.
         let mut request: libc::ifreq = unsafe { mem::zeroed() };
         // The name needs a terminating NUL.
         if link.len() >= request.ifr_name.len() {

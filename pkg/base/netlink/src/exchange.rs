@@ -1,5 +1,4 @@
-//! Requests to the kernel and its answers, over a socket that blocks.
-//! Numbers as in `include/uapi/linux/netlink.h`.
+//! Netlink requests and responses over a blocking socket. Constants are from `include/uapi/linux/netlink.h`.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -14,12 +13,12 @@ use nix::sys::time::TimeVal;
 use crate::attr;
 
 pub(crate) const NLMSG_HEADER: usize = 16;
-/// The kernel's explanation of an error.
+/// The extended ACK message of an error.
 pub(crate) const NLMSGERR_ATTR_MSG: u16 = 1;
 /// The kernel splits a dump into pieces of up to 32 KiB; acknowledgements are smaller.
 const RECEIVE_BUFFER: usize = 64 << 10;
-/// The kernel answers before the sending call returns; an answer that takes longer is lost.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The kernel responds before the send call returns, so a response that takes longer has been lost.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) enum Failure {
@@ -29,16 +28,16 @@ pub(crate) enum Failure {
     },
     Receive(io::Error),
     Refused {
-        /// Index of the refused message among those sent.
+        /// The index of the rejected message among those sent.
         index: usize,
         errno: Errno,
-        /// The kernel's explanation, if it gave one.
+        /// The kernel's extended ACK message, if any.
         detail: Option<String>,
     },
 }
 
 impl Failure {
-    /// The error, and the kernel's explanation.
+    /// The error and the extended ACK message.
     pub(crate) fn into_parts(self) -> (io::Error, Option<String>) {
         match self {
             Self::Send { source, .. } | Self::Receive(source) => (source, None),
@@ -63,10 +62,10 @@ impl Exchange {
         let mut socket = Socket::new(protocol)?;
         let port = socket.bind_auto()?.port_number();
         socket.connect(&SocketAddr::new(0, 0))?;
-        // Errors need not repeat the message, which may have 64 KiB, but should explain themselves.
+        // Errors should include an extended ACK, but need not echo the request, which may be 64 KiB.
         socket.set_cap_ack(true)?;
         socket.set_ext_ack(true)?;
-        let timeout = TimeVal::new(ANSWER_TIMEOUT.as_secs().cast_signed(), 0);
+        let timeout = TimeVal::new(RESPONSE_TIMEOUT.as_secs().cast_signed(), 0);
         setsockopt(&socket, sockopt::ReceiveTimeout, &timeout)?;
         Ok(Self {
             socket,
@@ -82,9 +81,9 @@ impl Exchange {
         self.port
     }
 
-    /// Numbers the messages in `bytes`, sends them in one call, and passes the answers to `until`, each with the index of its
-    /// request, until that breaks.
-    pub(crate) fn ask<T>(
+    /// Assigns sequence numbers to the messages in `bytes` and sends them in one call. Passes each response
+    /// to `until`, with the index of its request, until `until` breaks.
+    pub(crate) fn transact<T>(
         &mut self,
         bytes: &mut [u8],
         mut until: impl FnMut(usize, &RawMessage<'_>) -> ControlFlow<T>,
@@ -94,7 +93,7 @@ impl Exchange {
         loop {
             self.receive()?;
             for message in Messages(&self.buffer) {
-                // Late answers to an earlier request have other numbers.
+                // Late responses to an earlier request have other sequence numbers.
                 let index = message.sequence.wrapping_sub(first) as usize;
                 if index < count
                     && let ControlFlow::Break(outcome) = until(index, &message)
@@ -105,14 +104,15 @@ impl Exchange {
         }
     }
 
-    /// Sends a request and passes each message of its answer to `each`. False when a change interrupted the list.
+    /// Sends a dump request and passes each response message to `each`. Returns false if a concurrent change
+    /// interrupted the dump.
     pub(crate) fn dump_once(
         &mut self,
         request: &mut [u8],
         mut each: impl FnMut(&RawMessage<'_>),
     ) -> Result<bool, Failure> {
         let mut consistent = true;
-        self.ask(request, |index, message| {
+        self.transact(request, |index, message| {
             consistent &= message.flags & NLM_F_DUMP_INTR == 0;
             match (message.kind, message.refusal(index)) {
                 (NLMSG_ERROR | NLMSG_DONE, Some(refusal)) => ControlFlow::Break(Err(refusal)),
@@ -126,12 +126,12 @@ impl Exchange {
         Ok(consistent)
     }
 
-    /// Discards pending answers: one refused batch can cause several errors.
+    /// Discards pending responses: one rejected batch can cause several errors.
     pub(crate) fn drain(&mut self) {
         while self.receive_with(libc::MSG_DONTWAIT).is_ok() {}
     }
 
-    /// Numbers the messages, and returns the first number and the count.
+    /// Assigns sequence numbers to the messages, and returns the first one and the count.
     fn number(&mut self, bytes: &mut [u8]) -> (u32, usize) {
         let first = self.sequence.wrapping_add(1);
         let (mut at, mut count) = (0, 0);
@@ -145,7 +145,7 @@ impl Exchange {
     }
 
     fn send(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.widen(bytes.len());
+        self.grow_send_buffer(bytes.len());
         loop {
             match self.socket.send(bytes, 0) {
                 Ok(_) => return Ok(()),
@@ -158,8 +158,9 @@ impl Exchange {
         }
     }
 
-    /// A batch is sent in one call, and the kernel requires a send buffer that is larger than the batch.
-    fn widen(&mut self, bytes: usize) {
+    /// Grows the send buffer. A batch is sent in one call, and the kernel requires a buffer larger than the
+    /// batch.
+    fn grow_send_buffer(&mut self, bytes: usize) {
         if bytes < self.send_buffer {
             return;
         }
@@ -214,7 +215,7 @@ pub(crate) struct RawMessage<'a> {
 }
 
 impl RawMessage<'_> {
-    /// The error in the answer to the message of that index; none in acknowledgements and other messages.
+    /// The error in this response to the message at `index`. `None` for acknowledgements and other messages.
     pub(crate) fn refusal(&self, index: usize) -> Option<Failure> {
         if !matches!(self.kind, NLMSG_ERROR | NLMSG_DONE) {
             return None;
@@ -227,7 +228,7 @@ impl RawMessage<'_> {
                 0 => number(4).map_or(0, i32::cast_unsigned) as usize,
                 _ => NLMSG_HEADER,
             };
-            // The end of a list has its attributes right behind the error number.
+            // In `NLMSG_DONE`, the attributes directly follow the error number.
             let at = if self.kind == NLMSG_DONE {
                 4
             } else {

@@ -1,7 +1,8 @@
-//! Policy routing as a whole, for diagnosis: the rules and routes of all programs, tables and types.
+//! Policy routing for diagnosis: the rules and routes of all programs, tables and types.
 //!
-//! [`Rtnl::fib_lookup`] returns the kernel's decision about a flow. The kernel reports a rejection as an error number only, so
-//! [`Rtnl::fib_decision`] repeats the lookup in user space to find the rule and the route behind it.
+//! [`Rtnl::fib_lookup`] returns the kernel's decision about a flow. The kernel reports a rejection only as an
+//! error number, so [`Rtnl::fib_decision`] repeats the lookup in user space to find the responsible rule and
+//! route.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -27,9 +28,9 @@ const DEFAULT: u32 = 253;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow {
     pub destination: IpAddr,
-    /// None lets the kernel choose it, for a packet of this host.
+    /// `None` lets the kernel choose the source of a locally generated packet.
     pub source: Option<IpAddr>,
-    /// Index of the incoming link; none for a packet of this host.
+    /// The index of the incoming link. `None` for a locally generated packet.
     pub in_link: Option<u32>,
     /// Index of the link that the sender is bound to.
     pub out_link: Option<u32>,
@@ -111,7 +112,7 @@ pub struct AnyRoute {
     pub kind: Kind,
     pub destination: IpNet,
     pub gateway: Option<IpAddr>,
-    /// Index and name. Of a multipath route, the first next hop.
+    /// The link's index and name. For a multipath route, that of the first next hop.
     pub link: Option<(u32, String)>,
     pub metric: u32,
     pub protocol: u8,
@@ -145,14 +146,14 @@ pub struct AnyRule {
     pub ip_protocol: Option<u8>,
     pub source_ports: Option<RangeInclusive<u16>>,
     pub ports: Option<RangeInclusive<u16>>,
-    /// Lookups are those of root.
+    /// The UID range that the rule selects. Lookups are made as root.
     pub users: Option<RangeInclusive<u32>>,
     /// Whether it also selects by TOS, tunnel ID or VRF, which a [`Flow`] never has.
     pub has_other_selectors: bool,
     pub suppress_prefix_length: Option<u32>,
 }
 
-/// The rule and the route that decide about a flow. Without a rule, no table has a route for it.
+/// The rule and the route that apply to a flow. Without a rule, no table has a route for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
     pub rule: Option<AnyRule>,
@@ -161,7 +162,8 @@ pub struct Decision {
 }
 
 impl Rtnl {
-    /// Asks the kernel, like `ip route get`. The source of a packet of this host must be a local address.
+    /// Queries the kernel, like `ip route get`. The source of a locally generated packet must be a local
+    /// address.
     pub fn fib_lookup(&mut self, flow: &Flow) -> Result<Lookup, Error> {
         let bits = if flow.destination.is_ipv4() { 32 } else { 128 };
         let mut message = RouteMessage::default();
@@ -176,7 +178,7 @@ impl Rtnl {
             (flow.mark != 0).then_some(RouteAttribute::Mark(flow.mark)),
         ];
         message.attributes = attributes.into_iter().flatten().collect();
-        // The kernel refuses other protocols here.
+        // The kernel rejects other protocols here.
         if let Some((protocol @ (TCP | UDP), from, to)) = flow.transport {
             message.attributes.extend([
                 RouteAttribute::IpProto(protocol),
@@ -208,7 +210,7 @@ impl Rtnl {
         Blocking::output(found.boxed())
     }
 
-    /// Finds the rule and the route that decide about a flow. Ignores forwarding and reverse path filtering.
+    /// Finds the rule and the route that apply to a flow. Ignores forwarding and reverse path filtering.
     pub fn fib_decision(&mut self, flow: &Flow) -> Result<Decision, Error> {
         let (destination, links) = (flow.destination, self.links()?);
         let routes = self.any_routes(move |route| route.destination.contains(&destination))?;
@@ -469,7 +471,7 @@ impl AnyRule {
             self.from
                 .map(|net| flow.source.is_some_and(|source| net.contains(&source))),
             self.to.map(|net| net.contains(&flow.destination)),
-            // Packets of this host count as arriving on lo.
+            // Locally generated packets count as arriving on lo.
             self.in_link
                 .as_deref()
                 .map(|link| link == name(flow.in_link).unwrap_or("lo")),

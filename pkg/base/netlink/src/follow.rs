@@ -1,4 +1,4 @@
-//! Follows this node's address when links, addresses or routes change.
+//! Tracks this node's address as links, addresses and routes change.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -8,16 +8,17 @@ use crate::route::PROTOCOL_SVCNET;
 use crate::rt::{self, Rtnl, Shared};
 use crate::underlay::{self, Choice};
 
-/// A change of address takes several steps: the former address is deleted first or last, with route changes in between.
+/// The debounce interval. An address change takes several steps: the old address is deleted first or last,
+/// with route changes in between.
 const SETTLE: Duration = Duration::from_millis(100);
 
 pub struct Follow {
     choice: Choice,
-    /// svcnet's own links, which lead to no other node.
+    /// svcnet's own links, which are never the underlay.
     ours: &'static [&'static str],
     rt: Rtnl<Shared>,
     monitor: Option<Monitor>,
-    /// Whether a change is not evaluated yet. It survives a cancelled [`Self::next`].
+    /// Whether a change is pending evaluation. It survives a cancelled [`Self::next`].
     changed: bool,
 }
 
@@ -32,19 +33,19 @@ impl Follow {
         })
     }
 
-    /// The address after the next relevant change. It waits while the node has none, as between two DHCP leases. Safe to
-    /// cancel.
+    /// Returns the address after the next relevant change. Keeps waiting while the node has none, for example
+    /// between two DHCP leases. Cancel safe.
     pub async fn next(&mut self) -> IpAddr {
         loop {
             if let Err(error) = self.wait().await {
-                tracing::warn!(%error, "cannot follow changes of this node's address");
+                tracing::warn!(%error, "cannot watch this node's address for changes");
                 return std::future::pending().await;
             }
             let found = underlay::find(&mut self.rt, &self.choice, self.ours).await;
             self.changed = false;
             match found {
                 Ok(Ok(underlay)) => return underlay.address,
-                Ok(Err(none)) => tracing::debug!(%none, "this node has no address now"),
+                Ok(Err(none)) => tracing::debug!(%none, "this node no longer has an address"),
                 Err(error) => tracing::debug!(%error, "cannot look up this node's address"),
             }
         }

@@ -1,5 +1,5 @@
-//! Entry points of the fuzz targets; the tests run them over `fuzz/seeds`. Input are frames of other hosts, and messages of a
-//! kernel that may be newer than this program.
+//! Entry points of the fuzz targets; the tests run them over `fuzz/seeds`. The inputs are frames from other
+//! hosts, and messages from a kernel that may be newer than svcnet.
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a panic is a finding")]
 
 use crate::packet::arp::Arp;

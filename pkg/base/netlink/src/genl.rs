@@ -1,4 +1,4 @@
-//! Generic netlink, whose families of commands are looked up by name. Numbers as in `include/uapi/linux/genetlink.h`.
+//! Generic netlink, whose families of commands are looked up by name. Constants as in `include/uapi/linux/genetlink.h`.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -13,7 +13,7 @@ use crate::nft::batch::finish_header;
 
 /// `struct genlmsghdr`
 const HEADER_BYTES: usize = 4;
-/// Attempts at a list that changes while it is read.
+/// The maximum number of attempts at a dump that concurrent changes interrupt.
 const ATTEMPTS_MAX: u32 = 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -26,16 +26,16 @@ pub enum Error {
     Receive(#[source] io::Error),
     #[error("the kernel refused to {what}: {errno}{}", detail.as_ref().map(|d| format!(" ({d})")).unwrap_or_default())]
     Refused {
-        /// The refused request, as in `add service 10.96.0.1:80 tcp`.
+        /// The rejected request, as in `add service 10.96.0.1:80 tcp`.
         what: String,
         errno: Errno,
-        /// The kernel's explanation, if it gave one.
+        /// The kernel's extended ACK message, if any.
         detail: Option<String>,
     },
 }
 
 impl Error {
-    /// The kernel's error number, if the kernel refused.
+    /// The error number, if the kernel rejected the request.
     pub fn errno(&self) -> Option<Errno> {
         match self {
             Self::Refused { errno, .. } => Some(*errno),
@@ -43,7 +43,7 @@ impl Error {
         }
     }
 
-    /// `what` describes the request of an index.
+    /// `what` describes the request at an index.
     fn of(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { source, .. } => Self::Send(source),
@@ -85,7 +85,7 @@ impl Socket {
         Ok(Self { exchange })
     }
 
-    /// The number of a family; none if the kernel does not have it.
+    /// Resolves a family's ID. `None` if the kernel does not have the family.
     pub(crate) fn family(&mut self, name: &str) -> Result<Option<u16>, Error> {
         /// `GENL_ID_CTRL`, the one family whose number is fixed.
         const CONTROL: u16 = 16;
@@ -95,7 +95,7 @@ impl Socket {
         let request = message(CONTROL, (CTRL_CMD_GETFAMILY, 1), NLM_F_ACK, |w| {
             w.text(CTRL_ATTR_FAMILY_NAME, name);
         });
-        let found = self.ask(request, &format!("find the family {name}"), |body| {
+        let found = self.transact(request, &format!("find the family {name}"), |body| {
             let id = Reader::new(body).find(CTRL_ATTR_FAMILY_ID)?;
             Some(u16::from_ne_bytes(id.try_into().ok()?))
         });
@@ -105,15 +105,16 @@ impl Socket {
         }
     }
 
-    /// Sends a request that asks for an acknowledgement, and returns what `read` finds in the answers before it.
-    pub(crate) fn ask<T>(
+    /// Sends a request with `NLM_F_ACK`, and returns what `read` extracts from the responses before the
+    /// acknowledgement.
+    pub(crate) fn transact<T>(
         &mut self,
         mut request: Vec<u8>,
         what: &str,
         read: impl Fn(&[u8]) -> Option<T>,
     ) -> Result<Option<T>, Error> {
         let mut found = None;
-        let outcome = self.exchange.ask(&mut request, |index, message| {
+        let outcome = self.exchange.transact(&mut request, |index, message| {
             match (message.kind, message.refusal(index)) {
                 (_, Some(refusal)) => return ControlFlow::Break(Err(refusal)),
                 (NLMSG_ERROR | NLMSG_DONE, None) => return ControlFlow::Break(Ok(())),
@@ -127,8 +128,8 @@ impl Socket {
         Ok(found)
     }
 
-    /// Sends several requests at once, of which the last asks for an acknowledgement, and returns the number of bytes. The
-    /// kernel continues after a request that it refuses; the first refusal is the error.
+    /// Sends several requests at once, the last with `NLM_F_ACK`, and returns the number of bytes. The kernel
+    /// continues after a rejected request; the first rejection is returned as the error.
     pub(crate) fn request_all(
         &mut self,
         requests: &[Vec<u8>],
@@ -139,11 +140,11 @@ impl Socket {
         };
         let mut bytes = requests.concat();
         let mut failure = None;
-        let outcome = self.exchange.ask(&mut bytes, |index, message| {
+        let outcome = self.exchange.transact(&mut bytes, |index, message| {
             if let Some(refusal) = message.refusal(index) {
                 failure.get_or_insert(refusal);
             }
-            // The kernel answers only refused requests and the last one.
+            // The kernel responds only to rejected requests and to the last one.
             if index == last {
                 ControlFlow::Break(())
             } else {
@@ -156,7 +157,7 @@ impl Socket {
         }
     }
 
-    /// Requests a list, and returns the items that `read` accepts. A list that changes meanwhile is read again, up to
+    /// Requests a dump, and returns the items that `read` accepts. An interrupted dump is retried, up to
     /// [`ATTEMPTS_MAX`] times.
     pub(crate) fn dump<T>(
         &mut self,
@@ -178,7 +179,7 @@ impl Socket {
     }
 }
 
-/// The attributes behind a message's header.
+/// The attributes that follow a message's header.
 fn attributes(body: &[u8]) -> &[u8] {
     body.get(HEADER_BYTES..).unwrap_or_default()
 }

@@ -1,5 +1,6 @@
-//! What the kernel creates together with a link or an address, and never restores once it is deleted: the routes of an address,
-//! the IPv6 link-local address and multicast route of a link, and the FDB entry of a bridge's own MAC address.
+//! Objects that the kernel creates together with a link or an address, and never restores once they are
+//! deleted: the routes of an address, the IPv6 link-local address and multicast route of a link, and the FDB
+//! entry of a bridge's own MAC address.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -73,7 +74,7 @@ fn route_message(route: &AnyRoute, address: IpAddr) -> RouteMessage {
     message
 }
 
-/// The link-local address that follows from a MAC address (RFC 4291, appendix A).
+/// The link-local address derived from a MAC address (RFC 4291, appendix A).
 fn link_local([a, b, c, d, e, f]: Mac) -> IpNet {
     let address = Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
     IpNet::new_assert(address.into(), 64)

@@ -1,7 +1,8 @@
-//! The kernel's networking interfaces: links, addresses, routes, neighbours, firewalls, namespaces, packets. It never runs a host
-//! program.
+//! The kernel's networking interfaces: links, addresses, routes, neighbours, firewalls, namespaces and
+//! packets. This crate never runs a host program.
 //!
-//! rtnetlink also has an asynchronous form ([`rt`]). All other calls block: the kernel answers within microseconds.
+//! rtnetlink also has an asynchronous form ([`rt`]). All other calls block: the kernel responds within
+//! microseconds.
 #![allow(
     unsafe_code,
     reason = "system calls without a safe wrapper; each use states why it is sound"

@@ -118,7 +118,7 @@ pub struct Change {
     pub up: Option<bool>,
     pub mtu: Option<u32>,
     pub mac: Option<Mac>,
-    /// Index of its bridge; 0 removes it from one.
+    /// The index of the bridge to attach the link to. 0 detaches it.
     pub master: Option<u32>,
     /// Before Linux 6.3 the link must be down to be renamed.
     pub name: Option<String>,
@@ -309,8 +309,8 @@ impl<S: Socket> Rtnl<S> {
         self.request(about, message, NLM_F_CREATE | NLM_F_EXCL)
     }
 
-    /// Adds a bridge without spanning tree and multicast snooping, up. A fixed Ethernet address keeps it from taking over that
-    /// of a port.
+    /// Adds a bridge without spanning tree and multicast snooping, and sets it up. A fixed Ethernet address
+    /// prevents it from adopting that of a port.
     pub fn add_bridge(&mut self, name: &str, mac: Option<Mac>, mtu: Option<u32>) -> Answer<'_, S, ()> {
         let bridge = LinkBridge::new(name)
             .stp_state(BridgeStpState::Disabled)
@@ -326,7 +326,8 @@ impl<S: Socket> Rtnl<S> {
         self.add_link(("add dummy", name), LinkDummy::new(name))
     }
 
-    /// Adds a VXLAN link, up. It counts as existing ([`Error::is_exists`]) also when another link has its VNI on that port.
+    /// Adds a VXLAN link and sets it up. It also fails with [`Error::is_exists`] if another link uses the
+    /// same VNI and port.
     pub fn add_vxlan(&mut self, name: &str, vxlan: &Vxlan, mac: Option<Mac>, mtu: u32) -> Answer<'_, S, ()> {
         let link = LinkVxlan::new(name, vxlan.vni)
             .port(vxlan.port)
@@ -342,8 +343,9 @@ impl<S: Socket> Rtnl<S> {
         self.add_link(("add vxlan", name), link)
     }
 
-    /// Adds a veth pair, the near end up. The far end is created down in its own namespace, where the caller sets it up: the
-    /// kernel opens no end before both are paired. The name of the far end may be taken here.
+    /// Adds a veth pair with the near end up. The far end is created down in its own namespace, where the
+    /// caller sets it up: the kernel cannot bring an end up before both are paired. The far end's name may be
+    /// in use in this namespace.
     pub fn add_veth(&mut self, near: VethEnd<'_>, far: VethEnd<'_>, mtu: Option<u32>) -> Answer<'_, S, ()> {
         self.add_veth_pair(near, far, mtu, true)
     }
@@ -416,7 +418,7 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
-    /// Deletes a link, and with it the peer of a veth; it may be gone already.
+    /// Deletes a link, including the peer of a veth. Succeeds if the link does not exist.
     pub fn delete_link(&mut self, index: u32) -> Answer<'_, S, ()> {
         let link = LinkUnspec::new_with_index(index).build();
         self.delete(

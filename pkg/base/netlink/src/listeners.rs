@@ -1,5 +1,5 @@
-//! Ports on which programs of this host listen: listening TCP sockets and unconnected UDP sockets.
-//! Numbers as in `include/uapi/linux/sock_diag.h`, `inet_diag.h` and `include/net/tcp_states.h`.
+//! The listening ports of this host: listening TCP sockets and unconnected UDP sockets. Constants are from
+//! `include/uapi/linux/sock_diag.h`, `inet_diag.h` and `include/net/tcp_states.h`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 0x1;
 const NLM_F_DUMP: u16 = 0x300;
 const TCP_LISTEN: u32 = 10;
-/// An unconnected socket of UDP.
+/// The state of an unconnected UDP socket.
 const TCP_CLOSE: u32 = 7;
 /// `struct inet_diag_msg` up to the end of `idiag_inode`.
 const MESSAGE_LENGTH: usize = 72;

@@ -31,13 +31,14 @@ impl fmt::Display for ListeningProcess {
 }
 
 impl ListeningProcess {
-    /// Whether the process runs this program: another agent, or a predecessor that is shutting down.
+    /// Whether the process runs this binary: another agent, or a predecessor that is shutting down.
     pub fn is_this_program(&self) -> bool {
         fs::read_to_string("/proc/self/comm").is_ok_and(|name| name.trim() == self.name)
     }
 }
 
-/// The processes that keep others from listening on this address: they listen on it or on all, or on any if it stands for all.
+/// The processes whose listeners conflict with this address: on the same port, the addresses are equal or one
+/// is the wildcard address.
 pub fn listening_processes(wanted: SocketAddr) -> Vec<ListeningProcess> {
     let mut found = Vec::new();
     for (file, protocol) in [("tcp", "tcp"), ("tcp6", "tcp"), ("udp", "udp"), ("udp6", "udp")] {

@@ -17,21 +17,23 @@ use crate::rt::{Error, Rtnl};
 pub const LOOPBACK: u32 = 1;
 /// `RT_TABLE_LOCAL`
 const TABLE_LOCAL: u8 = 255;
-/// IPv6 takes two routes for an address only with different metrics; the default is `IP6_RT_PRIO_USER`, 1024.
+/// IPv6 accepts two routes for an address only with different metrics. The default is `IP6_RT_PRIO_USER`,
+/// 1024.
 const SECOND_METRIC: u32 = 1025;
 
 /// Why an address is local. Each purpose has its own route protocol, so that none deletes another's addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LocalFor {
     Relays = 0,
-    /// Substitute source for packets from `::1`.
+    /// The substitute source address for packets from `::1`.
     Loopback = 1,
-    /// The same for host ports.
+    /// The substitute loopback source for host ports.
     HostPorts = 2,
-    /// The same for IPVS, and for 127.0.0.1 too.
+    /// The substitute loopback source for IPVS, which also needs one for 127.0.0.1.
     LoopbackByIpvs = 3,
     RelaySource = 4,
-    /// The same address as [`Self::RelaySource`], for the ingress: either may come and go first.
+    /// The ingress's claim on the address of [`Self::RelaySource`]. Either role may add or remove its route
+    /// first.
     IngressSource = 5,
 }
 
@@ -100,8 +102,8 @@ impl Rtnl {
         Ok(found)
     }
 
-    /// Makes an address local, unless it is already. Packets of this host to it get the source `source`, which must be an
-    /// address of the host; by default they get the address itself.
+    /// Makes an address local, unless it already is. Locally generated packets to it get the source `source`,
+    /// which must be an address of the host; by default they get the address itself.
     pub fn add_local_address(
         &mut self,
         purpose: LocalFor,

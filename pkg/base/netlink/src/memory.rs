@@ -1,13 +1,15 @@
 //! Returns unused memory to the kernel.
 //!
-//! The C library keeps the memory of freed objects: after 10,000 Services were created and listed, a server held 266 MB and used
-//! 93. Of a proxy's 16 MB, 7 are program text that only startup needs.
+//! The C library retains freed memory: after 10,000 Services were created and listed, a server held 266 MB
+//! and used only 93 MB. Of a proxy's 16 MB, 7 MB are code that only startup needs.
 
 use std::ops::Range;
 
+pub use crate::compat::memory::*;
+
 /// Returns free memory to the kernel. Call it after large and rare operations, such as a complete list or a full batch: it blocks
 /// allocations of all threads for some milliseconds.
-pub fn give_back() {
+pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim(3) is thread-safe and touches only free memory.
     unsafe {
@@ -15,12 +17,12 @@ pub fn give_back() {
     }
 }
 
-/// Drops resident program text and constants; the kernel maps them again from the page cache when they are used.
-pub fn let_go_of_text() {
+/// Drops the resident pages of code and constants. The kernel maps them again from the page cache on access.
+pub fn drop_code_pages() {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else {
         return;
     };
-    let own = [let_go_of_text as fn() as usize, "a constant".as_ptr() as usize];
+    let own = [drop_code_pages as fn() as usize, "a constant".as_ptr() as usize];
     for range in unmodified_ranges(&smaps) {
         if own.iter().any(|address| range.contains(address)) {
             // SAFETY: the range is a private, read-only mapping of a file, in whole pages. None of them was ever written, so they
@@ -95,10 +97,10 @@ mod tests {
 
     /// This test itself continues to run.
     #[test]
-    fn text_comes_back() {
+    fn dropped_code_is_mapped_again() {
         let resident = || {
             let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-            let here = let_go_of_text as fn() as usize;
+            let here = drop_code_pages as fn() as usize;
             let mut ranges = unmodified_ranges(&smaps).into_iter();
             let text = ranges.find(|range| range.contains(&here)).unwrap();
             let (_, mapping) = smaps.split_once(&format!("{:x}-", text.start)).unwrap();
@@ -109,7 +111,7 @@ mod tests {
             rss.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
         };
         let before = resident();
-        let_go_of_text();
+        drop_code_pages();
         assert!(resident() < before);
     }
 

@@ -31,7 +31,7 @@ use crate::notifications::Subscription;
 use crate::route::Route;
 use crate::rt::{Error, parse};
 
-/// Enough for some ten thousand notifications.
+/// Enough for tens of thousands of notifications.
 const PENDING_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

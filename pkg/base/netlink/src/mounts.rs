@@ -1,4 +1,4 @@
-//! Mounts of files and directories at other places.
+//! Bind mounts of files and directories.
 
 use std::ffi::CString;
 use std::io;
@@ -6,10 +6,10 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// A copy of a mounted file or directory, with everything that is mounted below it, which has no place yet. It can be made in one mount
-/// namespace and get its place in another.
+/// A recursive bind mount of a file or directory that is not attached yet. It can be created in one mount
+/// namespace and attached in another.
 ///
-/// Programs in it get no rights from their file (`nosuid`), and device nodes do not work (`nodev`).
+/// It ignores set-user-ID bits (`nosuid`) and device nodes (`nodev`).
 #[derive(Debug)]
 pub struct DetachedMount(OwnedFd);
 
@@ -18,7 +18,7 @@ impl DetachedMount {
     pub fn of(path: &Path, read_only: bool) -> io::Result<Self> {
         let path = CString::new(path.as_os_str().as_bytes())?;
         let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | libc::AT_RECURSIVE.cast_unsigned();
-        // SAFETY: the kernel reads a string that ends with a zero.
+        // SAFETY: the kernel reads a NUL-terminated string.
         let opened = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
         let Some(raw) = RawFd::try_from(opened).ok().filter(|raw| *raw >= 0) else {
             return Err(io::Error::last_os_error());
@@ -33,9 +33,9 @@ impl DetachedMount {
         let read_only = if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
         let attributes = libc::mount_attr {
             attr_set: libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | read_only,
-            // /run, where temporary files lie, forbids programs on many hosts.
+            // /run, which holds temporary files, is mounted `noexec` on many hosts.
             attr_clr: libc::MOUNT_ATTR_NOEXEC,
-            // Mounts of the host must neither appear below the copy nor leave with it.
+            // Mounts and unmounts on the host must not propagate to the copy.
             propagation: libc::MS_PRIVATE,
             userns_fd: 0,
         };
@@ -57,7 +57,7 @@ impl DetachedMount {
         }
     }
 
-    /// Gives it a place: over a file if it is a file, over a directory if it is one.
+    /// Attaches the mount: a file over a file, or a directory over a directory.
     pub fn attach(self, to: impl AsFd) -> io::Result<()> {
         // SAFETY: the kernel reads two empty strings.
         let result = unsafe {

@@ -28,7 +28,7 @@ impl fmt::Display for Neighbour {
     }
 }
 
-/// The tunnel endpoint behind which an Ethernet address is (`bridge fdb`: `self permanent`).
+/// Maps an Ethernet address to a tunnel endpoint (`bridge fdb`: `self permanent`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FdbEntry {
     /// Index of the VXLAN link.
@@ -50,7 +50,7 @@ pub enum Resolution {
     Permanent(Mac),
     /// Resolved, recently or some time ago.
     Found(Mac),
-    /// The kernel has asked and waits for an answer.
+    /// The kernel has sent a solicitation and is waiting for a reply.
     Asking,
     Failed,
     /// The link needs no resolution.
@@ -132,7 +132,7 @@ pub(crate) fn destination(message: &NeighbourMessage) -> Option<IpAddr> {
     message.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(a)) => Some(IpAddr::V4(*a)),
         NeighbourAttribute::Destination(NeighbourAddress::Inet6(a)) => Some(IpAddr::V6(*a)),
-        // Messages of the bridge family do not say what the bytes are.
+        // Messages of the bridge family do not specify the address family.
         NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => match bytes.len() {
             4 => <[u8; 4]>::try_from(bytes.as_slice()).ok().map(IpAddr::from),
             16 => <[u8; 16]>::try_from(bytes.as_slice()).ok().map(IpAddr::from),
@@ -173,7 +173,8 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
-    /// The state of an address on a link; none if the kernel has not asked for it recently.
+    /// The resolution state of an address on a link. `None` if the kernel has not tried to resolve it
+    /// recently.
     pub fn resolution(&mut self, link: u32, address: IpAddr) -> Answer<'_, S, Option<Resolution>> {
         let mut message = NeighbourMessage::default();
         message.header.family = family(address);

@@ -1,8 +1,9 @@
 //! Network namespaces, named as by `ip netns`: bind mounts in `/run/netns`.
 //!
-//! A thread belongs to one network namespace. Code enters another one on a thread of its own, which then ends, so a panic or
-//! early return cannot strand a pool's thread in a foreign namespace. Sockets and child processes stay in the namespace of the
-//! thread that created them: a short visit is enough for both.
+//! A thread belongs to one network namespace. Code enters another one on a dedicated thread, which then
+//! exits, so a panic or early return cannot strand a pool's thread in a foreign namespace. Sockets and child
+//! processes stay in the namespace of the thread that created them, so the thread needs to live only long
+//! enough to create them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -25,7 +26,7 @@ const THIS_THREAD: &str = "/proc/thread-self/ns/net";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{0:?} is not a name for a network namespace")]
+    #[error("{0:?} is not a valid network namespace name")]
     Name(String),
     #[error("{0} is not a network namespace")]
     NotANamespace(PathBuf),
@@ -106,8 +107,8 @@ impl NetNs {
         Self::open_path(&path)
     }
 
-    /// Creates a namespace without a name, its loopback link down. It ends with the last handle and socket in it, and so with
-    /// the process.
+    /// Creates an anonymous namespace with its loopback link down. It is destroyed when its last handle and
+    /// socket are closed, at the latest when the process exits.
     pub fn unnamed() -> Result<Self, Error> {
         on_own_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET).map_err(failed("create", "without a name"))?;
@@ -135,7 +136,7 @@ impl NetNs {
         Self::open_path(THIS_THREAD)
     }
 
-    /// The file that it was opened by.
+    /// The path from which the namespace was opened.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -148,8 +149,8 @@ impl NetNs {
         })
     }
 
-    /// Runs a closure in the namespace, on a thread of its own. Sockets and child processes that it creates stay in the
-    /// namespace. A panic continues in the caller. On an error the closure has not run.
+    /// Runs a closure in the namespace, on a dedicated thread. Sockets and child processes that it creates
+    /// stay in the namespace. A panic propagates to the caller. On an error, the closure has not run.
     pub fn run<T: Send>(&self, body: impl FnOnce() -> T + Send) -> Result<T, Error> {
         on_own_thread(|| {
             self.enter_this_thread()?;
@@ -278,7 +279,7 @@ fn prepare_directory() -> io::Result<()> {
     }
 }
 
-/// Runs the closure on a new thread to its end.
+/// Runs the closure on a new thread and joins it.
 fn on_own_thread<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| match scope.spawn(body).join() {
         Ok(value) => value,

@@ -57,7 +57,7 @@ impl fmt::Display for NetworkRule {
 }
 
 impl<S: Socket> Rtnl<S> {
-    /// The rules that lead to a table, for both families.
+    /// The rules that select a table, for both families.
     pub fn network_rules(&mut self, table: u32) -> Answer<'_, S, Vec<NetworkRule>> {
         self.rules(move |message| NetworkRule::from_message(message).filter(|rule| rule.table == table))
     }

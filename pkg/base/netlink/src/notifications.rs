@@ -17,12 +17,12 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// Subscribes in the namespace of the calling thread. `pending_bytes` is how much the kernel keeps until it is read.
+    /// Subscribes in the namespace of the calling thread. `pending_bytes` is the size of the receive buffer.
     pub(crate) fn open(protocol: isize, groups: &[u32], pending_bytes: usize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.set_non_blocking(true)?;
-        // Without the privilege to force it the kernel keeps less, and overruns sooner.
+        // Without the privilege to force the size, the buffer is smaller and overruns sooner.
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &pending_bytes);
         let subscription = Self {
             socket,

@@ -1,4 +1,5 @@
-//! The far end of a veth pair, read through the ID of its namespace ([`Link::peer_netns`]), without a path to that.
+//! Reads the far end of a veth pair through the ID of its namespace ([`Link::peer_netns`]), without needing
+//! the namespace's path.
 
 use std::os::fd::AsRawFd;
 
@@ -47,7 +48,7 @@ impl Rtnl {
         })
     }
 
-    /// The ID by which this namespace knows another one; `None` if no link has led there.
+    /// The ID of another namespace in this one. `None` if no link has had a peer there.
     pub fn id_of(&mut self, netns: &NetNs) -> Result<Option<i32>, Error> {
         let mut message = NsidMessage::default();
         message

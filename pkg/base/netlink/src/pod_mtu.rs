@@ -1,4 +1,4 @@
-//! How large packets of pods may be on the way to other nodes.
+//! The MTU of pod traffic between nodes.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ pub const WIREGUARD_OVERHEAD: u32 = 80;
 /// The smallest MTU of a link with IPv6 (RFC 8200, section 5). The kernel removes IPv6 from links with a smaller one.
 pub const IPV6_MTU_MIN: u32 = 1280;
 
-/// The packets of pods may not be as large as IPv6 requires.
+/// The pod MTU is below the minimum of IPv6.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct TooSmallForIpv6 {
     pub(crate) link: String,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::netns::{Error, NetNs};
 
-/// The starting point of probe packets. Cheap to clone.
+/// The origin of probe packets. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeSource {
     attached: Option<Arc<Attached>>,
@@ -47,7 +47,8 @@ impl ProbeSource {
             .map_or(&[], |attached| attached.addresses.as_slice())
     }
 
-    /// Runs a closure there; its sockets stay in the namespace. On an error the closure has not run.
+    /// Runs a closure in the source's namespace, where its sockets stay. On an error, the closure has not
+    /// run.
     pub fn run<T: Send>(&self, body: impl FnOnce() -> T + Send) -> Result<T, Error> {
         match &self.attached {
             Some(attached) => attached.netns.run(body),

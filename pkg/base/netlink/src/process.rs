@@ -1,4 +1,4 @@
-//! Processes with fewer rights than their parent.
+//! Forks processes and drops their privileges.
 
 use std::fs;
 use std::io;
@@ -17,14 +17,13 @@ impl Capabilities {
     }
 }
 
-/// Splits this process in two. Fails in a process with several threads: the child would have one of them, and the locks of all.
+/// Forks this process. Fails if it is multithreaded: the child would have only one thread, but inherit the
+/// locks of all.
 pub fn fork() -> io::Result<ForkResult> {
     if fs::read_dir("/proc/self/task")?.count() != 1 {
-        return Err(io::Error::other(
-            "a process with several threads cannot be forked",
-        ));
+        return Err(io::Error::other("cannot fork a multithreaded process"));
     }
-    // SAFETY: there is no other thread whose state the child could find half changed.
+    // SAFETY: there is no other thread whose state the child could observe mid-update.
     Ok(unsafe { nix::unistd::fork() }?)
 }
 
@@ -36,14 +35,15 @@ pub fn fork_abandoning_threads() -> io::Result<ForkResult> {
     Ok(unsafe { nix::unistd::fork() }?)
 }
 
-/// Takes capabilities away from this process and from every program that it may start. Needs CAP_SETPCAP.
+/// Drops capabilities from the bounding set of this process and of every program that it starts. Needs
+/// CAP_SETPCAP.
 pub fn limit_capabilities(kept: Capabilities) -> io::Result<()> {
     for capability in (0..u64::BITS).filter(|capability| !kept.has(*capability)) {
         // SAFETY: takes a number and touches no memory.
         let result = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
         if result != 0 {
             let error = io::Error::last_os_error();
-            // Above the last one that the kernel knows.
+            // The number exceeds the last capability that the kernel knows.
             if error.raw_os_error() == Some(libc::EINVAL) {
                 break;
             }
@@ -70,7 +70,7 @@ struct CapabilityWord {
     inheritable: u32,
 }
 
-/// Keeps these capabilities only, of those that this process has.
+/// Drops all capabilities of this process except `kept`.
 pub fn set_capabilities(kept: Capabilities) -> io::Result<()> {
     let header = CapabilityHeader {
         version: CAPABILITY_VERSION,
@@ -94,16 +94,16 @@ pub fn set_capabilities(kept: Capabilities) -> io::Result<()> {
     }
 }
 
-/// Gives a program that is about to start the usual reactions to signals, in place of this program's.
+/// Restores the default signal dispositions, for a program that is about to be executed.
 pub fn reset_signals() -> io::Result<()> {
     for each in Signal::iterator().filter(|each| !matches!(each, Signal::SIGKILL | Signal::SIGSTOP)) {
-        // SAFETY: the default action is no handler of ours, so no code of ours runs in signal context.
+        // SAFETY: the default action runs none of our code in signal context.
         unsafe { signal(each, SigHandler::SigDfl) }?;
     }
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// Closes all descriptors above standard error as soon as another program replaces this one.
+/// Sets close-on-exec on all descriptors above standard error.
 pub fn close_descriptors_on_exec() -> io::Result<()> {
     // SAFETY: changes a flag of descriptors, which stay open.
     let result = unsafe {
@@ -121,7 +121,7 @@ pub fn close_descriptors_on_exec() -> io::Result<()> {
     }
 }
 
-/// Tells a terminal, and the programs in it, how large it is.
+/// Sets a terminal's window size, which notifies the programs that use it.
 pub fn resize_terminal(terminal: impl AsFd, columns: u16, rows: u16) -> io::Result<()> {
     let size = libc::winsize {
         ws_row: rows,

@@ -70,7 +70,7 @@ impl TokenBucket {
     }
 }
 
-/// A queueing discipline as the kernel has it.
+/// A queueing discipline as observed in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Qdisc {
     /// As in `tbf`.
@@ -82,7 +82,8 @@ pub struct Qdisc {
 }
 
 impl Rtnl {
-    /// Adds an `ifb` link, up: traffic redirected to it passes its queue and returns to its former path.
+    /// Adds an `ifb` link and sets it up. Traffic redirected to it passes its queue and then resumes its
+    /// original path.
     pub fn add_ifb(&mut self, name: &str, mtu: u32) -> Result<(), Error> {
         self.add_link(("add ifb", name), LinkIfb::new(name).mtu(mtu).up())
     }

@@ -27,7 +27,7 @@ pub const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 /// The number of the table of local and broadcast routes.
 pub const LOCAL: u32 = 255;
 
-/// `RTPROT_KERNEL`: routes that come and go with an address.
+/// `RTPROT_KERNEL`: routes that the kernel adds and deletes with an address.
 pub const PROTOCOL_KERNEL: u8 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -90,7 +90,7 @@ impl Route {
         let mut message = RouteMessage::default();
         message.header.address_family = family(self.destination.addr());
         message.header.destination_prefix_length = self.destination.prefix_len();
-        // Larger numbers have only the attribute.
+        // Larger table numbers fit only into the attribute.
         message.header.table = u8::try_from(table).unwrap_or(RouteHeader::RT_TABLE_UNSPEC);
         message.header.protocol = RouteProtocol::from(self.protocol);
         message.header.scope = match self.scope {
@@ -169,7 +169,7 @@ impl Route {
         Some(route)
     }
 
-    /// Reads the answer to a lookup: a cached copy of a route of any table.
+    /// Parses the response to a lookup: a cached copy of a route of any table.
     fn from_lookup(mut message: RouteMessage) -> Option<Self> {
         message.header.flags.remove(RouteFlags::Cloned);
         Self::of_any_table(&message)
@@ -210,9 +210,9 @@ impl fmt::Display for Route {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Packet {
     pub destination: IpAddr,
-    /// None lets the kernel choose it, for a packet of this host.
+    /// `None` lets the kernel choose the source of a locally generated packet.
     pub source: Option<IpAddr>,
-    /// Index of the incoming link; none for a packet of this host.
+    /// The index of the incoming link. `None` for a locally generated packet.
     pub in_link: Option<u32>,
     /// Firewall mark, which routing rules may match.
     pub mark: u32,
@@ -290,7 +290,8 @@ impl<S: Socket> Rtnl<S> {
                 );
                 match routes.await {
                     Ok(routes) => found.extend(routes),
-                    // The kernel creates the table of IPv4 with its first route, which a host with IPv6 alone never has.
+                    // The kernel creates the IPv4 table with its first route, which an IPv6-only host never
+                    // has.
                     Err(error) if error.is_gone() => {}
                     Err(error) => return Err(error),
                 }
@@ -315,7 +316,7 @@ impl<S: Socket> Rtnl<S> {
         S::output(found.boxed())
     }
 
-    /// Looks up what happens to a packet, by the kernel's routing rules and all tables.
+    /// Looks up the route of a packet, using the kernel's routing rules and all tables.
     pub fn way_of(&mut self, packet: Packet) -> Answer<'_, S, RouteLookup> {
         let found = self.look_up(packet, |message| match message.header.kind {
             RouteType::Unicast => Route::from_lookup(message).map(RouteLookup::Along),

@@ -1,15 +1,16 @@
 //! Requests to rtnetlink, and the kernel's errors.
 //!
-//! Roles sync through [`Rtnl::shared`]: a connection of the crate `rtnetlink`, which runs as a task and which clones share. Its
-//! operations are futures.
+//! Roles sync through [`Rtnl::shared`]: a connection of the crate `rtnetlink`, which runs as a task and which
+//! clones share. Its operations are futures.
 //!
-//! [`Rtnl::open`] opens a socket that blocks, whose operations return their result. That is for code outside tasks: commands, the
-//! CNI plugin, the proxy's thread, and work in other network namespaces. It is also for calls that a client waits for (CNI ADD and
-//! DEL, a DNS query, a new connection): the kernel answers before the sending call returns, whereas a connection costs two
-//! switches of tasks for each request. Host ports and a few lookups at the start of a role block too, although they run in tasks.
+//! [`Rtnl::open`] opens a blocking socket, whose operations return their result. It is for code outside
+//! tasks: commands, the CNI plugin, the proxy's thread, and work in other network namespaces. It is also for
+//! calls that a client waits for (CNI ADD and DEL, a DNS query, a new connection): the kernel responds before
+//! the send call returns, whereas a connection costs two task switches per request. Host ports and a few
+//! lookups at the start of a role also block, although they run in tasks.
 //!
-//! A socket belongs to the network namespace of the thread that opened it, wherever it is used afterwards. One visit to a
-//! namespace ([`Rtnl::open_in`]) is enough to work in it from anywhere.
+//! A socket belongs to the network namespace of the thread that opened it, wherever it is used afterwards. A
+//! socket from [`Rtnl::open_in`] therefore operates on its namespace from any thread.
 
 use std::fmt::Display;
 use std::io;
@@ -33,7 +34,8 @@ use crate::attr::Reader;
 use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage};
 use crate::netns::NetNs;
 
-/// Attempts at a dump of a table that changes meanwhile; the last result is returned as it is.
+/// The maximum number of attempts at an interrupted dump. The last result is returned even if it is
+/// inconsistent.
 const DUMP_ATTEMPTS_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +46,7 @@ pub struct Error {
     /// As in `10.244.2.0/24 dev 4`.
     pub object: String,
     pub source: io::Error,
-    /// The kernel's explanation, if it gave one.
+    /// The kernel's extended ACK message, if any.
     pub hint: Option<String>,
 }
 
@@ -135,7 +137,8 @@ impl Socket for Blocking {
 
     #[expect(clippy::expect_used, reason = "the work awaits only this socket")]
     fn output<'a, T: Send + 'a>(work: BoxFuture<'a, T>) -> T {
-        work.now_or_never().expect("a blocking socket answers at once")
+        work.now_or_never()
+            .expect("a blocking socket never returns Pending")
     }
 }
 
@@ -153,13 +156,14 @@ enum Transport {
     Connection(Handle),
 }
 
-/// The kernel's error and its explanation.
+/// The kernel's error and its extended ACK message.
 type Refusal = (io::Error, Option<String>);
 type Request = NetlinkMessage<RouteNetlinkMessage>;
 type Each<'e> = &'e mut (dyn FnMut(RouteNetlinkMessage) + Send);
 
 impl Transport {
-    /// Passes the objects in the answer to `each`. False when a change interrupted the answer.
+    /// Passes the objects in the response to `each`. Returns false if a concurrent change interrupted the
+    /// dump.
     async fn exchange(&mut self, mut request: Request, each: Each<'_>) -> Result<bool, Refusal> {
         match self {
             Self::Connection(handle) => exchange_over(handle, request, each).await,
@@ -175,7 +179,7 @@ impl Transport {
     }
 }
 
-/// The crate's own requests hide that an answer was interrupted, and the kernel's explanation.
+/// The request methods of `rtnetlink` hide interrupted dumps and extended ACK messages.
 async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) -> Result<bool, Refusal> {
     let refused = |code: i32, attributes| {
         let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
@@ -190,7 +194,7 @@ async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) ->
         match answer.payload {
             NetlinkPayload::InnerMessage(message) => each(message),
             NetlinkPayload::Error(error) if error.code.is_none() => return Ok(is_consistent),
-            // Behind the header of the request, which the kernel repeats.
+            // The attributes follow the header of the request, which the kernel echoes.
             NetlinkPayload::Error(error) => {
                 return refused(
                     error.raw_code(),
@@ -234,7 +238,7 @@ impl Rtnl {
 }
 
 impl Rtnl<Shared> {
-    /// Opens a connection in the namespace of the calling thread. It ends with the last clone.
+    /// Opens a connection in the namespace of the calling thread. It closes when the last clone is dropped.
     ///
     /// # Panics
     /// Outside a tokio runtime with I/O.
@@ -262,7 +266,7 @@ impl<S: Socket> Rtnl<S> {
         }
     }
 
-    /// The number of requests so far. A dump counts once, unless it had to be read again.
+    /// The number of requests sent so far. A dump counts once, unless it was retried.
     pub fn requests_sent(&self) -> u32 {
         self.requests.load(Ordering::Relaxed)
     }
@@ -294,7 +298,7 @@ impl<S: Socket> Rtnl<S> {
         S::output(acknowledged.map(|found| found.map(drop)).boxed())
     }
 
-    /// Sends a request to delete an object, which may be gone already.
+    /// Sends a delete request. Succeeds if the object does not exist.
     pub(crate) fn delete(
         &mut self,
         about: (&'static str, impl Display),
@@ -305,7 +309,7 @@ impl<S: Socket> Rtnl<S> {
         S::output(deleted.boxed())
     }
 
-    /// Sends a request and returns what comes before its acknowledgement.
+    /// Sends a request and returns the responses that precede its acknowledgement.
     pub(crate) fn get<'a, T: Send + 'a>(
         &'a mut self,
         about: (&'static str, impl Display),
@@ -326,7 +330,7 @@ impl<S: Socket> Rtnl<S> {
         S::output(self.list(about, message, NLM_F_DUMP, read))
     }
 
-    /// Sends a request and reads the answer. An answer that a change interrupted is read again.
+    /// Sends a request and reads the response. An interrupted dump is retried.
     fn list<'a, T: Send + 'a>(
         &'a mut self,
         (operation, object): (&'static str, impl Display),

@@ -8,7 +8,7 @@ use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction
 /// Lets a closed pipe terminate the process, as is usual for programs that print. Rust ignores SIGPIPE, so that
 /// `svcnet lab list | head -1` would panic. Not for servers, which must survive a closed log pipe.
 pub fn end_on_broken_pipe() {
-    // SAFETY: the default action is no handler of ours, so no code of ours runs in signal context.
+    // SAFETY: the default action runs none of our code in signal context.
     let result = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
     if let Err(error) = result {
         tracing::debug!(%error, "cannot reset SIGPIPE");
@@ -31,6 +31,6 @@ pub fn interrupt(thread: &JoinHandle<()>) {
         tracing::debug!(%error, "cannot handle SIGURG");
         return;
     }
-    // SAFETY: the handle is neither joined nor detached while it is borrowed, so the thread's number is valid.
+    // SAFETY: the handle is neither joined nor detached while it is borrowed, so the thread ID is valid.
     unsafe { libc::pthread_kill(thread.as_pthread_t(), INTERRUPTION as libc::c_int) };
 }

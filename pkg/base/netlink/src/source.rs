@@ -1,5 +1,5 @@
-//! Which of several addresses on a link this host sends from. A virtual address, as keepalived and kube-vip add it, may come
-//! first on the link.
+//! Source address selection among the addresses of a link. A virtual address, such as those of keepalived and
+//! kube-vip, may be listed first on the link.
 
 use std::net::IpAddr;
 
@@ -10,15 +10,15 @@ use crate::addr::Address;
 use crate::route::{PROTOCOL_SVCNET, Route};
 use crate::rt::{Error, Rtnl, Shared};
 
-/// What speaks against an IPv6 address, the most important first.
+/// The reasons not to use an IPv6 address as the source, most important first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SourceRank {
-    /// Duplicate address detection runs or has failed.
+    /// Duplicate address detection is in progress or has failed.
     unconfirmed: bool,
     deprecated: bool,
     /// For IPv6 a privacy address that is replaced every day (RFC 8981), for IPv4 a secondary one.
     temporary: bool,
-    /// A /128 without an end, as a virtual address has. One from DHCP expires.
+    /// A /128 with an infinite lifetime, which is typical of a virtual address. One from DHCP expires.
     lone: bool,
 }
 
@@ -36,7 +36,7 @@ impl SourceRank {
 }
 
 impl Rtnl<Shared> {
-    /// The addresses of all links. Of those on one link, the one that this host sends from comes first in its family.
+    /// The addresses of all links. On each link, the preferred source address comes first in its family.
     pub(crate) async fn addresses_by_use(&mut self, routes: &[Route]) -> Result<Vec<Address>, Error> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let read = |answer| match answer {

@@ -1,18 +1,18 @@
-//! Refuses system calls of a process and of all that it starts (seccomp).
+//! Denies system calls to a process and its descendants (seccomp).
 //!
-//! The kernel remembers which calls a filter always admits, so these cost nothing.
+//! The kernel caches which calls a filter always allows, so these have no overhead.
 
 use std::io;
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_K, BPF_LD, BPF_RET, BPF_W, sock_filter};
 
-/// A system call to refuse, with an error of the C library.
+/// A system call to deny, with the errno to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
     Always(libc::c_long, libc::c_int),
-    /// If the first argument has one of these bits.
+    /// Denies the call if its first argument has one of these bits.
     WithFlags(libc::c_long, u32, libc::c_int),
-    /// If the first argument has this value.
+    /// Denies the call if its first argument has this value.
     WithValue(libc::c_long, u32, libc::c_int),
 }
 
@@ -26,7 +26,7 @@ const ARCHITECTURE: u32 = 0xC000_00B7;
 const NUMBER: u32 = 0;
 const ARCHITECTURE_AT: u32 = 4;
 const FIRST_ARGUMENT: u32 = 16;
-/// Calls of x86-64 with 32-bit pointers have this bit, and other numbers otherwise.
+/// The bit that marks calls of the x32 ABI (x86-64 with 32-bit pointers), which numbers them differently.
 const X32: u32 = 0x4000_0000;
 
 /// Installs the filter, which cannot be removed. The process must have `no_new_privs`, or CAP_SYS_ADMIN.
@@ -60,7 +60,7 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
     let only_if = |operator, value, count| instruction(BPF_JMP | operator | BPF_K, value, 0, count);
     let mut program = vec![
         load(ARCHITECTURE_AT),
-        // Programs for other architectures number their calls otherwise.
+        // Other architectures use different system call numbers.
         instruction(BPF_JMP | BPF_JEQ | BPF_K, ARCHITECTURE, 1, 0),
         error(libc::ENOSYS),
         load(NUMBER),

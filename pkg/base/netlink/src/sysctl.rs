@@ -44,7 +44,7 @@ pub fn is_read_only(name: &str) -> bool {
     fs::metadata(path(name)).is_ok_and(|meta| meta.permissions().readonly())
 }
 
-/// Sets a parameter, and returns its former value if that was another one.
+/// Sets a parameter, and returns its previous value if it changed.
 pub fn set(name: &str, value: &str) -> Result<Option<String>, Error> {
     let former = read(name)?;
     if former == value {

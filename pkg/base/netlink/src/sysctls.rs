@@ -1,12 +1,12 @@
-//! Kernel parameters that a role changes, with their former values.
+//! Kernel parameters that a role changes, with their previous values.
 //!
-//! The former value is recorded first, in `RUN-DIR/ROLE-sysctls.json`, so that a later process or `svcnet cleanup` can restore
-//! it. Each role has its own file, because roles may run in separate processes. Parameters of links that svcnet creates are not
-//! recorded: they go with the link.
+//! The previous value is recorded first, in `RUN-DIR/ROLE-sysctls.json`, so that a later process or `svcnet
+//! cleanup` can restore it. Each role has its own file, because roles may run in separate processes.
+//! Parameters of links that svcnet creates are not recorded: they are deleted with the link.
 //!
-//! Two parameters set others (`inet_forward_change` and `addrconf_fixup_forwarding` in the kernel): `net/ipv4/ip_forward` and
-//! `net/ipv6/conf/all/forwarding` set the forwarding of all links, and the former inverts `accept_redirects`. Those are recorded
-//! too, and restored afterwards.
+//! Two parameters set others (`inet_forward_change` and `addrconf_fixup_forwarding` in the kernel):
+//! `net/ipv4/ip_forward` and `net/ipv6/conf/all/forwarding` set the forwarding of all links, and the former
+//! inverts `accept_redirects`. Those are recorded too, and restored afterwards.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -47,7 +47,7 @@ impl Lock {
 pub enum Error {
     #[error(transparent)]
     Kernel(#[from] sysctl::Error),
-    /// The former value could not be recorded.
+    /// The previous value could not be recorded.
     #[error("write {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
 }
@@ -72,7 +72,7 @@ impl Sysctls {
         }
     }
 
-    /// Those of every role with a file in the directory.
+    /// The records of every role that has a file in the directory.
     pub fn all(run_dir: &Path) -> Vec<Self> {
         let entries = fs::read_dir(run_dir).into_iter().flatten().flatten();
         let is_ours = |path: &PathBuf| path.to_string_lossy().ends_with(FILE_SUFFIX);
@@ -85,20 +85,20 @@ impl Sysctls {
         &self.path
     }
 
-    /// The former values. A damaged file counts as empty.
+    /// The previous values. A corrupt file counts as empty.
     pub fn former(&self) -> BTreeMap<String, String> {
         let text = fs::read(&self.path).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// The former values in the order to restore them: a parameter that sets others comes before those.
+    /// The previous values in restore order: a parameter that sets others comes before them.
     pub fn former_in_order(&self) -> Vec<(String, String)> {
         let mut former: Vec<_> = self.former().into_iter().collect();
         former.sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
         former
     }
 
-    /// Sets a parameter, and records its former value.
+    /// Sets a parameter, and records its previous value.
     pub fn set(&self, name: &str, value: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
         let current = sysctl::read(name)?;
@@ -108,7 +108,7 @@ impl Sysctls {
         let before = self.former();
         let mut former = before.clone();
         former.entry(name.into()).or_insert(current);
-        for follower in followers(name) {
+        for follower in dependent_parameters(name) {
             if let Ok(current) = sysctl::read(&follower) {
                 former.entry(follower).or_insert(current);
             }
@@ -124,7 +124,7 @@ impl Sysctls {
         Ok(())
     }
 
-    /// Records the former value of another setting before it is changed, unless one is recorded already.
+    /// Records the previous value of a setting other than a sysctl, unless one is already recorded.
     pub fn note(&self, name: &str, value: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
         let mut former = self.former();
@@ -179,7 +179,7 @@ impl Sysctls {
 }
 
 /// The parameters that the kernel sets together with this one.
-fn followers(name: &str) -> Vec<String> {
+fn dependent_parameters(name: &str) -> Vec<String> {
     let (family, fixed): (&str, &[&str]) = match name {
         IPV4_FORWARD => ("net/ipv4/conf", &["net/ipv4/conf/all/accept_redirects"]),
         IPV6_FORWARD => ("net/ipv6/conf", &[]),

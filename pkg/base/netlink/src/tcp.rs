@@ -13,7 +13,8 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     listen_beside(address, &[])
 }
 
-/// Like [`listen`], but `::` leaves IPv4 out if one of the `others` has its port there: the kernel would refuse one of the two.
+/// Like [`listen`], but `::` is IPv6-only if one of the `others` uses the same port for IPv4: the kernel
+/// would reject one of the two.
 pub fn listen_beside(address: SocketAddr, others: &[SocketAddr]) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
     if address.ip() == Ipv6Addr::UNSPECIFIED {

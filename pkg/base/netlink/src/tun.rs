@@ -8,14 +8,15 @@ use std::os::fd::AsRawFd;
 /// The device file, which a container may lack.
 pub const PATH: &str = "/dev/net/tun";
 
-/// Creates a link, down, that exists as long as the file is open. Each read or write is one IP packet behind a `struct virtio_net_hdr`:
-/// the kernel leaves checksums and the segmentation of TCP to the program, as to a network card.
+/// Creates a link, initially down, that exists as long as the file is open. Each read or write is one IP
+/// packet preceded by a `struct virtio_net_hdr`: the kernel offloads checksums and TCP segmentation to the
+/// program, as to a network card.
 pub fn create(name: &str) -> io::Result<File> {
     if name.len() >= libc::IFNAMSIZ {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     let file = OpenOptions::new().read(true).write(true).open(PATH)?;
-    // SAFETY: a structure of numbers and pointers, for all of which zero is a value.
+    // SAFETY: the struct contains only integers and pointers, for which all-zero is valid.
     let mut request: libc::ifreq = unsafe { MaybeUninit::zeroed().assume_init() };
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
         *to = libc::c_char::from_ne_bytes([from]);

@@ -21,7 +21,7 @@ impl Peer {
     const LENGTH: libc::socklen_t = size_of::<Self>() as libc::socklen_t;
 
     fn zeroed() -> Self {
-        // SAFETY: all members are plain numbers, for which all bits zero is a value.
+        // SAFETY: all members are plain integers, for which all-zero is valid.
         unsafe { MaybeUninit::zeroed().assume_init() }
     }
 
@@ -57,7 +57,7 @@ pub struct Datagram<'a> {
     pub bytes: &'a [u8],
     /// Whether it was truncated.
     pub cut: bool,
-    /// Not sent if it stays empty.
+    /// The reply. An empty one is not sent.
     pub reply: &'a mut Vec<u8>,
     peer: &'a Peer,
 }
@@ -206,7 +206,7 @@ impl Batch {
 }
 
 fn empty_header() -> libc::mmsghdr {
-    // SAFETY: a structure of numbers and pointers, for all of which zero is a value (the null pointer).
+    // SAFETY: the struct contains only integers and pointers, for which all-zero is valid.
     unsafe { MaybeUninit::zeroed().assume_init() }
 }
 

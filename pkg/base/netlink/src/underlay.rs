@@ -29,7 +29,8 @@ pub struct Underlay {
 }
 
 impl Underlay {
-    /// The MTU of pods: what fits this link with VXLAN, or less if configured. The kernel refuses a larger one.
+    /// The pod MTU: this link's MTU less the VXLAN overhead, or the configured value if that is smaller. The
+    /// kernel rejects a larger one.
     pub fn pod_mtu(&self, wanted: Option<u32>) -> u32 {
         let fitting = self.mtu.saturating_sub(vxlan_overhead(self.address));
         wanted.map_or(fitting, |wanted| wanted.min(fitting))
@@ -76,7 +77,7 @@ impl FromStr for LinkSelector {
         if let Ok(address) = text.parse() {
             return Ok(Self::Address(address));
         }
-        // IFNAMSIZ, and what the kernel refuses (dev_valid_name).
+        // IFNAMSIZ, and the characters that the kernel rejects (dev_valid_name).
         let bad = |c: char| c.is_whitespace() || c == '/' || c == ':';
         if matches!(text, "" | "." | "..") || text.len() > 15 || text.contains(bad) {
             return Err(format!(
@@ -145,8 +146,8 @@ impl PartialEq for Pattern {
 
 impl Eq for Pattern {}
 
-/// The operator's choice of the underlay. The first field that is set counts. By default it is the link of the default route,
-/// or the only link with an address.
+/// The operator's choice of the underlay. The first field that is set applies. The default is the link of the
+/// default route, or the only link with an address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Choice {
     /// The node's address (`--node-ip`).
@@ -166,7 +167,7 @@ impl Choice {
     }
 }
 
-/// Why there is no underlay, perhaps only for now. `available` lists the links to choose from.
+/// Why there is no underlay, possibly only temporarily. `available` lists the candidate links.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoUnderlay {
     #[error("no link has the node's address {address} (--node-ip); available: {available}")]
@@ -174,9 +175,7 @@ pub enum NoUnderlay {
     /// `flag` includes the value.
     #[error("no link matches {flag}; available: {available}")]
     NoSuchLink { flag: String, available: String },
-    #[error(
-        "no route leads to {to} (--iface-can-reach) through a link to other hosts; available: {available}"
-    )]
+    #[error("no route to {to} (--iface-can-reach) through a link to other hosts; available: {available}")]
     NoWay { to: IpAddr, available: String },
     #[error("link {0} has no address")]
     NoAddress(String),
@@ -222,12 +221,13 @@ pub fn find<'a, S: Socket>(
 
 struct Candidates<'a> {
     links: &'a [Link],
-    /// On each link, the one that this host sends from comes first.
+    /// On each link, the preferred source address comes first.
     addresses: &'a [Address],
 }
 
 impl Candidates<'_> {
-    /// The link of the default route that counts. A router may advertise one on a link that never gets an address.
+    /// The link of the best usable default route. A router may advertise one on a link that never gets an
+    /// address.
     fn best_of(&self, default_routes: &[Route]) -> Option<u32> {
         let usable = default_routes.iter().filter_map(|route| {
             let link = self.links.iter().find(|l| l.index == route.link)?;
@@ -285,7 +285,7 @@ impl Candidates<'_> {
         }
         let flag = match &choice.pattern {
             Some(pattern) => format!("--iface-regex {}", pattern.text),
-            None if choice.interfaces.is_empty() => return self.choose_freely(routed),
+            None if choice.interfaces.is_empty() => return self.choose_default(routed),
             None => {
                 let interfaces: Vec<String> = choice.interfaces.iter().map(LinkSelector::to_string).collect();
                 format!("--iface {}", interfaces.join(","))
@@ -298,7 +298,7 @@ impl Candidates<'_> {
     }
 
     /// The link of the default route, or the only link.
-    fn choose_freely(&self, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
+    fn choose_default(&self, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
         if let Some(link) = self.links.iter().find(|l| Some(l.index) == routed) {
             return self.first_of(link);
         }
@@ -554,7 +554,7 @@ mod tests {
         };
         assert_eq!(pick(&by_reach, Some(3)), eth1());
         let none = pick(&by_reach, Some(1)).unwrap_err();
-        assert!(none.starts_with("no route leads to 192.168.7.1"), "{none}");
+        assert!(none.starts_with("no route to 192.168.7.1"), "{none}");
     }
 
     #[test]

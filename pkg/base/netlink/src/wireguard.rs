@@ -1,4 +1,4 @@
-//! The kernel's WireGuard devices, configured through generic netlink. Numbers as in `include/uapi/linux/wireguard.h`.
+//! The kernel's WireGuard devices, configured through generic netlink. Constants as in `include/uapi/linux/wireguard.h`.
 //!
 //! The types also describe devices in user space, which take them as JSON from agents of any release.
 
@@ -54,21 +54,22 @@ pub struct Device {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub key: Key,
-    /// Where packets are sent: as configured, or where the last authentic packet came from.
+    /// The peer's endpoint: as configured, or the source of the last authenticated packet.
     pub endpoint: Option<SocketAddr>,
-    /// 0 for none.
+    /// The persistent keepalive interval. 0 disables it.
     pub keepalive_seconds: u16,
     /// The destinations of packets to the peer, and the only sources of packets from it.
     pub allowed: Vec<IpNet>,
     pub last_handshake: Option<SystemTime>,
-    /// Authentic bytes, handshakes included.
+    /// Authenticated bytes received, including handshakes.
     pub received_bytes: u64,
 }
 
 /// A change of a device. It has no `Debug`, because it may hold a private key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Ends all sessions for sending. Packets wait for the next handshake, and those of former sessions still arrive.
+    /// Invalidates all sessions for sending. Outgoing packets wait for the next handshake, and incoming
+    /// packets of previous sessions are still accepted.
     PrivateKey(Key),
     Port(u16),
     /// Adds or changes a peer.
@@ -79,15 +80,16 @@ pub enum Change {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerChange {
     pub key: Key,
-    /// `None` keeps it.
+    /// `None` keeps the current endpoint.
     pub endpoint: Option<SocketAddr>,
     pub keepalive_seconds: u16,
-    /// Networks to add. Each is taken from the peer that had it, in one step.
+    /// Allowed IPs to add. Each is moved atomically from the peer that had it.
     pub allowed: Vec<IpNet>,
 }
 
 impl<S: rt::Socket> Rtnl<S> {
-    /// Adds a WireGuard link, down. The kernel loads the module; without it, the error [`is_unsupported`](rt::Error::is_unsupported).
+    /// Adds a WireGuard link, initially down. The kernel loads the module; without it, the error satisfies
+    /// [`is_unsupported`](rt::Error::is_unsupported).
     pub fn add_wireguard(&mut self, name: &str) -> Answer<'_, S, ()> {
         let link = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Wireguard);
         self.add_link(("add wireguard", name), link.name(name))
@@ -122,7 +124,7 @@ impl Wireguard {
             let request = genl::message(self.family, SET_DEVICE, NLM_F_ACK, |w| {
                 write_change(w.text(DEVICE_NAME, name), &change);
             });
-            self.socket.ask(request, &what, |_| Some(()))?;
+            self.socket.transact(request, &what, |_| Some(()))?;
         }
         Ok(())
     }

@@ -24,8 +24,8 @@ pub async fn give_back(shutdown: CancellationToken) {
             continue;
         }
         let given = tokio::task::spawn_blocking(|| {
-            memory::give_back();
-            memory::let_go_of_text();
+            memory::trim_heap();
+            memory::drop_code_pages();
         });
         if given.await.is_ok() {
             memory_use.settle(memory::held_kib());

@@ -166,7 +166,7 @@ impl Engine {
         };
         if self.trust != SyncState::Synced {
             // The initial lists were in memory several times.
-            svcnet_netlink::memory::give_back();
+            svcnet_netlink::memory::trim_heap();
         }
         self.trust = match (&result, self.trust) {
             (Ok(_), _) => SyncState::Synced,

@@ -2,7 +2,8 @@
 
 use jiff::Timestamp;
 
-/// `35s`, `4m10s`, `3h`, `2d5h`, `400d` or `3y40d`: the longer, the coarser (k8s.io/apimachinery, pkg/util/duration).
+/// Formats a duration as `35s`, `4m10s`, `3h`, `2d5h`, `400d` or `3y40d`. Longer durations have less
+/// precision (k8s.io/apimachinery, pkg/util/duration).
 pub fn human_duration(seconds: i64) -> String {
     let two = |big: i64, unit: &str, small: i64, small_unit: &str| match small {
         0 => format!("{big}{unit}"),
@@ -11,7 +12,7 @@ pub fn human_duration(seconds: i64) -> String {
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let days = hours / 24;
     match () {
-        // Clocks may differ by a second.
+        // Tolerate one second of clock skew.
         () if seconds < -1 => "<invalid>".to_string(),
         () if seconds < 0 => "0s".to_string(),
         () if seconds < 120 => format!("{seconds}s"),

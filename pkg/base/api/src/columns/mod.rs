@@ -21,7 +21,7 @@ use crate::kind::{Column, Kind};
 use crate::rules::Fields;
 use crate::selector::LabelSelector;
 
-/// For empty cells.
+/// The placeholder for empty cells.
 const NONE: &str = "<none>";
 
 /// The part of the object in each row of a Table (`includeObject` of metav1.TableOptions).
@@ -115,7 +115,7 @@ pub(crate) const AGE: Column = column(
     |object, now| json!(age_since(object["metadata"].text("creationTimestamp"), now)),
 );
 
-/// When the object was created, for kinds whose age does not matter.
+/// The creation timestamp, for kinds that show it instead of the age.
 pub(crate) const CREATED_AT: Column = Column {
     type_: "date",
     ..column(

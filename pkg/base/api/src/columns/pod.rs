@@ -57,7 +57,7 @@ fn ready(pod: &Value) -> String {
     let statuses = pod["status"].list("containerStatuses");
     let total = pod["spec"].list("containers").len() + sidecars(pod).count();
     let ready = if statuses.is_empty() && condition(pod, "Ready") == Some("True") {
-        // svcnet's pods report no container statuses.
+        // Pods that svcnet runs report no container statuses.
         total
     } else {
         let all = statuses.iter().chain(started_sidecars(pod));
@@ -66,13 +66,13 @@ fn ready(pod: &Value) -> String {
     format!("{ready}/{total}")
 }
 
-/// Init containers that go on beside the others.
+/// The sidecars: init containers that keep running alongside the regular containers.
 fn sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
     let containers = pod["spec"].list("initContainers").iter();
     containers.filter(|container| container.text("restartPolicy") == "Always")
 }
 
-/// The statuses of the sidecars that run.
+/// The statuses of the running sidecars.
 fn started_sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
     let statuses = pod["status"].list("initContainerStatuses").iter();
     statuses.filter(|status| is_started_sidecar(pod, status))
@@ -120,7 +120,7 @@ fn status(pod: &Value) -> String {
     text
 }
 
-/// The init container that the others wait for, with its place among them.
+/// The init container that blocks the pod's startup, and its index.
 fn initializing(pod: &Value) -> Option<(usize, &Value)> {
     let statuses = pod["status"].list("initContainerStatuses");
     statuses.iter().enumerate().find(|(_, c)| {
@@ -140,7 +140,7 @@ fn init_status(pod: &Value) -> Option<String> {
     })
 }
 
-/// Why a container is waiting or has ended.
+/// The reason why a container is waiting or has terminated.
 fn container_reason(container: &Value) -> Option<String> {
     let state = &container["state"];
     let waiting = state["waiting"].text("reason");

@@ -64,7 +64,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// What cannot change of a driver; the number of volumes that it can attach may.
+/// The immutable fields of a driver. Its limit on attached volumes is mutable.
 fn identity(driver: &Value) -> (&str, &[Value]) {
     (driver.text("nodeID"), driver.list("topologyKeys"))
 }

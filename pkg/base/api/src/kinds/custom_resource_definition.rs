@@ -16,7 +16,8 @@ pub(crate) const KIND: Kind = Kind {
     volatile: true,
     columns: &COLUMNS,
     always_empty: Some(
-        "svcnet takes no CustomResourceDefinitions: its kinds are built in, and `kubectl api-resources` lists them",
+        "svcnet does not accept CustomResourceDefinitions: its kinds are built in, and `kubectl \
+         api-resources` lists them",
     ),
     ..Kind::BASE
 };

@@ -15,7 +15,7 @@ use crate::types::legacy;
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
-/// Zones, and nodes, that an endpoint is for.
+/// The maximum number of zone hints, and of node hints, per endpoint.
 const HINTS_MAX: usize = 8;
 
 pub(crate) const KIND: Kind = Kind {
@@ -47,7 +47,7 @@ fn default(new: &mut Value, old: Option<&Value>) {
         }
     }
     for port in new.objects_mut("ports") {
-        // An empty name is a value here, and is written out.
+        // An empty name is a valid value here, and is serialized.
         port.entry("name").or_insert_with(|| "".into());
         port.entry("protocol").or_insert_with(|| "TCP".into());
     }
@@ -73,7 +73,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 .items()
                 .flat_map(|endpoint| validate_endpoint(&endpoint, type_.text())),
         );
-        // Earlier versions stored any hints. Their slices can still be changed.
+        // Earlier versions did not validate hints. Slices that they stored must remain updatable.
         let stored = LazyCell::new(|| -> HashSet<&Value> {
             old.into_iter().flat_map(|old| old.list("endpoints")).collect()
         });
@@ -113,7 +113,7 @@ fn validate_endpoint(endpoint: &Field<'_>, type_: &str) -> Vec<FieldError> {
     errors
 }
 
-/// `IsFullyQualifiedDomainName` of k8s.io/apimachinery: two labels or more, and a dot at the end if the author likes.
+/// `IsFullyQualifiedDomainName` of k8s.io/apimachinery: at least two labels, and an optional trailing dot.
 fn validate_domain(address: &Field<'_>) -> Vec<FieldError> {
     let text = address.text();
     if text.is_empty() {

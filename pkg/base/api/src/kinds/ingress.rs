@@ -136,7 +136,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Errors of the stored object. An update may keep them.
+/// Validation errors that the stored object already has. An update may keep them.
 #[derive(Default)]
 struct Legacy {
     secret_names: bool,

@@ -29,7 +29,7 @@ const COLUMNS: [Column; 4] = [
         type_: "boolean",
         ..column(
             "Auto Assign",
-            "Whether Services get addresses without asking for the pool.",
+            "Whether addresses are assigned to Services that do not request the pool.",
             |pool, _| pool["spec"]["autoAssign"].clone(),
         )
     },
@@ -37,7 +37,7 @@ const COLUMNS: [Column; 4] = [
         type_: "boolean",
         ..column(
             "Avoid Buggy IPs",
-            "Whether addresses ending in .0 and .255 are left out.",
+            "Whether addresses ending in .0 and .255 are skipped.",
             |pool, _| pool["spec"]["avoidBuggyIPs"].clone(),
         )
     },

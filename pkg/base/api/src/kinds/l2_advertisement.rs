@@ -35,14 +35,18 @@ const COLUMNS: [Column; 5] = [
         "The pools that are announced, by label.",
         |it, _| as_json(&it["spec"]["ipAddressPoolSelectors"]),
     ),
-    column("Interfaces", "The links that are announced on.", |it, _| {
-        as_json(&it["spec"]["interfaces"])
-    }),
+    column(
+        "Interfaces",
+        "The interfaces on which addresses are announced.",
+        |it, _| as_json(&it["spec"]["interfaces"]),
+    ),
     Column {
         priority: 10,
-        ..column("Node Selectors", "The nodes that may announce.", |it, _| {
-            as_json(&it["spec"]["nodeSelectors"])
-        })
+        ..column(
+            "Node Selectors",
+            "The nodes that may announce the addresses.",
+            |it, _| as_json(&it["spec"]["nodeSelectors"]),
+        )
     },
 ];
 
@@ -59,8 +63,8 @@ fn default(new: &mut Value, old: Option<&Value>) {
     mark(new, old);
 }
 
-/// Annotates new objects outside MetalLB's namespace, which have no effect. Updates leave the annotation as it is: objects without it
-/// are older than it, and stay in effect.
+/// Annotates new objects outside MetalLB's namespace, which have no effect. Updates preserve the annotation:
+/// objects without it predate it and stay in effect.
 pub(super) fn mark(new: &mut Value, old: Option<&Value>) {
     let annotation = |object: &Value| object["metadata"]["annotations"][ANNOTATION_IGNORED].clone();
     let value = match old {
@@ -107,7 +111,7 @@ pub(super) fn selectors(list: &Field<'_>) -> Vec<FieldError> {
 }
 
 fn selector(field: &Field<'_>) -> Option<FieldError> {
-    // The schema check has ensured the form, not the operators and values.
+    // The schema check covers the structure, but not the operators and values.
     let typed = meta::LabelSelector::deserialize(field.value).ok()?;
     let error = LabelSelector::try_from(&typed).err()?;
     Some(field.invalid(error.to_string()))

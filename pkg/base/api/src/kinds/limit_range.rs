@@ -28,7 +28,7 @@ pub(crate) const KIND: Kind = Kind {
 
 const COLUMNS: [Column; 2] = [NAME, CREATED_AT];
 
-/// Containers get the highest limit, and request what their limit is.
+/// A container's limit defaults to the maximum, and its request to the limit.
 fn default(new: &mut Value, _old: Option<&Value>) {
     let limits = new.get_mut("spec").and_then(|spec| spec.get_mut("limits"));
     for limit in objects(limits) {
@@ -103,7 +103,8 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Two amounts, the first of which must not be more, and the fields that the error names: its path and its value.
+/// Two amounts, of which the first must not exceed the second, and the fields that supply the error's path
+/// and value.
 struct Order {
     less: (&'static str, &'static str),
     more: (&'static str, &'static str),

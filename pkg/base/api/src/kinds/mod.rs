@@ -44,7 +44,7 @@ use crate::kind::{Kind, NameRule};
 use crate::{gateway as gateway_api, metallb};
 
 impl Kind {
-    /// What most kinds have in common.
+    /// The default properties of a kind.
     pub(crate) const BASE: Self = Self {
         group: "",
         version: "v1",
@@ -108,7 +108,7 @@ impl Kind {
         ..Self::BASE
     };
 
-    /// The same kind in an older version with the same fields.
+    /// Derives an older version of this kind, with identical fields.
     pub(crate) const fn older(self, version: &'static str) -> Self {
         Self {
             version,

@@ -1,4 +1,5 @@
-//! Namespace. It has a label with its own name, and a finalizer that delays the deletion until its contents are gone.
+//! Namespace. It has a label with its own name, and a finalizer that delays the deletion until its contents
+//! are deleted.
 
 use serde_json::{Value, json};
 
@@ -8,7 +9,7 @@ use crate::kind::{Column, Kind, NameRule};
 use crate::names;
 use crate::rules::{Field, Fields, object_in, set_default};
 
-/// Label that lets selectors name a namespace.
+/// The label by which selectors can match a namespace's name.
 const LABEL_NAME: &str = "kubernetes.io/metadata.name";
 
 pub(crate) const KIND: Kind = Kind {

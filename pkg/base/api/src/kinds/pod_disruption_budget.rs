@@ -1,4 +1,5 @@
-//! PodDisruptionBudget: how many pods `kubectl drain` may take at a time. Messages are those of kube-apiserver (pkg/apis/policy).
+//! PodDisruptionBudget: how many pods `kubectl drain` may evict at a time. Messages are those of
+//! kube-apiserver (pkg/apis/policy).
 
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::rules::{Field, Fields, set_default};
 
-/// Higher ones belong to the system's own classes.
+/// The maximum user-defined priority. Higher values are reserved for system classes.
 const VALUE_MAX: i64 = 1_000_000_000;
 
 pub(crate) const KIND: Kind = Kind {

@@ -61,10 +61,14 @@ const ROLE_COLUMNS: [Column; 2] = [NAME, CREATED_AT];
 
 const BINDING_COLUMNS: [Column; 6] = [
     NAME,
-    column("Role", "The role that the subjects get.", |binding, _| {
-        let role = &binding["roleRef"];
-        json!(format!("{}/{}", role.text("kind"), role.text("name")))
-    }),
+    column(
+        "Role",
+        "The role that is granted to the subjects.",
+        |binding, _| {
+            let role = &binding["roleRef"];
+            json!(format!("{}/{}", role.text("kind"), role.text("name")))
+        },
+    ),
     AGE,
     wide(column("Users", "Users in the binding", |binding, _| {
         subjects(binding, "User")

@@ -1,5 +1,5 @@
-//! ResourceQuota: limits for all objects of a namespace together. Messages are those of kube-apiserver (pkg/apis/core/validation,
-//! ValidateResourceQuota).
+//! ResourceQuota: aggregate limits for a namespace. Messages are those of kube-apiserver
+//! (pkg/apis/core/validation, ValidateResourceQuota).
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
 ];
 const CONFLICTS: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
-/// What can be counted, and what can be summed up.
+/// The standard quota resources: object counts, then summed quantities.
 const COUNTED: [&str; 10] = [
     "configmaps",
     "persistentvolumeclaims",

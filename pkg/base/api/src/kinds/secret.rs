@@ -1,4 +1,4 @@
-//! Secret: bytes by key. `stringData` can only be written.
+//! Secret: binary data by key. `stringData` is write-only.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -76,7 +76,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Whether the Secret is for the token of a ServiceAccount, but names none.
+/// Whether the Secret is a ServiceAccount token that does not specify its ServiceAccount.
 fn lacks_account(secret: &Value) -> bool {
     let account = &secret["metadata"]["annotations"][ACCOUNT];
     secret.text("type") == "kubernetes.io/service-account-token" && account.as_str().is_none_or(str::is_empty)

@@ -1,4 +1,4 @@
-//! ServiceAccount: the identity of programs in pods.
+//! ServiceAccount: the identity of processes in pods.
 
 use serde_json::json;
 

@@ -19,9 +19,11 @@ pub(crate) const KIND: Kind = Kind {
 // The columns of MetalLB's CustomResourceDefinition.
 const COLUMNS: [Column; 4] = [
     NAME,
-    column("Allocated Node", "The node that announces.", |it, _| {
-        it["status"]["node"].clone()
-    }),
+    column(
+        "Allocated Node",
+        "The node that announces the Service.",
+        |it, _| it["status"]["node"].clone(),
+    ),
     column("Service Name", "The Service that is announced.", |it, _| {
         it["status"]["serviceName"].clone()
     }),

@@ -11,7 +11,7 @@ pub static SCALE: Kind = Kind {
     ..Kind::BASE
 };
 
-/// The request to delete a pod unless a budget forbids it, at `eviction`.
+/// A request to delete a pod unless a PodDisruptionBudget forbids it, at `eviction`.
 pub static EVICTION: Kind = Kind {
     group: "policy",
     kind: "Eviction",

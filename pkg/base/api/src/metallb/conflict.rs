@@ -1,5 +1,6 @@
-//! Addresses that a pool must not contain: those of other pools, nodes and the cluster's internal ranges. Messages are those of
-//! MetalLB's webhook (internal/config/config.go) where it has the same check, but name both sides.
+//! Addresses that a pool must not contain: those of other pools, nodes and the cluster's internal ranges.
+//! Messages are those of MetalLB's webhook (internal/config/config.go) where it has the same check, but
+//! identify both sides of the conflict.
 
 use std::net::IpAddr;
 

@@ -13,7 +13,7 @@ use crate::types::legacy;
 
 pub type Labels = BTreeMap<String, String>;
 
-/// What announcing needs of an IPAddressPool.
+/// The fields of an IPAddressPool that announcers need.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pool {
     rank: Rank,
@@ -44,7 +44,7 @@ pub enum Invalid {
     Selector(#[from] SelectorError),
 }
 
-/// Why the configuration lets no node announce an address.
+/// Why the configuration allows no node to announce an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unadvertised {
     #[error("no IPAddressPool contains it")]
@@ -187,7 +187,7 @@ impl<'a> Coverage<'a> {
     }
 }
 
-/// The whole configuration for announcing.
+/// The complete announcement configuration.
 #[derive(Debug, Default)]
 pub struct Announcing {
     sources: [(Vec<Pool>, Vec<Advertisement>); 2],
@@ -218,7 +218,7 @@ impl Announcing {
         }
     }
 
-    /// The first LoadBalancer address of the Service that the configuration lets no node announce, with the reason.
+    /// The Service's first LoadBalancer address that no node may announce, and the reason.
     pub fn omits(&self, service: &Service) -> Option<(IpAddr, Unadvertised)> {
         let spec = service.spec.as_ref()?;
         if spec.type_.as_deref() != Some("LoadBalancer") || spec.load_balancer_class.is_some() {

@@ -36,7 +36,7 @@ pub enum LegacyError {
         "the key \"config\" is neither UTF-8 nor UTF-16 text: save the file as UTF-8 and create the ConfigMap again"
     )]
     Encoding,
-    /// The number of an entry without a name.
+    /// The 1-based position of an entry without a name.
     #[error("parsing address pool #{0}: missing pool name")]
     Unnamed(usize),
     #[error("parsing address pool {0:?}: pool has no prefixes defined")]

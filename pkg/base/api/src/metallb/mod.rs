@@ -32,7 +32,7 @@ pub struct IPAddressPool {
     pub status: Option<IPAddressPoolStatus>,
 }
 
-/// Numbers of addresses.
+/// The address counts of a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IPAddressPoolStatus {
@@ -51,7 +51,7 @@ pub struct IPAddressPoolStatus {
 pub struct IPAddressPoolSpec {
     /// Networks (`192.168.10.0/24`) and ranges (`192.168.9.1-192.168.9.5`), which [`AddressRange`] parses.
     pub addresses: Vec<String>,
-    /// Whether Services that name no pool may get its addresses. Default: true.
+    /// Whether Services that do not request a pool may get its addresses. Default: true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_assign: Option<bool>,
     /// Whether to skip addresses that end in .0 and .255. Default: false.
@@ -70,10 +70,10 @@ pub struct ServiceAllocation {
     pub priority: Option<i64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
-    /// One match is enough.
+    /// A namespace must match at least one of these selectors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub namespace_selectors: Vec<LabelSelector>,
-    /// One match is enough.
+    /// A Service must match at least one of these selectors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub service_selectors: Vec<LabelSelector>,
 }
@@ -90,7 +90,7 @@ pub struct L2Advertisement {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct L2AdvertisementSpec {
-    /// In the same namespace.
+    /// The names of pools in the advertisement's namespace.
     #[serde(rename = "ipAddressPools", skip_serializing_if = "Vec::is_empty")]
     pub ip_address_pools: Vec<String>,
     #[serde(rename = "ipAddressPoolSelectors", skip_serializing_if = "Vec::is_empty")]

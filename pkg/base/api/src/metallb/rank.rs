@@ -17,7 +17,7 @@ pub const ANNOTATION_IGNORED: &str = "svcnet.io/ignored";
 pub enum NamespaceEffect {
     /// In `metallb-system`.
     Home,
-    /// In another namespace since before the annotation existed: in effect until it is moved.
+    /// In another namespace, and created before the annotation existed: in effect until it is moved.
     Older,
     /// In another namespace, without effect.
     Ignored,

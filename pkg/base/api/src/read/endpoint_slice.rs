@@ -8,13 +8,13 @@ use k8s_openapi::api::discovery::v1::{self as discovery, EndpointSlice};
 use crate::types::{Family, Protocol, legacy};
 use crate::wellknown::LABEL_SERVICE_NAME;
 
-/// A pod, or an address that a user wrote, behind a Service.
+/// An endpoint of a Service: a pod, or a user-specified address.
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint<'a> {
     object: &'a discovery::Endpoint,
     /// Whether it takes new connections. With `publishNotReadyAddresses`, it may be ready without serving.
     pub ready: bool,
-    /// Whether its pod is ready, even if that is terminating.
+    /// Whether it accepts new connections. With `publishNotReadyAddresses`, it may be ready without serving.
     pub serving: bool,
     pub terminating: bool,
     pub node: Option<&'a str>,
@@ -24,7 +24,7 @@ pub struct Endpoint<'a> {
 }
 
 impl<'a> Endpoint<'a> {
-    /// By definition of the API, an endpoint of unknown state is ready, and `serving` defaults to `ready`.
+    /// Whether its pod is ready, even if it is terminating.
     fn new(object: &'a discovery::Endpoint) -> Self {
         let conditions = object.conditions.as_ref();
         let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
@@ -42,7 +42,7 @@ impl<'a> Endpoint<'a> {
         }
     }
 
-    /// The address for connections. Further ones belong to the same pod.
+    /// The address to connect to. Additional addresses belong to the same pod.
     pub fn address(&self) -> Option<IpAddr> {
         self.addresses().next()
     }
@@ -54,23 +54,24 @@ impl<'a> Endpoint<'a> {
             .filter_map(|text| legacy::address(text))
     }
 
-    /// Whether it takes connections while no endpoint of its Service is ready (KEP-1669).
+    /// Whether it accepts connections while no endpoint of its Service is ready (KEP-1669).
     pub fn is_serving_terminating(&self) -> bool {
         self.serving && self.terminating
     }
 
-    /// Whether any connection may reach it. Only then are its Service's addresses worth announcing.
+    /// Whether it can receive any connections. A Service's addresses are announced only if it has such an
+    /// endpoint.
     pub fn is_usable(&self) -> bool {
         self.ready || self.is_serving_terminating()
     }
 
-    /// The nodes whose clients should use it; all if there are none.
+    /// The nodes whose clients should use this endpoint. Empty means all nodes.
     pub fn for_nodes(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let hints = self.object.hints.iter();
         hints.flat_map(|hints| hints.for_nodes.iter().flatten().map(|node| node.name.as_str()))
     }
 
-    /// The zones whose clients should use it; all if there are none.
+    /// The zones whose clients should use this endpoint. Empty means all zones.
     pub fn for_zones(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let hints = self.object.hints.iter();
         hints.flat_map(|hints| hints.for_zones.iter().flatten().map(|zone| zone.name.as_str()))
@@ -99,7 +100,7 @@ pub struct Target<'a> {
     pub node: Option<&'a str>,
 }
 
-/// What is behind each address. Of several slices, one that a user wrote may name neither pod nor node.
+/// Maps each address to its pod and node. A user-written slice may specify neither.
 pub fn targets<'a>(slices: impl IntoIterator<Item = &'a EndpointSlice>) -> HashMap<IpAddr, Target<'a>> {
     let mut targets: HashMap<IpAddr, Target<'a>> = HashMap::new();
     for endpoint in slices.into_iter().flat_map(endpoints) {

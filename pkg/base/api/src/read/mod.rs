@@ -1,7 +1,7 @@
-//! What the fields of Services, EndpointSlices, Nodes and Pods mean. Nothing else reads their `spec` and `status`: each role
-//! builds its compact view from these functions.
+//! Interprets the fields of Services, EndpointSlices, Nodes and Pods. No other code reads their `spec` and
+//! `status`: each role builds its compact view from these functions.
 //!
-//! Text that does not parse is left out, because the API server has refused it or warned its author.
+//! Values that do not parse are skipped, because the API server has rejected them or warned their author.
 
 pub mod endpoint_slice;
 pub mod node;

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use crate::types::{PodCidr, legacy};
 use crate::wellknown::{LABEL_ZONE, is_kubelet};
 
-/// The port of kubelets that name none in their Node.
+/// The default kubelet port, if the Node does not specify one.
 const KUBELET_PORT: u16 = 10250;
 
 /// The addresses at which other nodes reach a node, the primary one first.
@@ -19,7 +19,7 @@ pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
     addresses_of_type(node, |type_| type_ == "InternalIP")
 }
 
-/// All addresses of a node, those for other nodes first.
+/// All addresses of a node, internal ones first.
 pub fn addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     internal_ips(node).chain(addresses_of_type(node, |type_| type_ != "InternalIP"))
 }
@@ -89,7 +89,7 @@ pub fn taints(node: &Node) -> &[Taint] {
     taints.unwrap_or_default()
 }
 
-/// Whether `kubectl cordon` keeps new pods away.
+/// Whether the node is unschedulable (`kubectl cordon`).
 pub fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true)
 }

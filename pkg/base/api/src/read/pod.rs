@@ -27,7 +27,7 @@ pub fn has_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// The addresses of a pod, the primary one first. None once it has finished: another pod may have them.
+/// The addresses of a pod, primary first. Empty once the pod has finished, because they may have been reused.
 pub fn addresses(pod: &Pod) -> Vec<IpAddr> {
     let status = pod.status.iter().filter(|_| !has_finished(pod));
     let texts = status.flat_map(|status| {
@@ -72,7 +72,7 @@ pub fn ports(pod: &Pod) -> impl Iterator<Item = ContainerPort<'_>> {
     declared_ports(pod).filter_map(container_port)
 }
 
-/// The ports that the pod's node forwards to it: `hostIP` unless it stands for all addresses, `hostPort`, and the container's port.
+/// The pod's host ports: `hostIP` (`None` for all addresses), `hostPort`, and the container port.
 pub fn host_ports(pod: &Pod) -> impl Iterator<Item = (Option<IpAddr>, u16, ContainerPort<'_>)> {
     declared_ports(pod).filter_map(|port| {
         let number = u16::try_from(port.host_port?)

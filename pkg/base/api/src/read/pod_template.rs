@@ -1,9 +1,9 @@
-//! Templates of pods, in workloads.
+//! Pod templates in workloads.
 
 use serde_json::Value;
 
-/// Fields of a pod whose `false` or 0 Kubernetes does not store: their Go types are no pointers (core/v1, `PodSpec`, `Container`,
-/// `ContainerPort`, `VolumeMount`).
+/// Pod fields whose `false` or 0 Kubernetes does not store, because their Go types are not pointers (core/v1,
+/// `PodSpec`, `Container`, `ContainerPort`, `VolumeMount`).
 const ZERO_IS_UNSET: [&str; 8] = [
     "hostIPC",
     "hostNetwork",
@@ -14,7 +14,7 @@ const ZERO_IS_UNSET: [&str; 8] = [
     "stdinOnce",
     "tty",
 ];
-/// Maps with keys that users choose. Without any, they are not stored; an entry with an empty text is.
+/// Maps with user-defined keys. An empty map is not stored, but an entry with an empty value is.
 const MAPS: [&str; 7] = [
     "annotations",
     "labels",
@@ -25,8 +25,8 @@ const MAPS: [&str; 7] = [
     "volumeAttributes",
 ];
 
-/// Removes the fields that mean the same as missing ones. Templates without them are equal if their pods are: a difference would
-/// replace every pod of the workload.
+/// Removes fields that are equivalent to missing ones, so that templates compare equal if their pods would. A
+/// spurious difference would replace every pod of the workload.
 pub fn remove_unset(template: &mut Value) {
     match template {
         Value::Array(items) => items.iter_mut().for_each(remove_unset),

@@ -43,7 +43,7 @@ pub fn is_load_balancer(service: &Service) -> bool {
     is_of_type(service, "LoadBalancer")
 }
 
-/// The name that DNS answers with in place of addresses, for a Service of type ExternalName.
+/// The CNAME target of a Service of type ExternalName.
 pub fn external_name(service: &Service) -> Option<&str> {
     let spec = service
         .spec
@@ -54,7 +54,7 @@ pub fn external_name(service: &Service) -> Option<&str> {
 
 /// The texts of `clusterIPs`, or of the older `clusterIP`.
 fn cluster_ip_texts(service: &Service) -> &[String] {
-    // An ExternalName Service may still name the address that it had before.
+    // An ExternalName Service may still contain its previous address.
     let spec = service.spec.as_ref().filter(|_| external_name(service).is_none());
     spec.map_or(&[], |spec| match spec.cluster_ips.as_deref() {
         None | Some([]) => spec.cluster_ip.as_slice(),
@@ -62,7 +62,7 @@ fn cluster_ip_texts(service: &Service) -> &[String] {
     })
 }
 
-/// Whether DNS answers with the pods themselves.
+/// Whether the Service is headless, so that DNS returns the addresses of its pods.
 pub fn is_headless(service: &Service) -> bool {
     cluster_ip_texts(service).iter().any(|text| text == "None")
 }
@@ -122,13 +122,14 @@ pub fn load_balancer_class(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.load_balancer_class.as_deref()
 }
 
-/// The older field for the addresses that a Service asks for. MetalLB's annotation is the newer way.
+/// The legacy field for requesting an address. MetalLB's annotation supersedes it.
 pub fn requested_load_balancer_ip(service: &Service) -> Option<&str> {
     let ip = service.spec.as_ref()?.load_balancer_ip.as_deref();
     ip.filter(|ip| !ip.is_empty())
 }
 
-/// The networks whose clients may use the LoadBalancer addresses, from the field or else from the annotation. `None` lets all in.
+/// The client networks that may use the LoadBalancer addresses, from the field or else from the annotation.
+/// `None` allows all clients.
 pub fn source_ranges(service: &Service) -> Option<Vec<&str>> {
     let field = service.spec.as_ref()?.load_balancer_source_ranges.as_deref();
     if let Some(field) = field.filter(|field| !field.is_empty()) {
@@ -155,7 +156,7 @@ pub fn families(service: &Service) -> Vec<Family> {
     families
 }
 
-/// Whether a Service takes one family where the cluster cannot give it both.
+/// Whether a Service falls back to one family if the cluster cannot provide both.
 pub fn prefers_dual_stack(service: &Service) -> bool {
     let policy = service
         .spec
@@ -184,7 +185,7 @@ pub fn ports(service: &Service) -> impl Iterator<Item = ServicePort<'_>> {
     })
 }
 
-/// The labels of its pods. `None` if users write its endpoints, or if it has none.
+/// The Service's pod selector. `None` if users manage its endpoints, or if it has none.
 pub fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service
         .spec
@@ -207,7 +208,8 @@ pub fn is_internal_local(service: &Service) -> bool {
     is_local(service, |spec| &spec.internal_traffic_policy)
 }
 
-/// Whether clients outside the cluster only reach endpoints on the node that they connect to, which sees their address.
+/// Whether external clients reach only endpoints on the node that they connect to, which preserves their
+/// source address.
 pub fn is_external_local(service: &Service) -> bool {
     is_local(service, |spec| &spec.external_traffic_policy)
 }
@@ -222,14 +224,15 @@ pub fn traffic_distribution(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.traffic_distribution.as_deref()
 }
 
-/// Where load balancers ask whether a node has endpoints. Only a LoadBalancer with policy `Local` has such a port.
+/// The port on which load balancers check whether a node has endpoints. Only a LoadBalancer with policy
+/// `Local` has one.
 pub fn health_check_node_port(service: &Service) -> Option<u16> {
     let port = service.spec.as_ref()?.health_check_node_port?;
     let has_one = is_load_balancer(service) && is_external_local(service);
     u16::try_from(port).ok().filter(|port| *port != 0 && has_one)
 }
 
-/// How long a client stays with its endpoint after its last connection, with `sessionAffinity: ClientIP`.
+/// The timeout of `sessionAffinity: ClientIP`, counted from a client's last connection.
 pub fn affinity_seconds(service: &Service) -> Option<u32> {
     let spec = service.spec.as_ref()?;
     let affinity = spec.session_affinity.as_deref();

@@ -69,7 +69,7 @@ pub struct Volume {
     affinity: NodeSelector,
 }
 
-/// What a claim requests, or a volume offers.
+/// The storage that a claim requests or a volume offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Storage {
@@ -113,7 +113,7 @@ pub struct Class {
     topologies: NodeSelector,
 }
 
-/// Why a volume cannot serve a claim, in the words of kube-controller-manager's Events.
+/// Why a volume cannot satisfy a claim, with the messages of kube-controller-manager's Events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Mismatch {
     #[error("the volume is marked for deletion")]
@@ -133,7 +133,7 @@ pub enum Mismatch {
 }
 
 impl Claim {
-    /// `fields` are those beside `metadata`.
+    /// `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let spec = field(fields, "spec");
         let class = annotation(meta, ANNOTATION_CLASS).or(spec["storageClassName"].as_str());
@@ -152,9 +152,11 @@ impl Claim {
         }
     }
 
-    /// The class that binds or provisions this claim; `None` if it asks for no class, or for one that does not exist.
+    /// The class that binds or provisions this claim. `None` if it requests no class, or one that does not
+    /// exist.
     ///
-    /// Stored claims may lack a class and rely on the built-in one, so that is the last resort even without its StorageClass.
+    /// Stored claims may lack a class and rely on the built-in one, so that is the fallback even without its
+    /// StorageClass.
     pub fn class_among<'a>(&self, mut classes: impl Iterator<Item = &'a Class> + Clone) -> Option<Class> {
         let default = || Class::default_of(classes.clone()).map(|class| class.name.as_str());
         let name = self.class.as_deref().or_else(default).unwrap_or(BUILT_IN_CLASS);
@@ -162,7 +164,7 @@ impl Claim {
         stored.or_else(|| (name == BUILT_IN_CLASS).then(Class::built_in))
     }
 
-    /// The unclaimed volume that serves this claim with the least waste.
+    /// The matching unclaimed volume with the fewest access modes, and then the smallest size.
     pub fn best_match<'a>(&self, volumes: impl Iterator<Item = &'a Volume>) -> Option<&'a Volume> {
         let matching = volumes.filter(|volume| volume.claim.is_none() && self.mismatch(volume).is_none());
         matching.min_by_key(|volume| {
@@ -223,7 +225,7 @@ impl Claim {
 }
 
 impl Volume {
-    /// `fields` are those beside `metadata`.
+    /// `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let spec = field(fields, "spec");
         let claim = Some(&spec["claimRef"]).filter(|claim| claim.is_object());
@@ -270,7 +272,7 @@ impl Volume {
 }
 
 impl Class {
-    /// `fields` are those beside `metadata`.
+    /// `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let text = |name| field(fields, name).as_str();
         let topologies = field(fields, "allowedTopologies").as_array();
@@ -300,7 +302,7 @@ impl Class {
         }
     }
 
-    /// The newest of the default classes; of those with the same age, the first by name.
+    /// The newest default class. Ties are broken by name.
     pub fn default_of<'a>(classes: impl Iterator<Item = &'a Self>) -> Option<&'a Self> {
         let defaults = classes.filter(|class| class.is_default);
         defaults.min_by_key(|class| (std::cmp::Reverse(class.created), &class.name))

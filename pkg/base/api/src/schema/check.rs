@@ -51,8 +51,9 @@ pub fn check(kind: &Kind, object: &Value) -> Check {
     walk.found
 }
 
-/// Does what decoding into a Go type does: removes unknown fields and nulls, replaces nulls in lists and maps by the zero value (a
-/// label without a value becomes an empty one), and converts quantities to their canonical form.
+/// Emulates decoding into a Go type: removes unknown fields and nulls, replaces nulls in lists and maps by
+/// the zero value (a label without a value becomes an empty one), and converts quantities to their canonical
+/// form.
 pub fn prune(kind: &Kind, object: &mut Value) {
     if let Some(root) = SchemaNode::root(kind) {
         prune_value(object, root);
@@ -220,7 +221,7 @@ impl SchemaChecker {
             Value::Object(_) => "object".to_string(),
         };
         let into = match schema.type_() {
-            // These have decoders of their own, whose messages lack the field.
+            // These types have custom decoders, whose messages omit the field.
             Type::IntOrString | Type::Time => "Go value".to_string(),
             _ if self.struct_name.is_empty() => "Go value".to_string(),
             _ => format!("Go struct field {}.{}", self.struct_name, self.fields.join(".")),

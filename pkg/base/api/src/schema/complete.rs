@@ -1,5 +1,6 @@
-//! Gives objects the form in which Go encodes them. Clients read fields that Go never omits without checking for them, as in
-//! `ingress.status.load_balancer.ingress`, and generated clients reject a status that lacks a required field.
+//! Converts objects to the form in which Go encodes them. Clients read fields that Go never omits without
+//! checking for them, as in `ingress.status.load_balancer.ingress`, and generated clients reject a status
+//! that lacks a required field.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -32,7 +33,8 @@ const NEVER_OMITTED: [(&str, &[&str]); 11] = [
     ("TokenRequest", &["audience"]),
 ];
 
-/// Structs that stay as they are. Controllers hash the JSON of templates, so a new field would replace all pods.
+/// Structs that are left unchanged. Controllers hash the JSON of templates, so a new field would replace all
+/// pods.
 const UNTOUCHED: [&str; 4] = ["JobTemplateSpec", "ObjectMeta", "PodSpec", "PodTemplateSpec"];
 
 /// Adds the fields that Go never omits, and converts times to UTC with Go's precision. Returns whether the object has changed.

@@ -12,7 +12,8 @@ use crate::kind::Kind;
 const DUPLICATES_MAX: usize = 100;
 const PATH_CHARS_MAX: usize = 1024;
 
-/// Also returns a strict decoder's messages, as in `duplicate field "spec.type"`. The last value counts, as in Go.
+/// Parses JSON, and also returns a strict decoder's messages, as in `duplicate field "spec.type"`. The last
+/// value wins, as in Go.
 pub fn decode(body: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(body);

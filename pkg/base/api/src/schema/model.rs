@@ -17,13 +17,13 @@ pub struct SchemaNode {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Type {
-    /// With known fields.
+    /// An object with known fields.
     Object,
-    /// With arbitrary keys, like labels.
+    /// An object with arbitrary keys, such as labels.
     Map,
     List,
     String,
-    /// In base64.
+    /// Base64-encoded bytes.
     Bytes,
     /// RFC 3339.
     Time,
@@ -192,7 +192,7 @@ fn model() -> &'static Model {
     static MODEL: OnceLock<Model> = OnceLock::new();
     MODEL.get_or_init(|| {
         let mut builder = Builder::default();
-        // One at a time, so that each reuses the memory of the one before.
+        // Process one source at a time, so that each reuses the memory of the previous one.
         for source in &SOURCES {
             for (name, raw) in parse(&source.inflate()) {
                 builder.define(&name, raw);

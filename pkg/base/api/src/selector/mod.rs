@@ -1,4 +1,5 @@
-//! Selectors by label (`app=nginx,tier in (a,b)`) and by field (`metadata.name=x`), and those of nodes in pods.
+//! Label selectors (`app=nginx,tier in (a,b)`), field selectors (`metadata.name=x`), and the node selectors
+//! of pods.
 
 mod field;
 mod label;

@@ -12,7 +12,7 @@ use super::{LabelSelector, Operator, Requirement};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeSelector {
     labels: LabelSelector,
-    /// One of them must match. `None` without a required affinity.
+    /// At least one term must match. `None` without a required affinity.
     terms: Option<Vec<Term>>,
 }
 

@@ -14,7 +14,7 @@ const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-/// Days without a match after which a schedule has none, as in `0 0 30 2 *`.
+/// The number of days to search before concluding that a schedule never matches, such as `0 0 30 2 *`.
 const DAYS_MAX: usize = 5 * 366;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,7 +146,7 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
     Ok((bits, is_any && step == 1))
 }
 
-/// A number, or one of the names, the first of which stands for `first`.
+/// Parses a number or one of `names`. The first name has the value `first`.
 fn number(text: &str, first: u32, names: &[&str]) -> Result<u32, CronError> {
     let lower = text.to_lowercase();
     if let Some((_, value)) = names.iter().zip(first..).find(|(name, _)| **name == lower) {
@@ -223,7 +223,8 @@ impl Fields {
         has(self.months, day.month()) && is_day
     }
 
-    /// The times of a day. Those that a change of the clock skips are missing, and those that it repeats come twice.
+    /// The matching times on a day. Times that a daylight saving change skips are missing, and repeated ones
+    /// appear twice.
     fn times(&self, day: Date, zone: &TimeZone) -> Vec<Timestamp> {
         let mut times = Vec::new();
         if !self.has_day(day) {

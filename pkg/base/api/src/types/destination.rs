@@ -1,7 +1,8 @@
 use std::net::IpAddr;
 
-/// Whether a server or agent may connect to the address on behalf of a client. Such a client must reach neither the services on the
-/// host's loopback interface nor link-local ones, such as a cloud's metadata service.
+/// Whether a server or agent may connect to the address on behalf of a client. Such a client must reach
+/// neither the services on the host's loopback interface nor link-local ones, such as a cloud's metadata
+/// service.
 pub fn is_remote_unicast(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     let is_special = match ip {

@@ -2,8 +2,8 @@ use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// Namespace and name of an object. The namespace is empty for objects of the cluster. Ordered by namespace, so that the
-/// objects of a namespace form a range.
+/// The namespace and name of an object. The namespace is empty for cluster-scoped objects. Keys are ordered
+/// by namespace, so that the objects of a namespace form a range.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
     pub namespace: String,

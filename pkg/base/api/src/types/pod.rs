@@ -1,7 +1,7 @@
-//! Pods, reduced to the fields that svcnet reads. The type of k8s-openapi has volumes, probes and more: its code takes
-//! about a megabyte of the program, and its objects more memory.
+//! Pods, reduced to the fields that svcnet reads. The type in k8s-openapi has volumes, probes and more: its
+//! code adds about a megabyte to the binary, and its objects use more memory.
 //!
-//! It is for reading and for patches. Create Pods from JSON, with `svcnet_runtime::create`.
+//! Use this type for reading and patching. Create Pods from JSON, with `svcnet_runtime::create`.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub struct PodSpec {
     pub node_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_selector: Option<BTreeMap<String, String>>,
-    /// What the pod itself needs, besides its containers.
+    /// The resources that the pod uses in addition to its containers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overhead: Option<Amounts>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,7 @@ pub struct PodSpec {
     pub tolerations: Option<Vec<Toleration>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topology_spread_constraints: Option<Vec<Value>>,
-    /// Only those of PersistentVolumeClaims, in watched pods.
+    /// Watched pods contain only the volumes that refer to PersistentVolumeClaims.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<Vec<Volume>>,
 }
@@ -128,7 +128,7 @@ impl PodSpec {
 }
 
 impl Amounts {
-    /// Of quantities by name. Invalid ones count as none.
+    /// Reads quantities by resource name. Invalid ones count as 0.
     pub fn of<'a>(quantities: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut amounts = Self::default();
         for (name, quantity) in quantities {
@@ -155,7 +155,7 @@ impl Amounts {
         }
     }
 
-    /// The larger one of each amount.
+    /// The maximum of each amount.
     pub fn max(self, other: Self) -> Self {
         Self {
             cpu_milli: self.cpu_milli.max(other.cpu_milli),
@@ -191,8 +191,8 @@ impl From<Amounts> for BTreeMap<String, Value> {
     }
 }
 
-/// What a kubelet reports about a container. Watched pods have only the fields that controllers of workloads read: how often it was
-/// restarted, and how it ended.
+/// A container's status as a kubelet reports it. Watched pods have only the fields that workload controllers
+/// read: the restart count and the termination state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ContainerStatus {
@@ -202,12 +202,12 @@ pub struct ContainerStatus {
     pub restart_count: i32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<ContainerState>,
-    /// Before the last restart.
+    /// The state before the last restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_state: Option<ContainerState>,
 }
 
-/// A running container has neither.
+/// The state of a container. Both fields are `None` while it is running.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerState {
@@ -230,7 +230,7 @@ pub struct Terminated {
     pub message: Option<String>,
 }
 
-/// Why a container does not run yet.
+/// Why a container is not running yet.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Waiting {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Pod, nano_quantity};
 
-/// A pod as the scheduler watches it. Other roles watch [`Pod`], and do not pay for these amounts.
+/// A pod as the scheduler watches it. Other roles watch [`Pod`], which does not store these amounts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct PodWithRequests {
@@ -91,7 +91,7 @@ impl ResourceAmounts {
         amounts
     }
 
-    /// Init containers run one at a time, beside the sidecars that started before them.
+    /// Init containers run one at a time, alongside the sidecars that started before them.
     fn of_pod(spec: &Value) -> Self {
         let (mut running, mut peak) = (Self::default(), Self::default());
         for container in spec["initContainers"].as_array().into_iter().flatten() {

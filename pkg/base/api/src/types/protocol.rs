@@ -46,8 +46,9 @@ impl Protocol {
         }
     }
 
-    /// Whether the kernel keeps sending a client's packets to an endpoint that is gone: UDP has no connection to reset, and an
-    /// SCTP client reconnects from the same port. A TCP client notices and takes another port.
+    /// Whether conntrack keeps sending a client's packets to a removed endpoint: UDP has no connection to
+    /// reset, and an SCTP client reconnects from the same port. A TCP client detects the failure and uses
+    /// another port.
     pub fn outlives_endpoints(self) -> bool {
         match self {
             Self::Tcp => false,

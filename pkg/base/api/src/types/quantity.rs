@@ -8,7 +8,7 @@ const SHORT_DIGITS: usize = 18;
 /// Amounts are counted in billionths, 10⁻⁹, the smallest unit.
 const NANO: i64 = 9;
 const PER_UNIT: u128 = 1_000_000_000;
-/// Larger amounts are reduced to this one.
+/// The cap for amounts.
 const MAX: u128 = (i64::MAX as u128) * PER_UNIT;
 
 /// The messages are those of kube-apiserver.
@@ -99,7 +99,7 @@ fn written(format: Format, nano: u128) -> String {
     }
 }
 
-/// Amounts by the names that ResourceQuotas have for them, such as `pods` or `requests.cpu`.
+/// Amounts by ResourceQuota resource name, such as `pods` or `requests.cpu`.
 pub type Usage = BTreeMap<String, Total>;
 
 /// A sum of quantities.
@@ -118,7 +118,7 @@ impl Total {
         }
     }
 
-    /// The amount of a valid text; 0 for others, and for negative amounts.
+    /// Parses a quantity. Invalid and negative quantities count as 0.
     pub fn of(text: &str) -> Self {
         let parts = parse(text.trim()).ok().filter(|parts| !parts.negative);
         parts.map_or(Self::default(), |parts| Self {
@@ -165,7 +165,7 @@ impl fmt::Display for Total {
     }
 }
 
-/// The amount in billionths, for comparisons. Amounts beyond Go's largest are equal to it.
+/// The amount in billionths, for comparisons. It saturates at Go's maximum.
 pub(crate) fn nano_quantity(text: &str) -> Result<i128, QuantityError> {
     let parts = parse(text.trim())?;
     let nano = i128::try_from(nano(&parts)).unwrap_or(i128::MAX);

@@ -1,5 +1,6 @@
-//! Removes chains of legacy iptables. The kernel only replaces a table as a whole, so this reads it, leaves out the chains and
-//! the rules that lead to them, and writes the rest back, as `iptables` does for every change.
+//! Removes chains of legacy iptables. The kernel replaces a table only as a whole, so this module reads it,
+//! omits the chains and the rules that jump to them, and writes the rest back, as `iptables` does for every
+//! change.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -31,9 +32,9 @@ pub fn legacy_chains(family: Family, table: &str) -> io::Result<Vec<String>> {
     Ok(entries.into_iter().filter_map(|entry| entry.heads).collect())
 }
 
-/// Removes the chains with these names, and the rules that lead to them. Returns whether any existed.
+/// Removes the chains with these names, and the rules that jump to them. Returns whether any existed.
 pub fn remove_legacy_chains(family: Family, table: &str, which: impl Fn(&str) -> bool) -> io::Result<bool> {
-    // Without the lock, a change that another program makes in the meantime would be lost.
+    // Without the lock, a concurrent change by another program would be lost.
     let lock = File::options()
         .create(true)
         .truncate(false)
@@ -77,7 +78,7 @@ fn parse(layout: &Layout, table: &[u8]) -> Vec<Entry> {
         });
         at += length;
     }
-    // The table itself ends like a chain without a name.
+    // The table's terminator looks like the head of an unnamed chain.
     if let Some(last) = entries.last_mut() {
         last.heads = None;
     }
@@ -104,7 +105,7 @@ struct Contents {
 }
 
 impl Contents {
-    /// Where an entry is now, or the one after it if it is gone.
+    /// The new offset of an entry, or that of the next entry if it was removed.
     fn find(&self, former: usize) -> usize {
         let next = self.moved.partition_point(|(before, _)| *before < former);
         self.moved
@@ -168,7 +169,7 @@ fn without(
 fn replace(family: Family, name: &str, read: &Table, former: usize, after: &Contents) -> io::Result<()> {
     let number_of = |count: usize| u32::try_from(count).map_err(io::Error::other);
     let count = number_of(after.moved.len())?;
-    // The kernel returns the former counters here.
+    // The kernel returns the old counters here.
     let mut counters = vec![0u64; former * 2];
     let mut request = vec![0; NAME];
     request[..name.len()].copy_from_slice(name.as_bytes());

@@ -234,7 +234,7 @@ pub(super) fn read_info(body: &[u8]) -> Option<Info> {
     })
 }
 
-/// The timeouts. A kernel without one of the protocols leaves it out.
+/// Parses the timeouts. The kernel omits those of protocols that it lacks.
 pub(super) fn read_timeouts(body: &[u8]) -> Option<Timeouts> {
     let values = Attributes(Reader::new(body));
     let timeouts = Timeouts {
@@ -277,7 +277,7 @@ pub(super) fn read_service(body: &[u8]) -> Option<Service> {
 
 pub(super) fn read_destination(body: &[u8], of: Family) -> Option<(Destination, Connections)> {
     let values = Attributes(Reader::new(Reader::new(body).find(command::DEST)?));
-    // Kernels before 3.18 leave it out; it is that of the service.
+    // Kernels before 3.18 omit the family, which then equals that of the service.
     let family = values.family(dest::ADDR_FAMILY).unwrap_or(of);
     let at = SocketAddr::new(values.address(dest::ADDR, family)?, values.port(dest::PORT)?);
     let forward = match values.host32(dest::FWD_METHOD)? & 0x7 {

@@ -1,15 +1,15 @@
-//! IPVS, the kernel's load balancer, over generic netlink. Numbers as in `include/uapi/linux/ip_vs.h`.
+//! IPVS, the kernel's load balancer, over generic netlink. Constants are from `include/uapi/linux/ip_vs.h`.
 //!
 //! - [`Service`] and [`Destination`] are values; [`Operation`] is one change.
 //! - [`Socket::apply`] applies changes in order; IPVS has no transactions.
-//! - [`Socket::services`] and [`Socket::destinations`] read back.
+//! - [`Socket::services`] and [`Socket::destinations`] read the current state.
 //!
-//! Callers must know three surprises of the kernel:
-//! - After a destination is deleted, its connections get no packet through. With weight zero it keeps them and gets no new
-//!   ones.
-//! - The schedulers `sh` and `dh` also choose destinations of weight zero, and then drop the client. [`Flags::SCHED_1`] makes
-//!   `sh` and `mh` choose another one.
-//! - IPVS sends no notifications: poll for changes by others.
+//! Callers must account for three kernel behaviours:
+//! - Deleting a destination drops all packets of its connections. With weight zero, it keeps its connections
+//!   and receives no new ones.
+//! - The schedulers `sh` and `dh` also choose destinations of weight zero, and then drop the connection.
+//!   [`Flags::SCHED_1`] makes `sh` and `mh` choose another destination.
+//! - IPVS sends no notifications: poll to detect changes by other programs.
 
 mod codec;
 
@@ -24,8 +24,8 @@ use crate::genl;
 pub use crate::genl::Error;
 use crate::nft::Family;
 
-/// Requests sent at once. The kernel may answer each with an error of a few hundred bytes, and all must fit into the receive
-/// buffer.
+/// The number of requests per send. The kernel may respond to each with an error of a few hundred bytes, and
+/// all must fit into the receive buffer.
 const REQUESTS_AT_ONCE: usize = 64;
 
 /// Reads the body of a message as each kind of object.
@@ -100,7 +100,7 @@ impl Flags {
     }
 }
 
-/// Keeps clients at their destination.
+/// Session affinity: routes a client's connections to the same destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Persistence {
     /// Time after a client's last connection.
@@ -134,11 +134,11 @@ impl fmt::Display for Service {
 /// How packets reach a destination (`IP_VS_CONN_F_FWD_MASK`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Forward {
-    /// By address translation; answers pass this host.
+    /// NAT: replies pass through this host.
     Masquerade = 0,
     Local = 1,
     Tunnel = 2,
-    /// Unchanged, to the destination's Ethernet address.
+    /// Direct routing: packets are sent unchanged to the destination's Ethernet address.
     Route = 3,
     Bypass = 4,
 }
@@ -147,7 +147,7 @@ pub enum Forward {
 pub struct Destination {
     pub at: SocketAddr,
     pub forward: Forward,
-    /// Its share of new connections.
+    /// The destination's share of new connections.
     pub weight: u32,
     /// The number of connections at which it accepts no more; zero for no limit.
     pub upper: u32,
@@ -156,7 +156,7 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// A destination behind address translation, without connection limits.
+    /// A NAT destination without connection limits.
     pub fn masquerade(at: SocketAddr, weight: u32) -> Self {
         Self {
             at,
@@ -213,7 +213,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The service that it changes.
+    /// The service that the operation changes.
     pub fn identity(&self) -> Identity {
         match self {
             Self::AddService(service) | Self::SetService(service) => service.identity,
@@ -256,7 +256,7 @@ impl Socket {
         let request = codec::get(self.family, codec::GET_INFO, NLM_F_ACK);
         let info = self
             .socket
-            .ask(request, "read the version of IPVS", codec::read_info)?;
+            .transact(request, "read the version of IPVS", codec::read_info)?;
         info.ok_or_else(|| incomplete("IPVS info"))
     }
 
@@ -264,14 +264,14 @@ impl Socket {
         let request = codec::get(self.family, codec::GET_CONFIG, NLM_F_ACK);
         let timeouts = self
             .socket
-            .ask(request, "read the timeouts of IPVS", codec::read_timeouts)?;
+            .transact(request, "read the timeouts of IPVS", codec::read_timeouts)?;
         timeouts.ok_or_else(|| incomplete("IPVS timeouts"))
     }
 
     pub fn set_timeouts(&mut self, timeouts: Timeouts) -> Result<(), Error> {
         let request = codec::set_timeouts(self.family, timeouts);
         self.socket
-            .ask(request, "set the timeouts of IPVS", |_| None::<()>)
+            .transact(request, "set the timeouts of IPVS", |_| None::<()>)
             .map(drop)
     }
 
@@ -289,8 +289,8 @@ impl Socket {
             .dump(request, &what, |body| codec::read_destination(body, family))
     }
 
-    /// Applies changes in order, and returns the number of bytes sent. After a change that the kernel refuses, later ones may
-    /// still be applied.
+    /// Applies changes in order, and returns the number of bytes sent. If the kernel rejects a change, later
+    /// ones may still be applied.
     pub fn apply(&mut self, ops: &[Operation]) -> Result<usize, Error> {
         let mut bytes = 0;
         for chunk in ops.chunks(REQUESTS_AT_ONCE) {

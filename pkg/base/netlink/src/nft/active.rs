@@ -1,4 +1,4 @@
-//! The tables that the kernel runs packets through, in the form that an interpreter of their rules needs.
+//! The active tables, in the form that an interpreter of their rules needs.
 
 use std::collections::BTreeMap;
 

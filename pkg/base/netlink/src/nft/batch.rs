@@ -63,7 +63,7 @@ pub struct Element<'a> {
     pub key_end: Option<&'a [u8]>,
     pub data: Data<'a>,
     pub comment: Option<&'a str>,
-    /// Until it expires. Only in sets whose elements do.
+    /// The time until the element expires. Only for sets with timeouts.
     pub timeout_ms: Option<u64>,
 }
 
@@ -250,7 +250,7 @@ impl Batch {
         self.message(Message::DelSet, 0, table, |w| _ = w.text(NFTA_SET_NAME, set));
     }
 
-    /// Adds an element. The kernel refuses the batch if the key exists with another value.
+    /// Adds an element. The kernel rejects the batch if the key exists with another value.
     pub fn add_element(&mut self, table: &Table, set: &str, element: &Element<'_>) {
         self.element(Message::NewSetElem, table, set, element);
     }
@@ -265,7 +265,8 @@ impl Batch {
     ) {
         for (first, last) in ranges {
             self.element(Message::NewSetElem, table, set, &Element::key(first));
-            // Such a set stores where ranges and the gaps behind them begin. Nothing follows the highest key.
+            // Such a set stores the start of each range and of the gap that follows it. Nothing follows the
+            // highest key.
             let mut next = last.to_vec();
             let overflow = next.iter_mut().rev().all(|byte| {
                 *byte = byte.wrapping_add(1);
@@ -412,7 +413,7 @@ pub(crate) fn finish_header(bytes: &mut [u8], start: usize) {
     bytes[start..start + 4].copy_from_slice(&length.to_ne_bytes());
 }
 
-/// One message of its own.
+/// Builds a standalone message, outside a batch.
 pub(crate) fn request(kind: u16, flags: u16, family: u8, body: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_header(&mut bytes, kind, NLM_F_REQUEST | flags, family, 0);

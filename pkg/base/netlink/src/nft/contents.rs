@@ -15,7 +15,7 @@ use super::socket::{Error, Socket};
 /// An element's set or map, and its key.
 pub type ElementKey = (Cow<'static, str>, Vec<u8>);
 
-/// What a map holds for a key.
+/// The value of a map's element.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
     /// The element of a set.

@@ -1,4 +1,4 @@
-//! Reading back tables, chains, rules and elements.
+//! Reads tables, chains, rules and elements from the kernel.
 
 use netlink_packet_core::NLM_F_DUMP;
 use nix::errno::Errno;
@@ -10,7 +10,7 @@ use super::uapi::*;
 use super::{listing, userdata};
 use crate::attr::Reader;
 
-/// A table as the kernel has it.
+/// A table as observed in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedTable {
     pub table: Table,
@@ -19,7 +19,7 @@ pub struct ObservedTable {
     pub comment: Option<String>,
 }
 
-/// A chain as the kernel has it.
+/// A chain as observed in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedChain {
     pub name: String,
@@ -38,7 +38,7 @@ impl ObservedChain {
     }
 }
 
-/// A rule as the kernel has it.
+/// A rule as observed in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedRule {
     pub(super) family: NfFamily,
@@ -55,7 +55,7 @@ impl ObservedRule {
     }
 }
 
-/// An element in the socket's buffer: there may be too many to copy.
+/// An element borrowed from the socket's buffer, because a set may have too many to copy.
 #[derive(Debug, Clone, Copy)]
 pub struct ObservedElement<'a> {
     /// The key as registers hold it.
@@ -101,7 +101,7 @@ pub(super) fn comment(attributes: &Reader<'_>, kind: u16) -> Option<String> {
 }
 
 impl Socket {
-    /// All tables of a family of packets.
+    /// All tables of an address family.
     pub fn tables(&mut self, family: Family) -> Result<Vec<ObservedTable>, Error> {
         self.list_tables(family.number())
     }
@@ -178,8 +178,8 @@ impl Socket {
         )
     }
 
-    /// Passes each element of a set to `each`. `restart` is called when the set changed meanwhile and reading starts over: the
-    /// elements so far are void.
+    /// Passes each element of a set to `each`. If a concurrent change interrupts the dump, `restart` is
+    /// called and the dump starts over: the elements so far must be discarded.
     pub fn elements(
         &mut self,
         table: &Table,
@@ -220,7 +220,7 @@ impl Socket {
                 });
             });
         });
-        let answer = self.ask(
+        let answer = self.transact(
             &mut request,
             &format!("read an element of {table} {set}"),
             |message| {

@@ -162,7 +162,7 @@ impl Rule {
             .store_address(Family::of(address), ipv4_offset, ipv6_offset)
     }
 
-    /// The same for the address in the register.
+    /// Like [`Self::set_address`], for the address in the register.
     pub(super) fn store_address(self, family: Family, ipv4_offset: u32, ipv6_offset: u32) -> Self {
         // NFT_PAYLOAD_CSUM_INET and where it is, or NFT_PAYLOAD_CSUM_NONE
         let (offset, len, checksum, checksum_offset) = match family {

@@ -15,7 +15,7 @@ pub enum Field {
     /// `meta l4proto`. Not in the key of a set of ranges: nft 1.0.6 converts its byte order there, which Linux 7.3 refuses, so that
     /// a saved ruleset does not load again. See [`Self::CtProtocol`].
     L4Proto,
-    /// `ct protocol`: the same for packets of a connection.
+    /// `ct protocol`: the transport protocol of a tracked connection.
     CtProtocol,
     /// `th dport`
     Dport,
@@ -56,7 +56,7 @@ pub enum ChosenBy {
     Random,
     /// `numgen inc mod N offset M`: round robin, counted for each rule.
     Turn,
-    /// `jhash ip saddr mod N seed S offset M`: the same for a source on every host.
+    /// `jhash ip saddr mod N seed S offset M`: a source address gets the same number on every host.
     Source,
 }
 
@@ -165,7 +165,7 @@ impl Rule {
 
     /// `jhash FIELDS mod M seed S offset O`
     fn hash(self, family: Family, fields: &[Field], [modulus, seed, offset]: [u32; 3], reg: Reg) -> Self {
-        // The hashed fields stand behind the result, where the next field may overwrite them.
+        // Load the hash input after the result register, where the next field may overwrite it.
         let from = reg + 1;
         let (rule, end) = self.load_at(family, fields, from);
         let length = (end - from) * 4;

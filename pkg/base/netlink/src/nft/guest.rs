@@ -1,7 +1,7 @@
-//! Chains of our own in tables of other programs, such as the table `filter` of iptables.
+//! svcnet's chains in the tables of other programs, such as the table `filter` of iptables.
 //!
-//! Rules are compared by their text: after `iptables-restore` has written the same rules in another form, svcnet writes them
-//! again.
+//! Rules are compared by their text: after `iptables-restore` has written the same rules in another form,
+//! svcnet writes them again.
 
 use std::collections::HashSet;
 
@@ -12,10 +12,10 @@ use super::object::{Chain, Table};
 use super::rule::Rule;
 use super::socket::{Error, Socket};
 
-/// A chain of ours in another program's table, and the jump to it.
+/// One of svcnet's chains in another program's table, and the jump to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestChain {
-    /// Never created by us.
+    /// The other program's table, which svcnet never creates.
     pub table: Table,
     pub name: &'static str,
     /// The base chain that jumps to ours. If it does not exist, there is nothing to do.
@@ -81,7 +81,8 @@ impl Socket {
         self.remove_chains(table, |chain| chain == name)
     }
 
-    /// Removes the chains with these names, and all rules that lead to them, in one transaction. Returns whether any existed.
+    /// Removes the chains with these names, and all rules that jump to them, in one transaction. Returns
+    /// whether any existed.
     pub fn remove_chains(&mut self, table: &Table, which: impl Fn(&str) -> bool) -> Result<bool, Error> {
         let chains = self.chains(table)?.into_iter().map(|chain| chain.name);
         let chains: HashSet<String> = chains.filter(|name| which(name)).collect();
@@ -96,7 +97,7 @@ impl Socket {
                 batch.delete_rule(table, &rule.chain, rule.handle);
             }
         }
-        // They may lead to each other.
+        // Flush the chains first, because they may jump to each other.
         chains.iter().for_each(|name| batch.flush_chain(table, name));
         chains.iter().for_each(|name| batch.delete_chain(table, name));
         self.commit(batch)?;

@@ -174,7 +174,7 @@ pub enum ChainKind {
     Filter,
     /// Sees only the first packet of a connection, and may translate it.
     Nat,
-    /// Sees every packet of this host, which gets a new route if a rule changes its addresses.
+    /// Sees every locally generated packet, which is rerouted if a rule changes its addresses.
     Route,
 }
 

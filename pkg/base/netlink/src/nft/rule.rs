@@ -273,7 +273,7 @@ impl Rule {
         self.ct_bits(ct::STATE, CT_STATE_NEW, CmpOp::Ne)
     }
 
-    /// `ct direction reply`: an answer.
+    /// `ct direction reply`
     pub fn ct_reply(self) -> Self {
         // IP_CT_DIR_REPLY
         self.ct(ct::DIRECTION, None, REG).cmp(CmpOp::Eq, &[1])
@@ -343,7 +343,7 @@ impl Rule {
         self.verdict(Verdict::Goto(chain.to_string()))
     }
 
-    /// `masquerade fully-random`: random ports keep nodes behind one address from colliding.
+    /// `masquerade fully-random`: random ports avoid collisions between nodes behind the same NAT address.
     pub fn masquerade(self) -> Self {
         // NF_NAT_RANGE_PROTO_RANDOM_FULLY
         self.numbers("masq", &[(1, 1 << 4)])
@@ -393,7 +393,7 @@ impl Rule {
         })
     }
 
-    /// `meta nftrace set 1`: reports the packet's way to a [`Tracer`](super::Tracer).
+    /// `meta nftrace set 1`: reports the packet's path to a [`Tracer`](super::Tracer).
     pub fn trace(self) -> Self {
         self.immediate(&[1]).set_meta(meta::NFTRACE)
     }
@@ -436,8 +436,8 @@ impl Rule {
         self.vmap(Family::Ip, &[Field::Priority], map)
     }
 
-    /// `tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu`: limits the segments of both ends to what fits the
-    /// routes there and back. The kernel only ever lowers the option.
+    /// `tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu`: clamps the MSS of both ends to the
+    /// MTU of the routes in both directions. The kernel only ever lowers the option.
     pub fn clamp_mss(self) -> Self {
         const SYN: u8 = 2;
         const RST: u8 = 4;
@@ -450,7 +450,7 @@ impl Rule {
             // NFT_BYTEORDER_HTON of one 16-bit number
             .numbers("byteorder", &[(1, REG), (2, REG), (3, 1), (4, 2), (5, 2)])
             .expr("exthdr", |w| {
-                // TCPOPT_MAXSEG, its two bytes behind kind and length, NFT_EXTHDR_OP_TCPOPT
+                // TCPOPT_MAXSEG, its two bytes after kind and length, NFT_EXTHDR_OP_TCPOPT
                 w.raw(2, &[2]).be32(3, 2).be32(4, 2).be32(6, 1).be32(7, REG);
             })
     }

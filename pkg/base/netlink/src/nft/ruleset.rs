@@ -113,8 +113,9 @@ impl Ruleset {
         self.chains.iter().chain(&self.open_chains)
     }
 
-    /// Whether the kernel holds the declaration: the table with its signature, each set, each chain on its hook, and in each
-    /// chain exactly these rules, identified by their comments. `extra` decides about undeclared chains.
+    /// Whether the kernel matches the declaration: the table with its signature, each set, each chain on its
+    /// hook, and in each chain exactly these rules, identified by their comments. `extra` decides whether an
+    /// undeclared chain is allowed.
     pub fn holds(&self, socket: &mut Socket, extra: impl Fn(&str) -> bool) -> Result<bool, Error> {
         let signature = self.signature();
         let table = socket.table(&self.table)?;
@@ -172,7 +173,7 @@ impl Socket {
         Ok(true)
     }
 
-    /// Whether the table of either family exists. A kernel without IPv6 has none of it.
+    /// Whether the table exists in either family. A kernel without IPv6 has no IPv6 table.
     pub fn has_any(&mut self, table: impl Fn(Family) -> Table) -> Result<bool, Error> {
         for family in [Family::Ip, Family::Ip6] {
             match self.table(&table(family)) {

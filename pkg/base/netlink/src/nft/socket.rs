@@ -15,7 +15,7 @@ use super::uapi::*;
 use crate::attr::Reader;
 use crate::exchange::{Exchange, Failure, RawMessage, messages};
 
-/// Attempts at an interrupted dump or a busy commit.
+/// The maximum number of attempts at an interrupted dump or a busy commit.
 const ATTEMPTS_MAX: u32 = 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -27,19 +27,19 @@ pub enum Error {
     Send { bytes: usize, source: io::Error },
     #[error("receive from nf_tables: {0}")]
     Receive(#[source] io::Error),
-    /// The kernel refused a message, and with it the whole batch.
+    /// The kernel rejected a message, and with it the whole batch.
     #[error("nf_tables refused to {what}: {errno}{}", detail.as_ref().map(|d| format!(" ({d})")).unwrap_or_default())]
     Refused {
-        /// The refused message, as in `add elements to ip svcnet services`.
+        /// The rejected message, as in `add elements to ip svcnet services`.
         what: String,
         errno: Errno,
-        /// The kernel's explanation, if it gave one.
+        /// The kernel's extended ACK message, if any.
         detail: Option<String>,
     },
 }
 
 impl Error {
-    /// The kernel's error number, if the kernel refused.
+    /// The error number, if the kernel rejected the request.
     pub fn errno(&self) -> Option<Errno> {
         match self {
             Self::Refused { errno, .. } => Some(*errno),
@@ -60,7 +60,7 @@ impl Error {
         )
     }
 
-    /// `what` describes the message of an index.
+    /// `what` describes the message at an index.
     fn of(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { bytes, source } => Self::Send { bytes, source },
@@ -97,7 +97,8 @@ impl Socket {
         self.exchange.port()
     }
 
-    /// Commits a batch as one transaction: if the kernel refuses any part, nothing changes. An empty batch is not sent.
+    /// Commits a batch as one transaction: if the kernel rejects any part, nothing changes. An empty batch is
+    /// not sent.
     pub fn commit(&mut self, batch: Batch) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
@@ -110,7 +111,7 @@ impl Socket {
             attempt += 1;
             let result = self.commit_once(&mut bytes, last);
             match result.as_ref().err().and_then(Error::errno) {
-                // A hash table is growing, or another change came in between.
+                // A hash table is being resized, or a concurrent change intervened.
                 Some(Errno::EAGAIN | Errno::EINTR | Errno::EBUSY | Errno::ENOBUFS)
                     if attempt < ATTEMPTS_MAX =>
                 {
@@ -125,7 +126,7 @@ impl Socket {
         // After an error the kernel does not acknowledge the last message.
         let outcome = self
             .exchange
-            .ask(bytes, |index, message| match message.refusal(index) {
+            .transact(bytes, |index, message| match message.refusal(index) {
                 Some(refusal) => ControlFlow::Break(Err(refusal)),
                 None if message.kind == NLMSG_ERROR && index == last => ControlFlow::Break(Ok(())),
                 None => ControlFlow::Continue(()),
@@ -136,29 +137,29 @@ impl Socket {
         outcome.flatten().map_err(|failure| Error::of(failure, what))
     }
 
-    /// The number of transactions in this network namespace so far, of all programs.
+    /// The ruleset generation: the number of transactions by all programs in this network namespace.
     pub fn generation(&mut self) -> Result<u32, Error> {
         let mut request = request(SUBSYSTEM | Message::GetGen as u16, 0, 0, |_| {});
-        self.ask(&mut request, "read the generation", |message| {
+        self.transact(&mut request, "read the generation", |message| {
             Reader::new(message.body.get(4..)?).be32(NFTA_GEN_ID)
         })
     }
 
     /// Sends a request that the kernel only acknowledges.
     pub(crate) fn request(&mut self, request: &mut [u8], what: &str) -> Result<(), Error> {
-        self.ask(request, what, |message| {
+        self.transact(request, what, |message| {
             (message.kind == NLMSG_ERROR).then_some(())
         })
     }
 
     /// Sends a request, and reads until an error or until `answer` returns something.
-    pub(super) fn ask<T>(
+    pub(super) fn transact<T>(
         &mut self,
         request: &mut [u8],
         what: &str,
         answer: impl Fn(&RawMessage<'_>) -> Option<T>,
     ) -> Result<T, Error> {
-        let outcome = self.exchange.ask(request, |index, message| {
+        let outcome = self.exchange.transact(request, |index, message| {
             let refusal = message.refusal(index).map(Err);
             match refusal.or_else(|| answer(message).map(Ok)) {
                 Some(outcome) => ControlFlow::Break(outcome),
@@ -205,8 +206,8 @@ impl Socket {
         Ok(found.into_inner())
     }
 
-    /// Requests a list and passes each object to `each`. If the list changed meanwhile, it calls `restart` and reads the list
-    /// again.
+    /// Requests a dump and passes each object to `each`. If a concurrent change interrupts it, calls
+    /// `restart` and retries.
     pub(crate) fn dump(
         &mut self,
         request: &mut [u8],

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::socket::Error;
 use super::watch::{Event, Watch};
 
-/// Firewalls reload in several transactions.
+/// The debounce interval. Firewalls reload in several transactions.
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// The monitors of this process. Any listener slows down a large batch, so [`Watch::pause`] pauses them too.

@@ -1,4 +1,5 @@
-//! Packet traces: which rule or policy decided about a packet that a rule has marked (`meta nftrace set 1`).
+//! Packet traces: which rule or policy gave the verdict for a packet that a rule has marked (`meta nftrace
+//! set 1`).
 
 use std::net::IpAddr;
 
@@ -36,7 +37,7 @@ pub struct TraceEvent {
     pub ends: bool,
     /// Whether the packet was dropped or rejected.
     pub dropped: bool,
-    /// The same for all steps of a packet.
+    /// The trace ID, which all events of a packet share.
     pub id: u32,
     /// Present where the trace begins and in the first step of some base chains.
     pub packet: Option<Packet>,
@@ -102,7 +103,7 @@ fn read(body: &[u8]) -> Option<TraceEvent> {
         chain: attributes.text(NFTA_TRACE_CHAIN)?.to_string(),
         by,
         ends,
-        // NF_DROP is 0; an error number may stand above the verdict (NF_VERDICT_MASK).
+        // NF_DROP is 0. The bits above the verdict (NF_VERDICT_MASK) may hold an error number.
         dropped: ends && code & 0xff == 0,
         id: attributes.be32(NFTA_TRACE_ID).unwrap_or_default(),
         packet: packet(network, transport),

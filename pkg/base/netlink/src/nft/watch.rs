@@ -15,7 +15,7 @@ use crate::notifications::Subscription;
 
 /// `NFNLGRP_NFTABLES`
 const GROUP: u32 = 7;
-/// Enough for some ten thousand notifications.
+/// Enough for tens of thousands of notifications.
 const PENDING_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,8 +32,8 @@ pub enum Event {
 
 /// Reports the changes of all tables in a network namespace.
 ///
-/// While it listens, the kernel creates a notification for each element, which doubles the cost of a large batch:
-/// [`Watch::pause`] it meanwhile.
+/// While it is subscribed, the kernel creates a notification for each element, which doubles the cost of a
+/// large batch. Call [`Watch::pause`] before committing one.
 pub struct Watch(pub(super) Subscription);
 
 impl Watch {

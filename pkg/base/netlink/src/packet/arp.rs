@@ -32,7 +32,8 @@ pub struct Arp {
 }
 
 impl Arp {
-    /// Asks whether the address is in use without claiming it, so that no host updates its cache (RFC 5227, section 2.1.1).
+    /// An ARP probe, which tests whether the address is in use without claiming it, so that no host updates
+    /// its cache (RFC 5227, section 2.1.1).
     pub fn probe(address: Ipv4Addr, mac: Mac) -> Self {
         Self {
             destination: BROADCAST,

@@ -42,7 +42,8 @@ pub struct Ndp {
 }
 
 impl Ndp {
-    /// Asks whether the address is in use without claiming it (RFC 4862, section 5.4.2).
+    /// A duplicate address detection probe, which tests whether the address is in use without claiming it
+    /// (RFC 4862, section 5.4.2).
     pub fn probe(address: Ipv6Addr, mac: Mac) -> Self {
         let group = solicited_node(address);
         Self {
@@ -69,7 +70,8 @@ impl Ndp {
         }
     }
 
-    /// The answer to this solicitation. A probe has no source address, so the answer goes to all hosts (RFC 4861, 7.2.4).
+    /// The reply to this solicitation. A probe has no source address, so its reply goes to all hosts (RFC
+    /// 4861, 7.2.4).
     pub fn answer(&self, mac: Mac) -> Self {
         let announcement = Self::unsolicited(self.target, mac);
         if self.source.is_unspecified() {

@@ -81,7 +81,7 @@ pub(super) fn kind_of(kind: &Kind, subresource: &str) -> &'static str {
         "portforward" => "PodPortForwardOptions",
         EVICTION => registry::EVICTION.kind,
         SCALE => registry::SCALE.kind,
-        PROXY if kind.binds => "PodProxyOptions",
+        PROXY if kind.is_pod() => "PodProxyOptions",
         PROXY if kind.namespaced => "ServiceProxyOptions",
         PROXY => "NodeProxyOptions",
         _ => kind.kind,

@@ -27,7 +27,7 @@ pub(super) async fn admit(
     }
 
     let template = pod_security::template_pointer(kind).and_then(|pointer| new.pointer(pointer));
-    let verdict = if kind.binds && old.is_none_or(|old| pod_security::starts_containers(old, new)) {
+    let verdict = if kind.is_pod() && old.is_none_or(|old| pod_security::starts_containers(old, new)) {
         pod_security::admit_pod(&policy(registry, &request.namespace)?, new)
     } else if let Some(template) = template.filter(|_| request.subresource.is_empty()) {
         // Templates are never denied, so a workload stays writable if its namespace is missing.

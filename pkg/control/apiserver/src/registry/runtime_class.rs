@@ -16,7 +16,7 @@ use crate::object;
 const PAIRWISE_MAX: usize = 100;
 
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
-    if !request.kind.binds {
+    if !request.kind.is_pod() {
         return Ok(());
     }
     let forbidden = |why: String| ApiError::forbidden(request.kind, &request.name, &why);

@@ -19,7 +19,7 @@ const LASTS: u32 = 3607;
 
 /// Gives a new Pod what its account says: the token, and Secrets for pulling images.
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
-    let accounts = by_resource("", "v1", "serviceaccounts").filter(|_| request.kind.binds);
+    let accounts = by_resource("", "v1", "serviceaccounts").filter(|_| request.kind.is_pod());
     let Some(accounts) = accounts else {
         return Ok(());
     };

@@ -63,7 +63,7 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
             None => metadata.remove(field),
         };
     }
-    if request.subresource.is_empty() && request.kind.binds {
+    if request.subresource.is_empty() && request.kind.is_pod() {
         let same = same_ephemeral_containers(old, &wanted);
         same.map_err(|error| ApiError::invalid(request.kind, &request.name, &[error]))?;
     }

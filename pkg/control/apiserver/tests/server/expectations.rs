@@ -23,7 +23,7 @@ async fn there_are_no_custom_resource_definitions() {
     });
     let (code, refused) = server.post(crds, &crd).await;
     assert_eq!(code, 405);
-    let words = "svcnet takes no CustomResourceDefinitions";
+    let words = "svcnet does not accept CustomResourceDefinitions";
     assert!(
         refused["message"].as_str().unwrap().starts_with(words),
         "{refused}"

@@ -51,7 +51,7 @@ pub fn supervise(directory: &Path) -> anyhow::Result<()> {
     dup2_stdout(&null)?;
     dup2_stderr(&null)?;
     // Starting takes far more code than waiting.
-    memory::let_go_of_text();
+    memory::drop_code_pages();
     supervisor.run()
 }
 

@@ -12,8 +12,8 @@ use crate::kind::Kind;
 use crate::names;
 use crate::rules::{Field, Fields, check_text};
 
-/// Bytes of `reportingInstance`, `action` and `reason`, and of the message, where `eventTime` is set (Kubernetes,
-/// pkg/apis/core/validation/events.go).
+/// Maximum lengths in bytes of `reportingInstance`, `action` and `reason`, and of the message, if `eventTime`
+/// is set (Kubernetes, pkg/apis/core/validation/events.go).
 const WORD_MAX: usize = 128;
 const MESSAGE_MAX: usize = 1024;
 
@@ -38,7 +38,7 @@ pub(crate) const KIND: Kind = Kind {
     columns: &columns::EVENT,
     validate,
     create_on_update: true,
-    // As `--event-ttl` of kube-apiserver.
+    // The default of kube-apiserver's `--event-ttl`.
     lifetime: Some(Duration::from_secs(60 * 60)),
     ..Kind::BASE
 };
@@ -47,7 +47,8 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     let own = new["metadata"].text("namespace");
     let involved = Field::of(new, "involvedObject").get("namespace");
     let has_time = time_is_set(new, "eventTime");
-    // Events about objects without a namespace are in `default`. Newer recorders may also use another namespace than the object's.
+    // Events about cluster-scoped objects are in `default`. Newer recorders may also use a namespace other
+    // than the object's.
     let matches = match involved.text() {
         "" => own == "default" || (has_time && own == "kube-system"),
         namespace => has_time || own == namespace,

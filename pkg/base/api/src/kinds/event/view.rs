@@ -83,8 +83,8 @@ pub(crate) fn from_core(mut event: Value) -> Value {
     renamed(event, "events.k8s.io/v1", |names| names)
 }
 
-/// When an older recorder's Event, in the core group's form, occurred first. `None` for Events of newer recorders, which must
-/// set `eventTime` and these fields.
+/// The time of the first occurrence, for an older recorder's Event in the core group's form. `None` for
+/// Events of newer recorders, which must set `eventTime` and these fields.
 fn first_seen(event: &Value) -> Option<String> {
     let newer = ["reportingComponent", "reportingInstance", "action"];
     let times = [event.text("firstTimestamp"), event.text("lastTimestamp")];
@@ -97,7 +97,7 @@ fn first_seen(event: &Value) -> Option<String> {
     Some(format!("{seconds}.000000Z"))
 }
 
-/// `direction` orders a pair of [`FIELDS`]: the name now, then the name to give.
+/// Renames fields. `direction` orders a pair of [`FIELDS`] as the current name and the new name.
 fn renamed(
     event: Value,
     api_version: &str,

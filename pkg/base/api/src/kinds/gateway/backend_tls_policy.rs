@@ -1,4 +1,4 @@
-//! BackendTLSPolicy: how Gateways connect to a Service with TLS, and whose certificate they accept.
+//! BackendTLSPolicy: how Gateways connect to a Service with TLS, and which certificates they trust.
 
 use serde_json::Value;
 

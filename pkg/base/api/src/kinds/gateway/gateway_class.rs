@@ -37,7 +37,7 @@ const COLUMNS: [Column; 5] = [
     AGE,
     Column {
         priority: 1,
-        ..column("Description", "What the class is for.", |class, _| {
+        ..column("Description", "The description of the class.", |class, _| {
             class["spec"]["description"].clone()
         })
     },

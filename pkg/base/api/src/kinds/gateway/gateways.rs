@@ -46,7 +46,7 @@ const COLUMNS: [Column; 5] = [
     ),
     column(
         "Programmed",
-        "Whether the listeners are in operation.",
+        "Whether the listeners are programmed.",
         |gateway, _| accepted(&gateway["status"], "Programmed"),
     ),
     AGE,
@@ -125,7 +125,7 @@ fn check_validation(validation: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Of a Gateway or a ListenerSet.
+/// Validates the listeners of a Gateway or a ListenerSet.
 pub(super) fn check_listeners(spec: &Field<'_>) -> Vec<FieldError> {
     let (listeners, mut errors) = (spec.get("listeners"), Vec::new());
     if listeners.is_empty() {

@@ -1,4 +1,4 @@
-//! GRPCRoute: sends gRPC calls to Services by host, service, method and headers.
+//! GRPCRoute: routes gRPC calls to Services by host, service, method and headers.
 
 use serde_json::{Value, json};
 

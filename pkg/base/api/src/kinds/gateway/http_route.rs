@@ -1,4 +1,4 @@
-//! HTTPRoute: sends requests to Services by host, path, method, headers and query.
+//! HTTPRoute: routes requests to Services by host, path, method, headers and query.
 
 use serde_json::{Value, json};
 
@@ -28,12 +28,14 @@ pub(crate) const KIND: Kind = Kind {
     ..Kind::GATEWAY_API
 };
 
-/// Of all kinds of routes.
+/// The columns that all route kinds share.
 pub(super) const COLUMNS: [Column; 3] = [
     NAME,
-    column("Hostnames", "The hosts that the route is for.", |route, _| {
-        super::super::l2_advertisement::as_json(&route["spec"]["hostnames"])
-    }),
+    column(
+        "Hostnames",
+        "The hostnames that the route matches.",
+        |route, _| super::super::l2_advertisement::as_json(&route["spec"]["hostnames"]),
+    ),
     AGE,
 ];
 

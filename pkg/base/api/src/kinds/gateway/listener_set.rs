@@ -1,4 +1,4 @@
-//! ListenerSet: more listeners for a Gateway, which may belong to another team.
+//! ListenerSet: additional listeners for a Gateway, which may belong to another team.
 
 use serde_json::{Value, json};
 
@@ -28,14 +28,14 @@ pub(crate) const KIND: Kind = Kind {
 
 const COLUMNS: [Column; 4] = [
     NAME,
-    column("Accepted", "Whether the Gateway has the listeners.", |set, _| {
-        accepted(&set["status"], "Accepted")
-    }),
     column(
-        "Programmed",
-        "Whether the listeners are in operation.",
-        |set, _| accepted(&set["status"], "Programmed"),
+        "Accepted",
+        "Whether the Gateway has accepted the listeners.",
+        |set, _| accepted(&set["status"], "Accepted"),
     ),
+    column("Programmed", "Whether the listeners are programmed.", |set, _| {
+        accepted(&set["status"], "Programmed")
+    }),
     AGE,
 ];
 

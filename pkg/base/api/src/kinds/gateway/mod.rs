@@ -19,10 +19,10 @@ use crate::gateway::GROUP;
 use crate::names;
 use crate::rules::Field;
 
-/// A field and its default. `[]` after a name stands for each item of the list.
+/// A field path and its default. `[]` after a name selects every item of the list.
 pub(super) type Default = (&'static str, fn() -> Value);
 
-/// Sets missing fields. Objects on the way to them are not created.
+/// Sets missing fields. Missing parent objects are not created.
 pub(super) fn set_defaults(object: &mut Value, defaults: &[Default]) {
     for (path, value) in defaults {
         set_default(object, path, *value);
@@ -80,7 +80,7 @@ pub(super) fn check_count(list: &Field<'_>, max: usize) -> Vec<FieldError> {
     list.check_count(max).into_iter().collect()
 }
 
-/// The error of a rule about several fields of an object, as kube-apiserver words it.
+/// The error for a cross-field rule, in kube-apiserver's format.
 pub(super) fn broken(object: &Field<'_>, rule: &str) -> FieldError {
     let type_ = if object.value.is_array() {
         "array"

@@ -63,7 +63,7 @@ pub(super) fn check_backends(rule: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// A reference to a Service, or to an object that other controllers know.
+/// Validates a reference to a Service, or to a backend kind of another controller.
 pub(super) fn check_backend(backend: &Field<'_>) -> Vec<FieldError> {
     let mut errors = backend.get("name").check_required(names::path_segment);
     errors.extend(backend.get("namespace").check_optional(names::dns_label));

@@ -1,4 +1,4 @@
-//! TLSRoute: sends TLS connections to Services by server name.
+//! TLSRoute: routes TLS connections to Services by server name.
 
 use serde_json::Value;
 

@@ -18,7 +18,7 @@ const SOURCES: [(&str, &str); 5] = [
     ("Pods", "pods"),
     ("Resource", "resource"),
 ];
-/// As many are shown.
+/// The maximum number of metrics shown.
 const SHOWN_MAX: usize = 2;
 
 pub(crate) const KIND: Kind = Kind {
@@ -72,7 +72,7 @@ const COLUMNS: [Column; 7] = [
     AGE,
 ];
 
-/// `cpu: <unknown>/80%`: the present value of each metric and its target.
+/// The current value and the target of each metric, as in `cpu: <unknown>/80%`.
 fn targets(scaler: &Value) -> String {
     let metrics = scaler["spec"].list("metrics");
     let current = scaler["status"].list("currentMetrics");

@@ -1,5 +1,6 @@
-//! `autoscaling/v1`, which `kubectl autoscale` sends up to kubectl 1.32. It has a field for the CPU target alone; whatever else v2 has is
-//! JSON in annotations (Kubernetes, pkg/apis/autoscaling/v1/conversion.go).
+//! `autoscaling/v1`, which `kubectl autoscale` sends up to kubectl 1.32. It has a field for the CPU target
+//! only; the other fields of v2 are stored as JSON in annotations (Kubernetes,
+//! pkg/apis/autoscaling/v1/conversion.go).
 
 use serde_json::{Value, json};
 
@@ -23,7 +24,8 @@ const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const CPU_TARGET: &str = "targetCPUUtilizationPercentage";
 const CPU_CURRENT: &str = "currentCPUUtilizationPercentage";
 
-/// For each source of a metric, where v2 has what, and the name in v1. `*` is `target` in the spec, and `current` in the status.
+/// For each metric source, the paths of its fields in v2 and their names in v1. `*` is `target` in the spec
+/// and `current` in the status.
 const SOURCES: [(&str, &[(&str, &str)]); 5] = [
     (
         "resource",

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::rules::{Fields, objects};
 
-/// Followed by the name of a container.
+/// The annotation prefix, which the container name follows.
 pub(super) const ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// Gives the containers of a new pod the profiles of their annotations, unless they set or inherit them (`applyAppArmorVersionSkew`).

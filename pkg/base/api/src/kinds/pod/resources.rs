@@ -1,4 +1,4 @@
-//! Requests and limits of containers, and the QoS class that they result in (pkg/apis/core/v1/helper/qos).
+//! Requests and limits of containers, and the resulting QoS class (pkg/apis/core/v1/helper/qos).
 
 use serde_json::{Map, Value};
 

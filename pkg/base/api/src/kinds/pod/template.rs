@@ -1,4 +1,5 @@
-//! Templates of pods, in workloads: the defaults and the validation of Pods (pkg/apis/core/validation, ValidatePodTemplateSpec).
+//! Pod templates in workloads, with the defaults and validation of Pods (pkg/apis/core/validation,
+//! ValidatePodTemplateSpec).
 
 use serde_json::Value;
 

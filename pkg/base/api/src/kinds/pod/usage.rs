@@ -1,4 +1,4 @@
-//! What a Pod uses of ResourceQuotas.
+//! The ResourceQuota usage of a Pod.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::quota::amounts;
 use crate::rules::Fields;
 use crate::types::{Total, Usage};
 
-/// Requests that quotas also know without the prefix.
+/// Resources whose requests a quota may also limit without the `requests.` prefix.
 const PLAIN: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 
 pub(super) fn usage(pod: &Value) -> Usage {

@@ -139,7 +139,8 @@ fn keep_allocated(spec: &mut Value, old: &Value) {
     }
 }
 
-/// Whether the server chooses node ports. A LoadBalancer that opts out keeps only those that it names, which frees the others.
+/// Whether the server allocates node ports. A LoadBalancer that opts out keeps only those that it specifies,
+/// and the others are released.
 fn allocates_node_ports(spec: &Value) -> bool {
     match spec.text("type") {
         "LoadBalancer" => spec["allocateLoadBalancerNodePorts"] != false,

@@ -43,7 +43,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     if list.len() > 2 {
         errors.push(ips.invalid("may only hold up to 2 values"));
     }
-    // Errors about families would only confuse then.
+    // Errors about families would be misleading in these cases.
     if is_malformed || is_headless(spec.value) {
         return errors;
     }

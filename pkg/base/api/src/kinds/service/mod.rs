@@ -34,7 +34,7 @@ pub(crate) const KIND: Kind = Kind {
     ..Kind::BASE
 };
 
-/// What a Service uses of ResourceQuotas.
+/// The ResourceQuota usage of a Service.
 fn usage(service: &Value) -> Usage {
     let spec = &service["spec"];
     let is_balanced = spec.text("type") == "LoadBalancer";

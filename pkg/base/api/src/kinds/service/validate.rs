@@ -11,7 +11,7 @@ use crate::meta;
 use crate::names;
 use crate::rules::{Field, Fields, PROTOCOLS, check_text};
 
-/// Two names of one setting.
+/// Two annotations for the same setting.
 const TOPOLOGY_ANNOTATIONS: [&str; 2] = [
     "service.kubernetes.io/topology-mode",
     "service.kubernetes.io/topology-aware-hints",
@@ -49,7 +49,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Refuses two values for one setting, except for a Service that has them already.
+/// Rejects conflicting values of the two annotations, unless the stored Service already has them.
 fn validate_topology(new: &Value, old: Option<&Value>) -> Option<FieldError> {
     let values = |service| TOPOLOGY_ANNOTATIONS.map(|name| meta::annotation(service, name));
     let [Some(mode), Some(hints)] = values(new) else {
@@ -98,7 +98,7 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
             .filter(|field| field.is_set() && *field.value != Value::Array(Vec::new()));
         errors.extend(set.map(|field| field.forbidden("may not be set for ExternalName services")));
         let name = spec.get("externalName");
-        // A trailing dot marks a complete name.
+        // A trailing dot marks a fully qualified name.
         match name.text().strip_suffix('.').unwrap_or(name.text()) {
             "" => errors.push(name.required("")),
             text => errors.extend(check_text(&name.path, text, names::dns_subdomain)),

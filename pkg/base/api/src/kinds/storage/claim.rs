@@ -35,7 +35,7 @@ pub(crate) const KIND: Kind = Kind {
     ..Kind::BASE
 };
 
-/// What a claim uses of ResourceQuotas, with the names for its class.
+/// The ResourceQuota usage of a claim, including the resources of its storage class.
 fn usage(claim: &Value) -> Usage {
     let spec = &claim["spec"];
     let storage = Total::of(spec["resources"]["requests"].text("storage"));
@@ -115,7 +115,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// What cannot change of a claim. The names of its class and volume can be filled in later.
+/// The immutable fields of a claim. The names of its class and volume can be set later.
 fn fixed(spec: &Value, old: &Value) -> Value {
     let mut spec = spec.clone();
     if let Value::Object(fields) = &mut spec {
@@ -125,7 +125,7 @@ fn fixed(spec: &Value, old: &Value) -> Value {
                 resources.remove("requests");
             }
         }
-        // An empty name asks for a volume without a class, so it is as fixed as any other.
+        // An empty name requests a volume without a class, so it is immutable like any other name.
         if old["spec"]["storageClassName"].is_null() {
             fields.remove("storageClassName");
         }

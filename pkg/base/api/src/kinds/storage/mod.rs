@@ -1,4 +1,5 @@
-//! Volumes that outlive pods, and what creates them. Defaults and messages are those of kube-apiserver (pkg/apis/core, pkg/apis/storage).
+//! Persistent volumes, claims and storage classes. Defaults and messages are those of kube-apiserver
+//! (pkg/apis/core, pkg/apis/storage).
 
 pub(crate) mod claim;
 pub(crate) mod class;
@@ -46,7 +47,7 @@ fn short_access_modes(modes: &[Value]) -> String {
 fn validate_access_modes(modes: &Field<'_>) -> Vec<FieldError> {
     let mut known = ACCESS_MODES.map(|(mode, _)| mode);
     known.sort_unstable();
-    // Errors name the list.
+    // Errors are reported at the path of the list.
     let unknown = modes.items().filter(|mode| !known.contains(&mode.text()));
     let mut errors: Vec<FieldError> = unknown
         .map(|mode| FieldError::not_supported(modes.path.clone(), mode.text(), &known))
@@ -58,7 +59,7 @@ fn validate_access_modes(modes: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `spec` has the mode of the volume, and the name of its class.
+/// Validates the volume mode and the class name in `spec`.
 fn validate_mode_and_class(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = spec
         .get("storageClassName")
@@ -67,7 +68,7 @@ fn validate_mode_and_class(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Whether an amount of storage is more than none.
+/// Requires a storage size greater than zero.
 fn validate_size(owner: &Field<'_>, size: &Value) -> Option<FieldError> {
     let text = size.as_str().unwrap_or_default();
     let is_positive = nano_quantity(text).is_ok_and(|nano| nano > 0);

@@ -82,7 +82,7 @@ pub(super) fn phase(object: &Value) -> &str {
     }
 }
 
-/// The fields of a spec that do not name where the volume is.
+/// The fields of a spec that are not volume sources.
 const OTHER_FIELDS: [&str; 9] = [
     "accessModes",
     "capacity",
@@ -105,7 +105,7 @@ fn default(new: &mut Value, _old: Option<&Value>) {
     set_default(object_in(new, "status"), "phase", "Pending");
 }
 
-/// Where the volume is: `hostPath`, `nfs` and the like.
+/// The volume sources, such as `hostPath` and `nfs`.
 fn sources<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
     let fields = spec.value.as_object().into_iter().flatten();
     let sources = fields.filter(|(name, value)| !(value.is_null() || OTHER_FIELDS.contains(&name.as_str())));
@@ -194,7 +194,7 @@ fn validate_sources(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// The node of a directory.
+/// Validates the node affinity, which a local volume requires.
 fn validate_affinity(spec: &Field<'_>) -> Vec<FieldError> {
     let affinity = spec.get("nodeAffinity");
     let required = affinity.get("required");

@@ -1,4 +1,4 @@
-//! ControllerRevision: a former template of a DaemonSet or StatefulSet.
+//! ControllerRevision: a snapshot of the template of a DaemonSet or StatefulSet.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! CronJob: creates Jobs by the clock.
+//! CronJob: creates Jobs on a schedule.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::kinds::pod::template;
 use crate::rules::{Field, Fields, object_in, set_default};
 use crate::types::{CronSchedule, time_zone};
 
-/// The names of its Jobs have eleven characters more, and fit into a label.
+/// Job names are 11 characters longer, and must fit into a label value.
 const NAME_LENGTH_MAX: usize = 52;
 
 pub(crate) const KIND: Kind = Kind {

@@ -15,7 +15,7 @@ use crate::rules::{Field, Fields, object_in, set_default};
 use crate::selector::LabelSelector;
 
 const STRATEGIES: [&str; 2] = ["RollingUpdate", "OnDelete"];
-/// Counts the templates, for clients of the API before apps/v1.
+/// The template generation, for clients of API versions before apps/v1.
 const GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub(crate) const KIND: Kind = Kind {

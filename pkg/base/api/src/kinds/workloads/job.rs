@@ -13,7 +13,7 @@ use crate::selector::LabelSelector;
 
 const LABEL_UID: &str = "batch.kubernetes.io/controller-uid";
 const LABEL_NAME: &str = "batch.kubernetes.io/job-name";
-/// Former names of the two labels, which Kubernetes sets too.
+/// The legacy names of the two labels, which Kubernetes also sets.
 const FORMER_UID: &str = "controller-uid";
 const FORMER_NAME: &str = "job-name";
 
@@ -256,7 +256,7 @@ fn validate_change(spec: &Field<'_>, old: &Value, has_started: bool) -> Vec<Fiel
         errors.push(completions.invalid("can only be modified in tandem with spec.parallelism"));
     }
 
-    // Queues choose the nodes of a Job before it starts.
+    // Queue controllers may change a Job's node placement before it starts.
     let is_waiting = old.flag("suspend") && !has_started;
     let template = spec.get("template");
     if !is_waiting || without_placement(template.value) != without_placement(&old["template"]) {
@@ -265,7 +265,7 @@ fn validate_change(spec: &Field<'_>, old: &Value, has_started: bool) -> Vec<Fiel
     errors
 }
 
-/// A template without labels, annotations and what decides on its node.
+/// A template without its labels, annotations and scheduling constraints.
 fn without_placement(template: &Value) -> Value {
     let mut template = template.clone();
     for (part, fields) in [

@@ -1,5 +1,5 @@
-//! Kinds whose controllers create pods from a template. Defaults and messages are those of kube-apiserver (pkg/apis/apps, pkg/apis/batch;
-//! `answers.json` has what it answered).
+//! Kinds whose controllers create pods from a template. Defaults and messages are those of kube-apiserver
+//! (pkg/apis/apps, pkg/apis/batch); `answers.json` contains its recorded responses.
 
 pub(crate) mod controller_revision;
 pub(crate) mod cron_job;
@@ -73,7 +73,7 @@ const READY: Column = column("Ready", "Number of the pod with ready state", |wor
     ))
 });
 
-/// Checks a required selector of kinds in the group apps. `kind` stands in the message about an empty one.
+/// Validates a required selector in the group `apps`. `kind` appears in the message for an empty selector.
 fn validate_selector(spec: &Field<'_>, kind: &str) -> Vec<FieldError> {
     let selector = spec.get("selector");
     if !selector.is_set() {
@@ -100,7 +100,7 @@ fn validate_template_labels(spec: &Field<'_>) -> Option<FieldError> {
     (!matches).then(|| labels.invalid("`selector` does not match template `labels`"))
 }
 
-/// The template of pods that run until they are deleted. `kind` stands in the message about a deadline.
+/// Validates the template of long-running pods. `kind` appears in the message about `activeDeadlineSeconds`.
 fn validate_template(template: &Field<'_>, kind: &str) -> Vec<FieldError> {
     let mut errors = template::validate(template);
     let spec = template.get("spec");
@@ -127,7 +127,7 @@ pub(super) fn validate_share(share: &Field<'_>) -> Vec<FieldError> {
     }
 }
 
-/// At most all pods (`IsNotMoreThan100Percent`).
+/// Rejects percentages above 100% (`IsNotMoreThan100Percent`).
 pub(super) fn validate_at_most_all(share: &Field<'_>) -> Option<FieldError> {
     let is_more = share.value.is_string() && share_amount(share.value) > 100;
     is_more.then(|| share.invalid("must not be greater than 100%"))

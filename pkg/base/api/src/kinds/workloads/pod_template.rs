@@ -1,4 +1,4 @@
-//! PodTemplate: a template for other programs. No controller creates pods of it.
+//! PodTemplate: a template for use by clients. No controller creates pods from it.
 
 use serde_json::{Value, json};
 

@@ -54,7 +54,7 @@ pub(super) fn default(new: &mut Value, _old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let mut errors = validate_not_negative(&spec, &["replicas", "minReadySeconds"]);
-    // kube-apiserver's own words.
+    // kube-apiserver's message also says "deployment".
     errors.extend(validate_selector(&spec, "deployment"));
     errors.extend(validate_template_labels(&spec));
     errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));

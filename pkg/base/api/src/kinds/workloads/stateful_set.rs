@@ -1,4 +1,4 @@
-//! StatefulSet: pods with names and volumes of their own.
+//! StatefulSet: pods with stable names and their own volumes.
 
 use std::collections::HashSet;
 
@@ -31,7 +31,7 @@ pub(crate) const KIND: Kind = Kind {
 
 const COLUMNS: [Column; 5] = [NAME, READY, AGE, CONTAINERS, IMAGES];
 
-/// What can change. The message about the others names these too.
+/// The mutable fields. The error for a change of any other field lists them.
 const MUTABLE: [&str; 7] = [
     "replicas",
     "ordinals",
@@ -138,7 +138,7 @@ fn with_claims(spec: &Field<'_>) -> Value {
     template
 }
 
-/// The fields that cannot change.
+/// The immutable fields.
 fn fixed(spec: &Value) -> Vec<(&String, &Value)> {
     let fields = spec.as_object().into_iter().flatten();
     fields

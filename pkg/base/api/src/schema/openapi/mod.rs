@@ -20,7 +20,7 @@ pub(super) use paths::definition;
 /// The Kubernetes version of the schemas.
 const VERSION: &str = "v1.33.0";
 
-/// Stays compressed, since it is rarely requested.
+/// An OpenAPI document. It is kept compressed, because it is rarely requested.
 #[derive(Debug)]
 pub struct Document {
     gzip: Vec<u8>,
@@ -103,7 +103,7 @@ fn v2_whole() -> Value {
     v2::document(&definitions, &paths)
 }
 
-#[expect(clippy::expect_used, reason = "memory does not refuse to be written")]
+#[expect(clippy::expect_used, reason = "writing to memory cannot fail")]
 fn deflate(plain: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(plain).expect("invariant: memory takes it");
@@ -120,7 +120,7 @@ impl Source {
 
     #[expect(clippy::expect_used, reason = "the input is part of the binary")]
     fn document(&self) -> Document {
-        let definitions = String::from_utf8(self.inflate()).expect("invariant: own schemas are text");
+        let definitions = String::from_utf8(self.inflate()).expect("invariant: built-in schemas are UTF-8");
         let mut paths = Map::new();
         paths::add(self.group_version(), &mut paths);
         let info = json!({"title": "Kubernetes", "version": VERSION});

@@ -18,7 +18,8 @@ pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
     }
 }
 
-/// Objects that the server answers and does not store: group, kind, and whether they are namespaced. `create` is their only verb.
+/// Kinds that the server evaluates without storing them: group, kind, and whether they are namespaced.
+/// `create` is their only verb.
 const REVIEWS: [(&str, &str, bool); 6] = [
     ("authentication.k8s.io", "SelfSubjectReview", false),
     ("authentication.k8s.io", "TokenReview", false),
@@ -215,7 +216,7 @@ fn operation(kind: &Kind, verb: Verb) -> Value {
             let mut content = json!({
                 "application/json-patch+json": patch, "application/merge-patch+json": patch,
             });
-            // kubectl sends the patches that it finds here.
+            // kubectl uses only the patch types that are listed here.
             if !kind.is_custom() {
                 content["application/strategic-merge-patch+json"] = patch;
             }

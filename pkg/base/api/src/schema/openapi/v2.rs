@@ -216,12 +216,12 @@ fn wrapped(field: u32, inner: &Message) -> Message {
     message
 }
 
-/// An encoder for protobuf messages that consist of texts and messages.
+/// An encoder for protobuf messages that consist of strings and nested messages.
 #[derive(Default)]
 struct Message(Vec<u8>);
 
 impl Message {
-    /// Omits empty texts, as in proto3.
+    /// Omits empty strings, as proto3 does.
     fn text(&mut self, field: u32, text: &str) {
         if !text.is_empty() {
             self.bytes(field, text.as_bytes());

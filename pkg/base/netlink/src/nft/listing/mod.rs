@@ -1,11 +1,12 @@
-//! A table as the kernel has it, in full: as text like that of `nft list table`, or as nft's JSON (libnftables-json(5)).
-//! Neither needs the program `nft`.
+//! The complete contents of a table in the kernel, as text like that of `nft list table`, or as nft's JSON
+//! (libnftables-json(5)). Neither needs the program `nft`.
 //!
-//! Everything is read back from the kernel, so changes by other programs show too. Expressions that svcnet never writes appear
-//! by name only.
+//! Everything is read from the kernel, so changes by other programs are included. Expressions that svcnet
+//! never writes appear by name only.
 //!
-//! `rule.rs` and `set.rs` decode the kernel's attributes into the schema of the crate `nftables`; `text.rs` prints that, one
-//! element per line and sorted. Where the crate lacks something that `nft` prints, there is a small type here.
+//! `rule.rs` and `set.rs` decode the kernel's attributes into the schema of the crate `nftables`; `text.rs`
+//! prints that, sorted and with one element per line. Where the crate lacks something that `nft` prints, this
+//! module has its own type.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzzing;
@@ -39,7 +40,7 @@ pub struct Listing {
     rules: Vec<Rule>,
 }
 
-/// The crate's table has no comment.
+/// A table object. The `nftables` crate's type has no comment field.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct TableObject {
     family: NfFamily,

@@ -23,7 +23,7 @@ use super::set::{Element, value};
 use super::{Expr, address, class_id, concat, hex, number, text};
 use crate::attr::Reader;
 
-/// The crate's rule holds the crate's statements only.
+/// A rule object. The `nftables` crate's type can hold only that crate's statements.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Rule {
     family: NfFamily,
@@ -42,7 +42,7 @@ pub(super) enum Statement {
     Other(OtherStatement),
 }
 
-/// Statements that the crate lacks or writes in another way than `nft`.
+/// Statements that the `nftables` crate lacks, or serializes differently from `nft`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum OtherStatement {
@@ -119,7 +119,8 @@ impl Registers {
     }
 }
 
-/// The kernel reports a register by its old number where it has one: four words each, from 1 on.
+/// The kernel reports a register by its legacy number if it has one. Legacy registers have four words each,
+/// and start at 1.
 fn register(body: &Reader<'_>, kind: u16) -> Option<u32> {
     Some(match body.be32(kind)? {
         number @ 1..=4 => (number - 1) * 4,
@@ -169,7 +170,7 @@ fn packet_family(table_family: NfFamily, expressions: &[u8]) -> Family {
 
 /// Expressions that only load a register.
 fn load(family: Family, name: &str, body: &Reader<'_>) -> Option<(u32, Expr)> {
-    // Of all these expressions: NFTA_META_DREG, NFTA_CT_DREG and so on have the same number.
+    // NFTA_META_DREG, NFTA_CT_DREG and the others all have the same number.
     let register = register(body, NFTA_PAYLOAD_DREG)?;
     let what = match name {
         "payload" => payload(family, body)?,
@@ -319,7 +320,7 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
         "lookup" => return lookup(body, registers),
         "immediate" => return immediate(body, registers),
         "hash" => {
-            // What was hashed stands behind the result and is used up.
+            // The hash input follows the result register, and is consumed here.
             let hash = JHash {
                 hash_mod: body.be32(NFTA_HASH_MODULUS)?,
                 offset: body.be32(NFTA_HASH_OFFSET).filter(|offset| *offset > 0),

@@ -66,7 +66,7 @@ pub(super) enum Element {
 pub(super) struct Details {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) comment: Option<String>,
-    /// In seconds, as the timeout.
+    /// The remaining lifetime, in seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) expires: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -180,7 +180,7 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
             format!("({} expression)", word(&extension["name"]))
         }
         S::XT(Some(extension)) => format!("xt {} {}", word(&extension["type"]), extension["name"]),
-        // `rule.rs` makes no others.
+        // `rule.rs` produces no other variants.
         other => word(other),
     }
 }
@@ -245,7 +245,7 @@ fn expression(value: &Expression<'_>) -> String {
                 offset_text(*offset)
             )
         }
-        // `rule.rs` makes no others.
+        // `rule.rs` produces no other variants.
         other => word(other),
     }
 }

@@ -130,7 +130,7 @@ fn targets(
     };
     let object =
         get(info.kind, reference.name).ok_or_else(|| ApiError::not_found(info.kind, reference.name))?;
-    if info.kind.binds {
+    if info.kind.is_pod() {
         return target::of_pod(reference, &object);
     }
     let slices = registry.objects(

@@ -89,7 +89,7 @@ impl Registry {
             let quota = &increase.quota;
             let used = self.quotas.index.used(self, quota, kind, Timestamp::now());
             let why = unstated(quota, new)
-                .filter(|_| kind.binds && old.is_none())
+                .filter(|_| kind.is_pod() && old.is_none())
                 .map(|why| format!("failed quota: {}: {why}", meta_text(quota, "name")));
             if let Some(why) = why.or_else(|| exceeded(quota, &increase.requested, &used)) {
                 return Err(ApiError::forbidden(kind, &request.name, &why));
@@ -129,7 +129,7 @@ impl Registry {
             }
 
             let requested = requested(&quota, kind, old, new);
-            let is_incomplete = kind.binds && old.is_none() && unstated(&quota, new).is_some();
+            let is_incomplete = kind.is_pod() && old.is_none() && unstated(&quota, new).is_some();
             if is_incomplete || !requested.is_empty() {
                 increases.push(Increase {
                     quota,

@@ -147,7 +147,7 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
     let mut events = Events::with_capacity(64);
     let mut swept = Instant::now();
     // Starting takes more code than serving.
-    memory::let_go_of_text();
+    memory::drop_code_pages();
     loop {
         let timeout = (!connections.is_empty()).then_some(IDLE_MAX);
         match poll.poll(&mut events, timeout) {

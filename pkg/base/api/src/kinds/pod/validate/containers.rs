@@ -87,7 +87,7 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Two containers cannot have one port of the host.
+/// Rejects a host port that is used twice.
 fn validate_host_ports(containers: &Field<'_>, has_host_network: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut known = HashSet::new();

@@ -4,7 +4,7 @@ use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
 
-/// Fields of a pod that a variable may have the value of.
+/// The pod fields that an environment variable may refer to.
 const FIELDS: [&str; 9] = [
     "metadata.name",
     "metadata.namespace",

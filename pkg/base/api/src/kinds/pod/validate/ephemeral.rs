@@ -1,4 +1,4 @@
-//! Ephemeral containers, which `kubectl debug` adds to a running pod. They stay with the pod.
+//! Ephemeral containers, which `kubectl debug` adds to a running pod. They cannot be removed.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,7 +10,7 @@ use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
 
-/// They would have no effect, or change what the pod was scheduled for.
+/// Fields that would have no effect, or would change the pod's scheduling requirements.
 const NOT_ALLOWED: [&str; 6] = [
     "lifecycle",
     "livenessProbe",

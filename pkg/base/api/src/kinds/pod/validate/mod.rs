@@ -1,6 +1,8 @@
-//! Validates Pods, as kubelets get them and refuse late what the server accepts (pkg/apis/core/validation, ValidatePodSpec).
+//! Validates Pods, because kubelets would reject an invalid one only when they run it
+//! (pkg/apis/core/validation, ValidatePodSpec).
 //!
-//! Earlier versions stored pods unseen. They can still be changed: an update is not refused for what was wrong before.
+//! Earlier versions stored pods without validation. These remain updatable: an update is not rejected for
+//! errors that the stored pod already has.
 
 mod containers;
 mod environment;
@@ -109,8 +111,8 @@ fn validate_addresses(status: &Field<'_>) -> Vec<FieldError> {
     addresses.items().flat_map(check).collect()
 }
 
-/// Most of a pod's spec cannot change. Unlike in Kubernetes, the node can be set later: without a scheduler, whatever runs the pod
-/// reports it.
+/// Most of a pod's spec is immutable. Unlike in Kubernetes, the node can be set later: without a scheduler,
+/// the process that runs the pod reports it.
 fn validate_change(spec: &Field<'_>, old: &Value) -> Option<FieldError> {
     let fixed = |spec: &Value| {
         let mut spec = spec.clone();

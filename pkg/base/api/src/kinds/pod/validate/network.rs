@@ -4,7 +4,7 @@ use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
 
-/// The resolver of libc reads no more.
+/// The limit of libc's resolver.
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 
@@ -52,7 +52,7 @@ fn validate_dns_config(config: &Field<'_>, is_only: bool) -> Vec<FieldError> {
     }
     errors.extend(servers.items().flat_map(|server| server.check(names::ip_address)));
     for search in searches.items().filter(|search| search.text() != ".") {
-        // A trailing dot marks a complete name, and some domains have underscores.
+        // A trailing dot marks a fully qualified name, and some domains contain underscores.
         let text = search.text().strip_suffix('.').unwrap_or(search.text());
         errors.extend(search.check(|_| names::dns_subdomain(&text.replace('_', "x"))));
     }

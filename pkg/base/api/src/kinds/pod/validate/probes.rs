@@ -46,7 +46,7 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// An init container ends before it could be probed, unless it restarts.
+/// An init container exits before it could be probed, unless it is a sidecar.
 pub(super) fn validate_init(container: &Field<'_>) -> Vec<FieldError> {
     if container.value.text("restartPolicy") == "Always" {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Where pods may run: affinity, spreading, tolerations.
+//! Scheduling constraints: affinity, topology spread and tolerations.
 
 use crate::field::FieldError;
 use crate::names;

@@ -54,7 +54,7 @@ fn validate_sysctls(spec: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// The field of a pod with which this sysctl would change the host.
+/// The pod's host-namespace field that would make this sysctl affect the host.
 fn host_namespace_field(sysctl: &str) -> Option<&'static str> {
     let parts: Vec<&str> = sysctl.splitn(3, ['.', '/']).collect();
     match parts[..] {

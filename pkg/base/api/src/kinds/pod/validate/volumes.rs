@@ -29,7 +29,7 @@ const HOST_PATH_TYPES: [&str; 8] = [
 ];
 /// 0777
 const MODE_MAX: i64 = 511;
-/// The shortest lifetime of a token, in seconds.
+/// The minimum token lifetime, in seconds.
 const TOKEN_LIFETIME_MIN: i64 = 600;
 
 pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
