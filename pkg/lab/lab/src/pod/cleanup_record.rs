@@ -59,7 +59,7 @@ impl CleanupRecord {
     }
 
     /// Its place in the network, for the CNI plugin.
-    pub(super) fn attachment(&self) -> Attachment {
+    pub(crate) fn attachment(&self) -> Attachment {
         Attachment {
             netns: self.netns.clone(),
             container_id: self.container_id.clone(),
