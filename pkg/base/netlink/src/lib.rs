@@ -1,7 +1,8 @@
-//! The kernel's networking interfaces: links, addresses, routes, neighbours, firewalls, namespaces, packets. It never runs a host
-//! program.
+//! The kernel's networking interfaces: links, addresses, routes, neighbours, firewalls, namespaces and
+//! packets. This crate never runs a host program.
 //!
-//! rtnetlink also has an asynchronous form ([`rt`]). All other calls block: the kernel answers within microseconds.
+//! rtnetlink also has an asynchronous form ([`rt`]). All other calls block: the kernel responds within
+//! microseconds.
 #![allow(
     unsafe_code,
     reason = "system calls without a safe wrapper; each use states why it is sound"
@@ -11,6 +12,7 @@ pub mod addr;
 mod attr;
 pub mod bridge_filter;
 pub mod changes;
+mod compat;
 pub mod conntrack;
 pub mod descriptors;
 pub mod ethtool;
@@ -57,4 +59,5 @@ pub mod udp;
 pub mod underlay;
 pub mod wireguard;
 
+pub use compat::*;
 pub use rt::Rtnl;

@@ -8,6 +8,7 @@
 
 pub mod backoff;
 mod client;
+mod compat;
 mod membership;
 pub mod ops;
 mod reconcile;
@@ -24,6 +25,7 @@ pub use client::tls_reason::{join_again, refused_certificate};
 pub use client::{
     any_certificate, clock, connect, foreign, kubeconfig, lenient, resolv_conf, resolve, servers,
 };
+pub use compat::*;
 pub use membership::discover_servers::discover_servers;
 pub use membership::follow_servers::follow_servers;
 pub use membership::host_id::{HostId, NameTaken};

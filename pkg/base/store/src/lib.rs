@@ -59,6 +59,7 @@ pub mod aead;
 mod blobs;
 mod commit_marker;
 mod compaction;
+mod compat;
 mod directory;
 mod disk;
 mod error;
@@ -81,6 +82,7 @@ mod watch;
 mod write;
 mod writer;
 
+pub use compat::*;
 pub use disk::FREE_MIN;
 pub use error::{CommitError, EtcdTlsError, OpenError, SyncError};
 pub use etcd::{Endpoint, EndpointError, EtcdConfig, Resolve, SharedValues, restore_etcd};

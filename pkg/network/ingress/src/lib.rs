@@ -18,6 +18,7 @@
 //!
 //! Only the first two run for each request.
 
+mod compat;
 pub mod dataplane;
 pub mod desired;
 #[cfg(any(test, fuzzing))]
@@ -33,6 +34,7 @@ mod watch;
 
 use std::path::{Path, PathBuf};
 
+pub use compat::*;
 pub use role::restart::Restart;
 pub use role::{Config, IngressRole};
 pub use status::publisher::Publisher;
@@ -55,7 +57,7 @@ pub mod entrance {
 
 #[deprecated = "renamed to `routing`"]
 pub mod decide {
-    pub use crate::routing::{RouteMatch as Found, *};
+    pub use crate::routing::{RouteMatch as Found, SelectedBackend as Chosen, *};
 }
 
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.

@@ -23,6 +23,7 @@
 //! route reach Services too, and peers can reply without masquerading.
 
 pub mod apply;
+mod compat;
 pub mod desired;
 mod disagreement;
 mod masquerade;
@@ -47,6 +48,7 @@ use svcnet_netlink::rt::{Blocking, Shared};
 use svcnet_netlink::underlay::Choice;
 use svcnet_netlink::{Rtnl, nft};
 
+pub use compat::*;
 pub use role::Overlay;
 pub use shared_filter::{SHARED_CHAINS, SharedFilter};
 pub use status::{Checksums, OverlayStatus};

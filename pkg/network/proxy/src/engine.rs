@@ -166,7 +166,7 @@ impl Engine {
         };
         if self.sync_state != SyncState::Synced {
             // Processing the initial lists made several temporary copies of them.
-            svcnet_netlink::memory::give_back();
+            svcnet_netlink::memory::trim_heap();
         }
         self.sync_state = match (&result, self.sync_state) {
             (Ok(_), _) => SyncState::Synced,

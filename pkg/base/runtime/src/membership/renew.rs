@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
 use crate::client::node_kubeconfig::NodeKubeconfig;
+pub use crate::compat::renew::*;
 use crate::membership::join::key_and_request;
 use crate::reason;
 

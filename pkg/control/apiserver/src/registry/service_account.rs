@@ -19,7 +19,7 @@ const TOKEN_TTL_SECONDS: u32 = 3607;
 
 /// Applies the ServiceAccount to a new Pod: its token and its image pull Secrets.
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
-    let accounts = by_resource("", "v1", "serviceaccounts").filter(|_| request.kind.binds);
+    let accounts = by_resource("", "v1", "serviceaccounts").filter(|_| request.kind.is_pod());
     let Some(accounts) = accounts else {
         return Ok(());
     };

@@ -8,6 +8,7 @@ use svcnet_api::types::ObjectKey;
 use super::desired::certificate;
 use super::mutual_tls::client_auth;
 use super::ports::shares_address;
+pub use crate::compat::gateway_attach::*;
 use crate::routing::certificate::Certificate;
 use crate::routing::client_auth::ClientAuth;
 use crate::view;
