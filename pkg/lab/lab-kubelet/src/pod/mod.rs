@@ -1,7 +1,7 @@
 //! The life of a pod: init containers, probes, restarts, volumes, status.
 //!
 //! [`tasks`] follows the pods of this node. Each has a task ([`worker`]), which sleeps until something happens. What it does next follows from the pod's object ([`view`]) and
-//! from what has happened so far ([`state`]): [`plan`] says so without any input or output, and [`job`] carries it out. The state is
+//! from what has happened so far ([`state`]): [`plan`] says so without any input or output, and [`executor`] carries it out. The state is
 //! stored, so that containers go on when the agent restarts.
 //!
 //! | module | what |
@@ -10,7 +10,7 @@
 //! | [`state`], [`transition`] | what has happened, and how results change it |
 //! | [`plan`] | what is due |
 //! | [`status`] | what the API gets to know |
-//! | [`job`], [`start`], [`handler`] | network, volumes and removal; containers; probes and hooks |
+//! | [`executor`], [`start`], [`handler`] | network, volumes and removal; containers; probes and hooks |
 //! | [`environment`], [`services`], [`resolver`] | what a container finds in its variables and in /etc |
 //! | [`sources`], [`volumes`], [`payload`] | ConfigMaps and Secrets, and their files |
 //! | [`access`] | what `kubectl exec`, `logs` and `port-forward` reach |
@@ -18,10 +18,10 @@
 mod access;
 mod entry;
 mod environment;
+mod executor;
 mod files;
 mod first_list;
 pub(crate) mod handler;
-mod job;
 mod payload;
 mod plan;
 mod resolver;

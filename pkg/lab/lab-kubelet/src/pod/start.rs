@@ -9,8 +9,8 @@ use std::sync::Arc;
 use svcnet_runtime::resolv_conf::ResolvConf;
 
 use super::environment::{amount, expand, variables};
+use super::executor::{Executor, blocking};
 use super::files::write_shared;
-use super::job::{Job, blocking};
 use super::resolver;
 use super::state::StartRejection;
 use super::transition::StartError;
@@ -43,7 +43,7 @@ fn refused(message: impl Into<String>) -> StartError {
     })
 }
 
-impl Job {
+impl Executor {
     /// `attempt` counts the restarts.
     pub(crate) async fn start(self, name: String, attempt: u32) -> Result<StartedProgram, StartError> {
         let Some((_, container)) = self.view.spec.container(&name) else {

@@ -2,8 +2,8 @@
 
 use futures::TryStreamExt as _;
 
+use super::executor::Executor;
 use super::files::read_tail;
-use super::job::Job;
 use super::view::Container;
 use crate::container::LogOptions;
 use crate::server::logs;
@@ -16,7 +16,7 @@ const LOG_LINES: u64 = 80;
 /// As shells report that a program does not exist.
 const CODE_NO_PROGRAM: i32 = 127;
 
-impl Job {
+impl Executor {
     pub(crate) async fn termination_message(&self, name: &str, code: i32) -> String {
         let Some((_, container)) = self.view.spec.container(name) else {
             return String::new();

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::entry::PodEntry;
+use super::executor::Executor;
 use super::files::{read_json, replace};
 use super::handler::Target;
-use super::job::Job;
 use super::plan::{Operation, plan};
 use super::shared::Shared;
 use super::sources::PodSources;
@@ -188,10 +188,10 @@ impl Worker {
     /// Waits for the end of a container.
     fn follow(&mut self, name: String, container: Arc<dyn Container>) {
         self.entry.set_container(&name, container.clone());
-        let job = self.job();
+        let executor = self.executor();
         self.work.push(Box::pin(async move {
             let exit = container.wait().await;
-            let message = job.termination_message(&name, exit.code).await;
+            let message = executor.termination_message(&name, exit.code).await;
             let exit = ContainerExit {
                 code: exit.code,
                 out_of_memory: exit.out_of_memory,
@@ -201,8 +201,8 @@ impl Worker {
         }));
     }
 
-    fn job(&self) -> Job {
-        Job {
+    fn executor(&self) -> Executor {
+        Executor {
             shared: self.shared.clone(),
             view: self.view.clone(),
             files: self.entry.files.clone(),
@@ -212,28 +212,28 @@ impl Worker {
     }
 
     fn carry_out(&mut self, operation: &Operation) -> BoxFuture<'static, Outcome> {
-        let job = self.job();
+        let executor = self.executor();
         let observed = Outcome::Observed;
         match operation.clone() {
             Operation::WriteVolumes => {
                 self.sources.mark_seen();
-                Box::pin(async move { observed(Observation::VolumesWritten(job.write_volumes().await)) })
+                Box::pin(async move { observed(Observation::VolumesWritten(executor.write_volumes().await)) })
             }
             Operation::Connect => {
-                Box::pin(async move { observed(Observation::Connected(job.connect().await)) })
+                Box::pin(async move { observed(Observation::Connected(executor.connect().await)) })
             }
             Operation::Disconnect => {
-                Box::pin(async move { observed(Observation::Disconnected(job.disconnect().await)) })
+                Box::pin(async move { observed(Observation::Disconnected(executor.disconnect().await)) })
             }
             Operation::Remove => {
                 // Controllers of Jobs read how the pod has ended, and keep its object until then.
                 let last = self.status(Timestamp::now());
                 let last = Some(last).filter(|last| self.report.accepted.as_ref() != Some(last));
-                Box::pin(async move { observed(Observation::Removed(job.remove(last).await)) })
+                Box::pin(async move { observed(Observation::Removed(executor.remove(last).await)) })
             }
             Operation::Start(name) => {
                 let attempt = self.attempt(&name);
-                Box::pin(start(job, name, attempt))
+                Box::pin(start(executor, name, attempt))
             }
             Operation::PostStart(name) => self.hook(name, true),
             Operation::PreStop(name) => self.hook(name, false),
@@ -347,16 +347,16 @@ impl Worker {
             return;
         }
         (self.report.is_running, self.report.again) = (true, None);
-        let job = self.job();
+        let executor = self.executor();
         self.work.push(Box::pin(async move {
-            let result = job.write_status(&status).await;
+            let result = executor.write_status(&status).await;
             Outcome::Reported(status, result)
         }));
     }
 }
 
-async fn start(job: Job, name: String, attempt: u32) -> Outcome {
-    match job.start(name.clone(), attempt).await {
+async fn start(executor: Executor, name: String, attempt: u32) -> Outcome {
+    match executor.start(name.clone(), attempt).await {
         Ok(program) => {
             let started = StartedContainer {
                 id: program.container.id(),

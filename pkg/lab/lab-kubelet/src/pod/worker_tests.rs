@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::entry::{LatestPod, PodEntry};
+use super::executor::Executor;
 use super::files::PodFiles;
 use super::first_list::by_uid;
-use super::job::Job;
 use super::shared::{Config, Lab, Shared};
 use super::view::PodView;
 use super::worker::{Survivors, Worker};
@@ -392,7 +392,7 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     let directory = shared.node_dir.join("mnt/disk");
     let mut object = pod();
     object.fields["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let job = Job {
+    let executor = Executor {
         shared: Arc::new(shared),
         view: Arc::new(PodView::of(&object).unwrap()),
         files: PodFiles::new(&context.run_dir, "u-1"),
@@ -401,17 +401,17 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     };
 
     move_to("b");
-    let refusal = job.clone().write_volumes().await.unwrap_err();
+    let refusal = executor.clone().write_volumes().await.unwrap_err();
     assert!(
         refusal.contains("NodeAffinity check failed") && !directory.exists(),
         "{refusal}"
     );
 
     move_to("a");
-    job.clone().write_volumes().await.unwrap();
+    executor.clone().write_volumes().await.unwrap();
     assert!(directory.is_dir());
 
     // A running pod keeps its volume.
     move_to("b");
-    job.write_volumes().await.unwrap();
+    executor.write_volumes().await.unwrap();
 }

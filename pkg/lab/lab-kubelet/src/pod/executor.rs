@@ -41,7 +41,7 @@ const AGENT_RETRY: Duration = Duration::from_millis(20);
 
 /// What the operations of a pod need.
 #[derive(Clone)]
-pub(crate) struct Job {
+pub(crate) struct Executor {
     pub(crate) shared: Arc<Shared>,
     pub(crate) view: Arc<PodView>,
     pub(crate) files: PodFiles,
@@ -62,7 +62,7 @@ struct TokenStatus {
     expiration_timestamp: Timestamp,
 }
 
-impl Job {
+impl Executor {
     pub(crate) fn context<'a>(&'a self, sources: &'a Sources) -> PodContext<'a> {
         PodContext {
             view: &self.view,

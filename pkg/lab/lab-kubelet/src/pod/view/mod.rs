@@ -1,0 +1,271 @@
+//! A pod as the API describes it, reduced to what a kubelet carries out.
+
+mod container;
+mod volume;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use serde_json::Value;
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::WholeObject;
+
+pub(crate) use self::container::*;
+pub(crate) use self::volume::*;
+
+/// What Kubernetes gives containers to end, in seconds.
+const GRACE_DEFAULT: u64 = 30;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct PodView {
+    pub(crate) key: ObjectKey,
+    pub(crate) uid: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) annotations: BTreeMap<String, String>,
+    /// How many seconds its containers have to end, once the pod is being deleted.
+    pub(crate) deletion: Option<u64>,
+    pub(crate) spec: PodSpec,
+    pub(crate) observed: ObservedStatus,
+}
+
+/// What the status says that this node has not written, or wrote before it lost its own records.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ObservedStatus {
+    pub(crate) phase: String,
+    pub(crate) conditions: Vec<ObservedCondition>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct ObservedCondition {
+    #[serde(rename = "type")]
+    pub(crate) type_: String,
+    pub(crate) status: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodSpec {
+    pub(crate) active_deadline_seconds: Option<i64>,
+    pub(crate) containers: Vec<Container>,
+    pub(crate) dns_config: DnsConfig,
+    pub(crate) dns_policy: String,
+    pub(crate) enable_service_links: Option<bool>,
+    pub(crate) ephemeral_containers: Vec<Container>,
+    pub(crate) host_aliases: Vec<HostAlias>,
+    pub(crate) host_network: bool,
+    #[serde(rename = "hostPID")]
+    pub(crate) host_pid: bool,
+    pub(crate) hostname: String,
+    pub(crate) init_containers: Vec<Container>,
+    pub(crate) node_name: String,
+    pub(crate) readiness_gates: Vec<ReadinessGate>,
+    pub(crate) restart_policy: RestartPolicy,
+    pub(crate) security_context: SecurityContext,
+    pub(crate) service_account_name: String,
+    #[serde(rename = "setHostnameAsFQDN")]
+    pub(crate) set_hostname_as_fqdn: bool,
+    pub(crate) share_process_namespace: bool,
+    pub(crate) subdomain: String,
+    pub(crate) termination_grace_period_seconds: Option<i64>,
+    pub(crate) volumes: Vec<Volume>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum RestartPolicy {
+    #[default]
+    Always,
+    OnFailure,
+    Never,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct DnsConfig {
+    pub(crate) nameservers: Vec<String>,
+    pub(crate) options: Vec<DnsOption>,
+    pub(crate) searches: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct DnsOption {
+    pub(crate) name: String,
+    pub(crate) value: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct HostAlias {
+    pub(crate) hostnames: Vec<String>,
+    pub(crate) ip: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ReadinessGate {
+    pub(crate) condition_type: String,
+}
+
+/// An object whose content a pod uses.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Source {
+    ConfigMap(String),
+    Secret(String),
+}
+
+impl PodView {
+    pub(crate) fn of(object: &WholeObject) -> Result<Self, serde_json::Error> {
+        let part = |name: &str| without_nulls(object.fields.get(name).cloned().unwrap_or_default());
+        let meta = &object.metadata;
+        let deletion = meta.deletion_timestamp.as_ref().map(|_| {
+            let seconds = meta.deletion_grace_period_seconds.unwrap_or_default();
+            u64::try_from(seconds).unwrap_or_default()
+        });
+        Ok(Self {
+            key: ObjectKey::of(meta),
+            uid: meta.uid.clone().unwrap_or_default(),
+            labels: meta.labels.clone().unwrap_or_default(),
+            annotations: meta.annotations.clone().unwrap_or_default(),
+            deletion,
+            spec: serde_json::from_value(part("spec"))?,
+            observed: serde_json::from_value(part("status")).unwrap_or_default(),
+        })
+    }
+
+    /// Whether the API has the final status of the pod.
+    pub(crate) fn has_finished(&self) -> bool {
+        ["Succeeded", "Failed"].contains(&self.observed.phase.as_str())
+    }
+
+    pub(crate) fn hostname(&self) -> &str {
+        match self.spec.hostname.as_str() {
+            // A host name has at most 63 characters.
+            "" => self
+                .key
+                .name
+                .get(..63)
+                .unwrap_or(&self.key.name)
+                .trim_end_matches(['-', '.']),
+            hostname => hostname,
+        }
+    }
+
+    /// How many seconds containers have to end.
+    pub(crate) fn grace(&self) -> u64 {
+        let own = self.spec.termination_grace_period_seconds;
+        self.deletion
+            .unwrap_or_else(|| own.map_or(GRACE_DEFAULT, |own| u64::try_from(own).unwrap_or_default()))
+    }
+}
+
+impl PodSpec {
+    /// All containers, in the order in which they start.
+    pub(crate) fn all(&self) -> impl DoubleEndedIterator<Item = (ContainerKind, &Container)> {
+        let init = self.init_containers.iter().map(|container| {
+            let kind = if container.restart_policy == "Always" {
+                ContainerKind::Sidecar
+            } else {
+                ContainerKind::Init
+            };
+            (kind, container)
+        });
+        let main = self
+            .containers
+            .iter()
+            .map(|container| (ContainerKind::Main, container));
+        let ephemeral = self
+            .ephemeral_containers
+            .iter()
+            .map(|container| (ContainerKind::Ephemeral, container));
+        init.chain(main).chain(ephemeral)
+    }
+
+    pub(crate) fn container(&self, name: &str) -> Option<(ContainerKind, &Container)> {
+        self.all().find(|(_, container)| container.name == name)
+    }
+
+    /// The objects whose content the pod uses in files and in variables.
+    pub(crate) fn sources(&self) -> BTreeSet<Source> {
+        let mut sources = BTreeSet::new();
+        let config_map = |name: &String| Source::ConfigMap(name.clone());
+        let secret = |name: &String| Source::Secret(name.clone());
+        for volume in &self.volumes {
+            sources.extend(volume.config_map.iter().map(|files| config_map(&files.name)));
+            sources.extend(volume.secret.iter().map(|files| secret(&files.name)));
+            for source in volume.projected.iter().flat_map(|projected| &projected.sources) {
+                sources.extend(source.config_map.iter().map(|files| config_map(&files.name)));
+                sources.extend(source.secret.iter().map(|files| secret(&files.name)));
+            }
+        }
+        for (_, container) in self.all() {
+            for from in &container.env_from {
+                sources.extend(from.config_map_ref.iter().map(|of| config_map(&of.name)));
+                sources.extend(from.secret_ref.iter().map(|of| secret(&of.name)));
+            }
+            for from in container.env.iter().filter_map(|env| env.value_from.as_ref()) {
+                sources.extend(from.config_map_key_ref.iter().map(|of| config_map(&of.name)));
+                sources.extend(from.secret_key_ref.iter().map(|of| secret(&of.name)));
+            }
+        }
+        sources
+    }
+}
+
+/// Clients may send `null` for a field that they leave out.
+pub(super) fn without_nulls(value: Value) -> Value {
+    match value {
+        Value::Object(fields) => fields
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(|(name, value)| (name, without_nulls(value)))
+            .collect(),
+        Value::Array(items) => items.into_iter().map(without_nulls).collect(),
+        Value::Null => Value::Object(serde_json::Map::new()),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The view of a pod `default/web` with this spec.
+    pub(crate) fn view(spec: Value) -> PodView {
+        let object = json!({"metadata": {"name": "web", "namespace": "default", "uid": "u-1"}, "spec": spec});
+        PodView::of(&serde_json::from_value(object).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_pod_is_read_from_its_object() {
+        let view = view(json!({
+            "containers": [{
+                "name": "c", "image": "nginx", "command": null, "ports": [{"containerPort": 80, "name": "http"}],
+                "readinessProbe": {"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 5},
+                "envFrom": [{"secretRef": {"name": "keys"}}],
+            }],
+            "initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}],
+            "volumes": [{"name": "v", "projected": {"sources": [{"configMap": {"name": "conf"}}]}}, {"name": "s", "secret": {"secretName": "tls"}}],
+        }));
+        let kinds: Vec<ContainerKind> = view.spec.all().map(|(kind, _)| kind).collect();
+        assert_eq!(
+            kinds,
+            [ContainerKind::Init, ContainerKind::Sidecar, ContainerKind::Main]
+        );
+        let container = &view.spec.containers[0];
+        let probe = container.readiness_probe.as_ref().unwrap();
+        assert_eq!((probe.period_seconds, probe.failure_threshold), (5, 3));
+        let port = &probe.handler.http_get.as_ref().unwrap().port;
+        assert_eq!(container.port(port), Some(80));
+        let sources = [
+            Source::ConfigMap("conf".to_string()),
+            Source::Secret("keys".to_string()),
+            Source::Secret("tls".to_string()),
+        ];
+        assert_eq!(view.spec.sources(), sources.into());
+        assert_eq!((view.hostname(), view.grace()), ("web", 30));
+    }
+}
