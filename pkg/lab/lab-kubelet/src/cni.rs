@@ -4,7 +4,9 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_netlink::link::Change;
@@ -13,6 +15,8 @@ use svcnet_netlink::{Rtnl, rt, sysctl};
 
 /// The first port that any user may listen on. Container runtimes set it to 0 in the namespaces of pods.
 const UNPRIVILEGED_PORTS: &str = "net/ipv4/ip_unprivileged_port_start";
+/// Delay between calls of ADD while the agent is starting.
+const AGENT_RETRY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CniError {
@@ -30,8 +34,13 @@ pub enum CniError {
 }
 
 impl CniError {
-    /// Whether the agent may still be starting: codes 5 (I/O), 11 (try again), 50 and 51 (not available).
+    #[deprecated(note = "renamed to `is_transient`")]
     pub fn is_passing(&self) -> bool {
+        self.is_transient()
+    }
+
+    /// Whether the agent may still be starting: codes 5 (I/O), 11 (try again), 50 and 51 (not available).
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::Refused {
@@ -110,6 +119,40 @@ impl Added {
             text += &format!("options {}\n", self.dns.options.join(" "));
         }
         Some(text)
+    }
+}
+
+/// Prepares the new network namespace of a pod and calls ADD. Retries transient errors while `keep_waiting` returns true.
+pub fn connect(
+    netns: &NetNs,
+    attachment: &Attachment,
+    run_dir: &Path,
+    keep_waiting: impl Fn() -> bool,
+) -> anyhow::Result<Added> {
+    prepare(netns).with_context(|| format!("prepare {}", attachment.netns))?;
+
+    let mut is_first = true;
+    loop {
+        match add(attachment, run_dir) {
+            Ok(added) => return Ok(added),
+            Err(error) if error.is_transient() && keep_waiting() => {
+                tracing::debug!(%error, "waiting for the agent");
+                std::thread::sleep(AGENT_RETRY);
+            }
+            // The pod may still hold a lease for a namespace that is gone, as after a reboot.
+            Err(CniError::Refused { .. }) if is_first => del(attachment, run_dir)?,
+            Err(error) => return Err(error.into()),
+        }
+        is_first = false;
+    }
+}
+
+/// Calls DEL and deletes the pod's network namespace. Idempotent.
+pub fn disconnect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<()> {
+    del(attachment, run_dir)?;
+    match netns::delete(&attachment.netns) {
+        Err(error) if !error.is_gone() => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

@@ -1,11 +1,15 @@
 //! A process as a pod: `svcnet pod run`.
 //!
-//! The supervisor does for one process what a kubelet and a container runtime do for a container: it creates the network
-//! namespace, calls the CNI plugin, maintains the Pod object, restarts the process when it exits, reports readiness, and
-//! removes everything at the end. It records what it created in a file under the run directory, so that the next supervisor
-//! of that name can clean up if this one is killed.
+//! The command creates the network namespace and the Pod object, and then runs the pod worker of the lab's kubelet
+//! ([`svcnet_lab_kubelet::pod::standalone`]) for this one pod. The worker handles restarts, readiness, status and
+//! termination. It runs in the command's process and not in the agent: hosts outside a lab have no such kubelet, and the
+//! process needs the caller's files, environment and terminal.
+//!
+//! Everything that was created is recorded in the run directory, so that the next command can clean up if this one is killed.
 
 pub mod cleanup_record;
+mod host;
+mod legacy_status;
 pub mod object;
 mod output;
 mod program;

@@ -13,6 +13,7 @@ mod input_files;
 mod kubectl;
 mod lab;
 mod look;
+mod pod_run;
 mod refusals;
 mod tour;
 mod why;

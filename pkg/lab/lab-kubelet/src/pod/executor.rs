@@ -4,11 +4,11 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
-use kube::api::{DeleteParams, GetParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{GetParams, PostParams};
 use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,16 +16,16 @@ use svcnet_api::read::volume;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::WholeObject;
 
+use super::api;
 use super::environment::PodContext;
 use super::files::PodFiles;
 use super::payload;
 use super::shared::Shared;
 use super::sources::{PodSources, Sources};
 use super::state::later;
-use super::status::CONDITION_ORDER;
 use super::view::{PodView, TokenFile, Volume};
 use super::volumes::{self, Tokens};
-use crate::cni::{self, Attachment, CniError};
+use crate::cni::{self, Attachment};
 use crate::confined_path::ConfinedPath;
 
 /// Any user may write to a volume.
@@ -36,8 +36,7 @@ const HOST_PATH_MODE: u32 = 0o755;
 const BINDING_MAX: Duration = Duration::from_secs(10);
 const BINDING_POLL: Duration = Duration::from_millis(100);
 /// How long to wait for an agent that is starting.
-const AGENT_TRIES: u32 = 200;
-const AGENT_RETRY: Duration = Duration::from_millis(20);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the operations of a pod need.
 #[derive(Clone)]
@@ -260,48 +259,23 @@ impl Executor {
             return Ok(());
         }
         let (attachment, run_dir) = (self.attachment(), self.shared.run_dir.clone());
-        let disconnected = blocking(move || disconnect(&attachment, &run_dir)).await;
+        let disconnected = blocking(move || cni::disconnect(&attachment, &run_dir)).await;
         disconnected.map_err(|error| format!("error killing pod: {error:#}"))
-    }
-
-    /// The uid makes sure that no later pod of the same name gets the status.
-    pub(crate) async fn write_status(&self, status: &Value) -> Result<(), kube::Error> {
-        let PodView { key, uid, .. } = &*self.view;
-        let mut status = status.clone();
-        status["$setElementOrder/conditions"] = CONDITION_ORDER.map(|type_| json!({"type": type_})).into();
-        let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": status}));
-        let request = Request::new(format!("/api/v1/namespaces/{}/pods", key.namespace));
-        let request = request.patch_subresource("status", &key.name, &PatchParams::default(), &patch);
-        let request = request.map_err(kube::Error::BuildRequest)?;
-        self.shared.client.request_text(request).await.map(drop)
     }
 
     /// Deletes the pod's files, and its object, which waits for that. `last` is a status that the API server does not have yet.
     pub(crate) async fn remove(self, last: Option<Value>) -> Result<(), String> {
         if let Some(status) = last
-            && let Err(error) = self.write_status(&status).await
+            && let Err(error) = api::write_status(&self.shared.client, &self.view, &status).await
         {
             tracing::debug!(%error, "cannot write the last status of a pod");
         }
         let removed = self.shared.runtime.remove_pod(&self.view.uid).await;
         removed.map_err(|error| format!("error killing pod: {error:#}"))?;
         let PodView { key, uid, .. } = &*self.view;
-        let params = DeleteParams {
-            preconditions: Some(Preconditions {
-                uid: Some(uid.clone()),
-                resource_version: None,
-            }),
-            ..DeleteParams::default().grace_period(0)
-        };
-        let path = format!("/api/v1/namespaces/{}/pods", key.namespace);
-        let request = Request::new(path).delete(&key.name, &params);
-        let request = request.map_err(|error| error.to_string())?;
-        match self.shared.client.request_text(request).await {
-            Ok(_) => {}
-            // It is gone, or was replaced.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
-            Err(error) => return Err(svcnet_runtime::reason(&error)),
-        }
+        let deleted = api::delete_pod(&self.shared.client, &key.namespace, &key.name, uid).await;
+        deleted.map_err(|error| svcnet_runtime::reason(&error))?;
+
         let files = self.files.clone();
         let removed = blocking(move || files.remove()).await;
         removed.map_err(|error| format!("delete the files of the pod: {error}"))
@@ -319,29 +293,12 @@ fn connect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<Vec<IpAddr
     let netns = match NetNs::create(&attachment.netns) {
         Err(netns::Error::Exists(_)) => {
             // Left by an agent that was killed, or by an earlier try.
-            disconnect(attachment, run_dir)?;
+            cni::disconnect(attachment, run_dir)?;
             NetNs::create(&attachment.netns)?
         }
         created => created?,
     };
-    cni::prepare(&netns)?;
-    let mut tries = 0;
-    loop {
-        match cni::add(attachment, run_dir) {
-            Ok(added) => return Ok(added.addresses()),
-            Err(error) if error.is_passing() && tries < AGENT_TRIES => std::thread::sleep(AGENT_RETRY),
-            // The lease of a pod whose namespace is lost, as after a reboot.
-            Err(CniError::Refused { .. }) if tries == 0 => cni::del(attachment, run_dir)?,
-            Err(error) => return Err(error.into()),
-        }
-        tries += 1;
-    }
-}
 
-fn disconnect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<()> {
-    cni::del(attachment, run_dir)?;
-    match netns::delete(&attachment.netns) {
-        Err(error) if !error.is_gone() => Err(error.into()),
-        _ => Ok(()),
-    }
+    let deadline = Instant::now() + AGENT_TIMEOUT;
+    Ok(cni::connect(&netns, attachment, run_dir, || Instant::now() < deadline)?.addresses())
 }

@@ -1,33 +1,39 @@
-//! The life of a pod: init containers, probes, restarts, volumes, status.
+//! The lifecycle of a pod: init containers, probes, restarts, volumes, status.
 //!
-//! [`tasks`] follows the pods of this node. Each has a task ([`worker`]), which sleeps until something happens. What it does next follows from the pod's object ([`view`]) and
-//! from what has happened so far ([`state`]): [`plan`] says so without any input or output, and [`executor`] carries it out. The state is
-//! stored, so that containers go on when the agent restarts.
+//! Each pod has a [`worker`], which sleeps until something happens. [`plan`] computes its next operations, without I/O,
+//! from the pod's object ([`view`]) and its history ([`state`]). A [`driver`] executes them.
 //!
-//! | module | what |
+//! On the node of a lab, [`tasks`] watches the pods and starts a worker for each. Their state is stored, so that
+//! containers keep running when the agent restarts. [`standalone`] runs one worker for `svcnet pod run`.
+//!
+//! | module | content |
 //! |---|---|
-//! | [`view`] | the fields of a pod that a kubelet carries out |
-//! | [`state`], [`transition`] | what has happened, and how results change it |
-//! | [`plan`] | what is due |
-//! | [`status`] | what the API gets to know |
-//! | [`executor`], [`start`], [`handler`] | network, volumes and removal; containers; probes and hooks |
-//! | [`environment`], [`services`], [`resolver`] | what a container finds in its variables and in /etc |
+//! | [`view`] | the fields of a pod that a kubelet implements |
+//! | [`state`], [`transition`] | the pod's state, and how results change it |
+//! | [`plan`] | the operations that are due |
+//! | [`status`], [`api`] | the pod's status, and writes to its object |
+//! | [`node_driver`], [`executor`], [`start`], [`handler`] | network, volumes, containers, probes and hooks on a node |
+//! | [`environment`], [`services`], [`resolver`] | a container's environment variables and files in /etc |
 //! | [`sources`], [`volumes`], [`payload`] | ConfigMaps and Secrets, and their files |
-//! | [`access`] | what `kubectl exec`, `logs` and `port-forward` reach |
+//! | [`access`] | the backend of `kubectl exec`, `logs` and `port-forward` |
 
 mod access;
+mod api;
+mod driver;
 mod entry;
 mod environment;
 mod executor;
 mod files;
 mod first_list;
 pub(crate) mod handler;
+mod node_driver;
 mod payload;
 mod plan;
 mod resolver;
 mod services;
 mod shared;
 mod sources;
+pub mod standalone;
 mod start;
 mod started_elsewhere;
 mod state;
@@ -44,6 +50,7 @@ mod worker;
 mod worker_tests;
 
 pub use access::Pods;
+pub use api::delete_pod;
 pub use environment::Capacity;
 pub use resolver::ClusterDns;
 pub use shared::{Config, Lab};

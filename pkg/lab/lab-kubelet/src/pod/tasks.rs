@@ -15,10 +15,11 @@ use super::access::Pods;
 use super::entry::{LatestPod, PodEntry};
 use super::files::{PodFiles, read_json, replace};
 use super::first_list::{PODS, PodList, SERVER_TIMEOUT, by_uid, current_pods, field_selector};
+use super::node_driver;
 use super::shared::{Config, Shared};
 use super::started_elsewhere::is_started_elsewhere;
 use super::view::PodView;
-use super::worker::{Survivors, Worker};
+use super::worker::Survivors;
 use crate::container::ContainerRuntime;
 
 /// What a pod has to end whose object was deleted without asking, in seconds.
@@ -254,7 +255,7 @@ impl PodTasks {
         self.views.retain(|_, sender| !sender.is_closed());
         self.views.insert(uid.clone(), sender);
         self.pods.insert(uid.clone(), entry.clone());
-        let worker = Worker::new(self.shared.clone(), entry, views, survivors);
+        let worker = node_driver::worker(self.shared.clone(), entry, views, survivors);
         let (pods, shutdown) = (self.pods.clone(), self.shutdown.clone());
         tokio::spawn(async move {
             if shutdown.run_until_cancelled(worker.run()).await.is_some() {

@@ -1,7 +1,6 @@
-//! The task of one pod: plans, begins what is due, and waits for what happens next.
+//! The lifecycle of one pod: plans, starts the operations that are due, and waits for the next event.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,16 +14,13 @@ use svcnet_runtime::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::entry::PodEntry;
-use super::executor::Executor;
-use super::files::{read_json, replace};
+use super::driver::{Driver, Launched, Snapshot};
 use super::handler::Target;
 use super::plan::{Operation, plan};
-use super::shared::Shared;
 use super::sources::PodSources;
 use super::state::{PodState, StopSignal};
 use super::status::status;
-use super::transition::{ContainerExit, Notice, Observation, StartedContainer};
+use super::transition::{ContainerExit, Notice, Observation};
 use super::view::{PodView, ProbeKind};
 use crate::container::Container;
 
@@ -32,13 +28,12 @@ use crate::container::Container;
 pub(crate) type Survivors = BTreeMap<String, Arc<dyn Container>>;
 
 pub(crate) struct Worker {
-    shared: Arc<Shared>,
-    entry: Arc<PodEntry>,
+    driver: Arc<dyn Driver>,
     views: watch::Receiver<Arc<PodView>>,
     view: Arc<PodView>,
     state: PodState,
-    /// Of the state on disk.
-    saved: u64,
+    /// The last run of each container, which may have exited.
+    containers: BTreeMap<String, Arc<dyn Container>>,
     sources: PodSources,
     work: FuturesUnordered<BoxFuture<'static, Outcome>>,
     report: Report,
@@ -49,7 +44,7 @@ enum Outcome {
     Observed(Observation),
     /// Of a run of a container, which may have ended meanwhile: its name, and how often it was restarted before.
     ObservedOfRun(String, u32, Observation),
-    Started(String, Arc<dyn Container>, StartedContainer, Vec<Notice>),
+    Started(String, Launched),
     Reported(Value, Result<(), kube::Error>),
     Nothing,
 }
@@ -65,32 +60,19 @@ struct Report {
 
 impl Worker {
     pub(crate) fn new(
-        shared: Arc<Shared>,
-        entry: Arc<PodEntry>,
+        driver: Arc<dyn Driver>,
         mut views: watch::Receiver<Arc<PodView>>,
+        state: PodState,
         survivors: Survivors,
     ) -> Self {
         let view = views.borrow_and_update().clone();
-        let now = Timestamp::now();
-        let known: Option<PodState> = read_json(&entry.files.state());
-        let state = match known {
-            None => PodState::new(now),
-            Some(mut state) => {
-                let ids = survivors
-                    .iter()
-                    .map(|(name, container)| (name.clone(), container.id()));
-                state.resume(&view, &ids.collect(), entry.has_network(), now);
-                state
-            }
-        };
-        let sources = shared.sources.of_pod(&view.key.namespace, view.spec.sources());
+        let sources = driver.watch_sources(&view);
         let mut worker = Self {
-            shared,
-            entry,
+            driver,
             views,
             view,
             state,
-            saved: 0,
+            containers: BTreeMap::new(),
             sources,
             work: FuturesUnordered::new(),
             report: Report::default(),
@@ -111,15 +93,17 @@ impl Worker {
             for operation in &plan.operations {
                 tracing::debug!(object.ns = %self.view.key.namespace, object.name = %self.view.key.name, ?operation, "pod");
                 let notice = self.state.begin(operation, now);
-                self.tell(notice);
-                let work = self.carry_out(operation);
+                self.record_events(notice);
+                let work = self.execute(operation);
                 self.work.push(work);
             }
             if !plan.operations.is_empty() {
                 continue;
             }
             self.report(now);
-            self.save();
+            if !self.state.removal.is_begun() {
+                self.driver.save(&self.state);
+            }
             if self.state.removal.is_done() {
                 return;
             }
@@ -140,6 +124,10 @@ impl Worker {
                 return self.update(view);
             }
             () = self.sources.changed() => Observation::SourceChanged,
+            () = self.driver.status_outdated() => {
+                self.report.accepted = None;
+                return;
+            }
             () = svcnet_runtime::if_any(pause.map(tokio::time::sleep_until)) => return,
         };
         self.observe(observation);
@@ -148,8 +136,7 @@ impl Worker {
     fn update(&mut self, view: Arc<PodView>) {
         let before = std::mem::replace(&mut self.view, view);
         if before.spec.sources() != self.view.spec.sources() {
-            let (namespace, sources) = (&self.view.key.namespace, self.view.spec.sources());
-            self.sources = self.shared.sources.of_pod(namespace, sources);
+            self.sources = self.driver.watch_sources(&self.view);
         }
         if (&before.labels, &before.annotations) != (&self.view.labels, &self.view.annotations) {
             self.observe(Observation::SourceChanged);
@@ -158,12 +145,12 @@ impl Worker {
 
     fn observe(&mut self, observation: Observation) {
         let notice = self.state.take(&self.view, observation, Timestamp::now());
-        self.tell(notice);
+        self.record_events(notice);
     }
 
-    fn tell(&self, notices: impl IntoIterator<Item = Notice>) {
+    fn record_events(&self, notices: impl IntoIterator<Item = Notice>) {
         for notice in notices {
-            self.shared.report(&self.view, notice);
+            self.driver.record_event(&self.view, notice);
         }
     }
 
@@ -176,10 +163,10 @@ impl Worker {
                     self.observe(observation);
                 }
             }
-            Outcome::Started(name, container, started, notices) => {
-                self.tell(notices);
-                self.observe(Observation::Started(name.clone(), Ok(started)));
-                self.follow(name, container);
+            Outcome::Started(name, launched) => {
+                self.record_events(launched.notices);
+                self.observe(Observation::Started(name.clone(), Ok(launched.started)));
+                self.follow(name, launched.container);
             }
             Outcome::Reported(status, result) => self.report.take(status, result),
         }
@@ -187,11 +174,13 @@ impl Worker {
 
     /// Waits for the end of a container.
     fn follow(&mut self, name: String, container: Arc<dyn Container>) {
-        self.entry.set_container(&name, container.clone());
-        let executor = self.executor();
+        self.driver.register(&name, &container);
+        self.containers.insert(name.clone(), container.clone());
+
+        let (driver, pod) = (self.driver.clone(), self.snapshot());
         self.work.push(Box::pin(async move {
             let exit = container.wait().await;
-            let message = executor.termination_message(&name, exit.code).await;
+            let message = driver.exited(pod, &name, exit.code).await;
             let exit = ContainerExit {
                 code: exit.code,
                 out_of_memory: exit.out_of_memory,
@@ -201,39 +190,44 @@ impl Worker {
         }));
     }
 
-    fn executor(&self) -> Executor {
-        Executor {
-            shared: self.shared.clone(),
+    fn snapshot(&self) -> Snapshot {
+        Snapshot {
             view: self.view.clone(),
-            files: self.entry.files.clone(),
             sources: self.sources.clone(),
             addresses: self.state.addresses.clone(),
         }
     }
 
-    fn carry_out(&mut self, operation: &Operation) -> BoxFuture<'static, Outcome> {
-        let executor = self.executor();
+    fn execute(&mut self, operation: &Operation) -> BoxFuture<'static, Outcome> {
+        let (driver, pod) = (self.driver.clone(), self.snapshot());
         let observed = Outcome::Observed;
         match operation.clone() {
             Operation::WriteVolumes => {
                 self.sources.mark_seen();
-                Box::pin(async move { observed(Observation::VolumesWritten(executor.write_volumes().await)) })
+                Box::pin(
+                    async move { observed(Observation::VolumesWritten(driver.write_volumes(pod).await)) },
+                )
             }
             Operation::Connect => {
-                Box::pin(async move { observed(Observation::Connected(executor.connect().await)) })
+                Box::pin(async move { observed(Observation::Connected(driver.connect(pod).await)) })
             }
             Operation::Disconnect => {
-                Box::pin(async move { observed(Observation::Disconnected(executor.disconnect().await)) })
+                Box::pin(async move { observed(Observation::Disconnected(driver.disconnect(pod).await)) })
             }
             Operation::Remove => {
                 // Controllers of Jobs read how the pod has ended, and keep its object until then.
                 let last = self.status(Timestamp::now());
-                let last = Some(last).filter(|last| self.report.accepted.as_ref() != Some(last));
-                Box::pin(async move { observed(Observation::Removed(executor.remove(last).await)) })
+                let last = last.filter(|last| self.report.accepted.as_ref() != Some(last));
+                Box::pin(async move { observed(Observation::Removed(driver.remove(pod, last).await)) })
             }
             Operation::Start(name) => {
                 let attempt = self.attempt(&name);
-                Box::pin(start(executor, name, attempt))
+                Box::pin(async move {
+                    match driver.start(pod, &name, attempt).await {
+                        Ok(launched) => Outcome::Started(name, launched),
+                        Err(error) => observed(Observation::Started(name, Err(error))),
+                    }
+                })
             }
             Operation::PostStart(name) => self.hook(name, true),
             Operation::PreStop(name) => self.hook(name, false),
@@ -253,7 +247,7 @@ impl Worker {
         Some(Target {
             address: self.state.addresses.first().copied(),
             view: view.clone(),
-            container: self.entry.container(name)?,
+            container: self.containers.get(name)?.clone(),
         })
     }
 
@@ -277,6 +271,7 @@ impl Worker {
 
     fn probe(&self, name: String, kind: ProbeKind) -> BoxFuture<'static, Outcome> {
         let (target, attempt) = (self.target(&name), self.attempt(&name));
+        let driver = self.driver.clone();
         Box::pin(async move {
             let Some(target) = target else {
                 return Outcome::Nothing;
@@ -284,8 +279,7 @@ impl Worker {
             let Some(probe) = target.view.probe(kind) else {
                 return Outcome::Nothing;
             };
-            let limit = Duration::from_secs(probe.timeout_seconds.max(1).into());
-            let result = target.handle(&probe.handler, Some(limit)).await;
+            let result = driver.probe(&target, probe).await;
             let observation = Observation::Probed(name.clone(), kind, result);
             Outcome::ObservedOfRun(name, attempt, observation)
         })
@@ -308,27 +302,10 @@ impl Worker {
         })
     }
 
-    /// Stores the state, if it has changed.
-    fn save(&mut self) {
-        if self.state.removal.is_begun() {
-            return;
-        }
-        let Ok(text) = serde_json::to_vec(&self.state) else {
-            return;
-        };
-        let mut hasher = DefaultHasher::new();
-        hasher.write(&text);
-        let hash = hasher.finish();
-        if std::mem::replace(&mut self.saved, hash) == hash {
-            return;
-        }
-        if let Err(error) = replace(&self.entry.files.state(), &text) {
-            tracing::warn!(%error, "cannot store the state of a pod: it starts again if the agent restarts");
-        }
-    }
-
-    fn status(&mut self, now: Timestamp) -> Value {
-        status(&self.view, &mut self.state, &self.shared.config.node_ips, now)
+    /// `None` if the driver withholds the status.
+    fn status(&mut self, now: Timestamp) -> Option<Value> {
+        let status = status(&self.view, &mut self.state, self.driver.node_ips(), now);
+        self.driver.prepare_status(status)
     }
 
     /// Writes the status, unless the API server has it.
@@ -339,35 +316,19 @@ impl Worker {
             return;
         }
         let status = self.status(now);
-        if self.report.accepted.as_ref() == Some(&status) {
+        let Some(status) = status.filter(|status| self.report.accepted.as_ref() != Some(status)) else {
             self.report.again = None;
             return;
-        }
+        };
         if self.report.is_running || self.report.again.is_some_and(|again| again > Instant::now()) {
             return;
         }
         (self.report.is_running, self.report.again) = (true, None);
-        let executor = self.executor();
+        let (driver, view) = (self.driver.clone(), self.view.clone());
         self.work.push(Box::pin(async move {
-            let result = executor.write_status(&status).await;
+            let result = driver.write_status(&view, &status).await;
             Outcome::Reported(status, result)
         }));
-    }
-}
-
-async fn start(executor: Executor, name: String, attempt: u32) -> Outcome {
-    match executor.start(name.clone(), attempt).await {
-        Ok(program) => {
-            let started = StartedContainer {
-                id: program.container.id(),
-                image_id: program.image_id,
-            };
-            let created = format!("Created container: {name}");
-            let notices = [("Pulled", program.note), ("Created", created)];
-            let notices = notices.map(|(reason, message)| Notice::normal(&name, reason, message));
-            Outcome::Started(name, program.container, started, notices.into())
-        }
-        Err(error) => Outcome::Observed(Observation::Started(name, Err(error))),
     }
 }
 

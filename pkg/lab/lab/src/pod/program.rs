@@ -1,160 +1,122 @@
-//! The process of a pod: starts, observes and restarts it.
+//! One run of a pod's process, presented to the pod worker as a container.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jiff::Timestamp;
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use anyhow::bail;
+use async_trait::async_trait;
+use nix::sys::signal::Signal;
+use svcnet_lab_kubelet::container::{Container, Exit, Io, Session};
+use tokio::sync::watch;
 
-use super::object::{ProcessState, Readiness, Status};
 use super::output::PodLogs;
-use super::readiness;
-use super::spec::{ContainerPort, PodSpec};
+use super::spec::PodSpec;
+use super::teardown;
 use crate::exec::Sandbox;
+use crate::process::ProcessId;
 
-/// The kubelet's back-off: first restart at once, then after 10 s, doubled up to 5 min, and reset after running for 10 min.
-const BACKOFF_FIRST: Duration = Duration::from_secs(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
-const BACKOFF_RESET: Duration = Duration::from_secs(600);
+/// The exit code of a process that could not be waited for.
+const CODE_UNKNOWN: i32 = -1;
+/// How often to check for signalled processes that outlive the main one. They are not children of this process.
+const EXIT_POLL: Duration = Duration::from_millis(20);
 
 pub(super) struct Program {
-    sandbox: Sandbox,
-    program: String,
-    args: Vec<String>,
-    env: Vec<(String, String)>,
-    ports: Vec<ContainerPort>,
-    logs: PodLogs,
-    running: Running,
-    pause: Duration,
-    status: Status,
-}
-
-enum Running {
-    Yes {
-        pid: u32,
-        since: Instant,
-        end: JoinHandle<std::io::Result<ExitStatus>>,
-    },
-    Again(Instant),
+    pub(super) pid: u32,
+    netns: String,
+    code: watch::Receiver<Option<i32>>,
+    /// The processes that were last sent a signal.
+    signalled: Mutex<Vec<ProcessId>>,
 }
 
 impl Program {
-    pub(super) fn start(spec: &PodSpec, logs: PodLogs) -> anyhow::Result<Self> {
-        let now = Timestamp::now();
-        let (name, args) = match spec.command.split_first() {
-            Some((name, args)) => (name.clone(), args.to_vec()),
-            None => ("/proc/self/exe".to_string(), responder_args(spec)),
+    pub(super) fn start(spec: &PodSpec, logs: &PodLogs) -> anyhow::Result<Self> {
+        let (program, args) = match spec.command.split_first() {
+            Some((program, args)) => (program.as_str(), args.to_vec()),
+            None => ("/proc/self/exe", responder_args(spec)),
         };
-        let mut program = Self {
-            sandbox: Sandbox::open(&spec.netns, &spec.name)?,
-            program: name,
-            args,
-            env: vec![
-                ("POD_NAME".to_string(), spec.name.clone()),
-                ("POD_NAMESPACE".to_string(), spec.namespace.clone()),
-                ("NODE_NAME".to_string(), spec.node.clone()),
-            ],
-            ports: spec.ports.clone(),
-            logs,
-            running: Running::Again(Instant::now()),
-            pause: Duration::ZERO,
-            status: Status {
-                readiness: Readiness::NotRunning,
-                since: now,
-                process: ProcessState::Running(now),
-                restarts: 0,
-                begun: now,
-            },
-        };
-        program.spawn()?;
-        Ok(program)
-    }
-
-    pub(super) fn status(&self) -> Status {
-        self.status.clone()
-    }
-
-    /// Waits until the process exits, or until it is time to restart it.
-    pub(super) async fn event(&mut self) {
-        match &mut self.running {
-            Running::Again(at) => tokio::time::sleep_until(*at).await,
-            Running::Yes { since, end, .. } => {
-                let ended = end.await;
-                let code = match ended {
-                    Ok(Ok(status)) => status
-                        .code()
-                        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default()),
-                    _ => -1,
-                };
-                if since.elapsed() > BACKOFF_RESET {
-                    self.pause = Duration::ZERO;
-                }
-                tracing::info!(
-                    code,
-                    again_in_s = self.pause.as_secs(),
-                    "the pod's process exited"
-                );
-                self.running = Running::Again(Instant::now() + self.pause);
-                self.pause = (self.pause * 2).clamp(BACKOFF_FIRST, BACKOFF_MAX);
-                self.status.process = ProcessState::Waiting { code };
-                self.set_readiness(Readiness::NotRunning);
-            }
-        }
-    }
-
-    /// Restarts the process if it is time to, and updates its readiness.
-    pub(super) fn update(&mut self) {
-        match &self.running {
-            Running::Again(at) if *at <= Instant::now() => {
-                // This only fails if the program was removed since the first start. Keep trying, as the kubelet does for
-                // a missing image.
-                match self.spawn() {
-                    Ok(()) => self.status.restarts += 1,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot restart the pod's process");
-                        self.running = Running::Again(Instant::now() + BACKOFF_FIRST);
-                    }
-                }
-            }
-            Running::Again(_) => {}
-            Running::Yes { pid, .. } => {
-                let readiness = match readiness::first_silent(*pid, &self.ports) {
-                    Ok(None) => Readiness::Ready,
-                    Ok(Some(port)) => Readiness::NotListening(port.to_string()),
-                    Err(_) => Readiness::NotRunning,
-                };
-                self.set_readiness(readiness);
-            }
-        }
-    }
-
-    fn set_readiness(&mut self, readiness: Readiness) {
-        if self.status.readiness != readiness {
-            self.status.readiness = readiness;
-            self.status.since = Timestamp::now();
-        }
-    }
-
-    fn spawn(&mut self) -> anyhow::Result<()> {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(program);
         command
-            .args(&self.args)
-            .envs(self.env.iter().map(|(key, value)| (key, value)))
+            .args(args)
+            .env("POD_NAME", &spec.name)
+            .env("POD_NAMESPACE", &spec.namespace)
+            .env("NODE_NAME", &spec.node)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             // Ctrl-C in a terminal must only reach the supervisor, which shuts down in order.
             .process_group(0);
-        let mut child = self.sandbox.spawn(&mut command)?;
-        self.logs.capture(&mut child);
-        self.running = Running::Yes {
-            pid: child.id(),
-            since: Instant::now(),
-            end: tokio::task::spawn_blocking(move || child.wait()),
-        };
-        self.status.process = ProcessState::Running(Timestamp::now());
+
+        let mut child = Sandbox::open(&spec.netns, &spec.name)?.spawn(&mut command)?;
+        logs.capture(&mut child);
+
+        let pid = child.id();
+        let (sender, code) = watch::channel(None);
+        tokio::task::spawn_blocking(move || {
+            if let Ok(status) = child.wait() {
+                sender.send_replace(status.code().or(status.signal().map(|signal| 128 + signal)));
+            }
+        });
+        Ok(Self {
+            pid,
+            netns: spec.netns.clone(),
+            code,
+            signalled: Mutex::default(),
+        })
+    }
+
+    fn signalled(&self) -> MutexGuard<'_, Vec<ProcessId>> {
+        self.signalled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_terminating(&self) -> bool {
+        self.signalled().iter().any(|process| process.is_alive())
+    }
+}
+
+#[async_trait]
+impl Container for Program {
+    /// No container runtime knows this process.
+    fn id(&self) -> String {
+        String::new()
+    }
+
+    /// Also waits for the other signalled processes, so that the children of a shell get the whole grace period.
+    async fn wait(&self) -> Exit {
+        let mut code = self.code.clone();
+        let code = code.wait_for(Option::is_some).await.ok().and_then(|code| *code);
+        while self.is_terminating() {
+            tokio::time::sleep(EXIT_POLL).await;
+        }
+        Exit {
+            code: code.unwrap_or(CODE_UNKNOWN),
+            out_of_memory: false,
+        }
+    }
+
+    /// Signals every process of the pod: without a PID namespace, the others do not exit with the main one.
+    async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        let mut processes = teardown::processes(&self.netns)?;
+        // The main process may have left the namespace, or the namespace may have lost its name.
+        if self.code.borrow().is_none() {
+            let main = ProcessId::of(i32::try_from(self.pid)?);
+            let missing = main.filter(|main| !processes.contains(main));
+            processes.extend(missing);
+        }
+
+        self.signalled().clone_from(&processes);
+        for process in processes {
+            process.signal(signal);
+        }
         Ok(())
+    }
+
+    async fn exec(&self, _: &[String], _: Io) -> anyhow::Result<Session> {
+        bail!("pods of `svcnet pod run` do not support exec")
+    }
+
+    async fn attach(&self, _: Io) -> anyhow::Result<Session> {
+        bail!("pods of `svcnet pod run` do not support attach")
     }
 }
 

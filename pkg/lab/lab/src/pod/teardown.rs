@@ -1,20 +1,22 @@
 //! Removes a pod without losing requests: first from the API, then from the data planes, then its process.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, DeleteParams, ListParams, Preconditions};
+use kube::api::{Api, ListParams};
 use nix::sys::signal::Signal;
-use svcnet_api::types::Pod;
 use svcnet_lab_kubelet::cni;
+use svcnet_lab_kubelet::pod::delete_pod;
+use svcnet_lab_kubelet::pod::standalone::GRACE_PERIOD;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::lenient::Lenient as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cleanup_record::CleanupRecord;
 use crate::exec::resolv_conf_of;
-use crate::process;
+use crate::process::{self, ProcessId};
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait until the endpoints are withdrawn.
@@ -22,64 +24,62 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 const WITHDRAWAL_POLL: Duration = Duration::from_millis(20);
 /// Time for all nodes to program the withdrawal, and for requests in flight to finish.
 const DRAIN: Duration = Duration::from_millis(200);
-const PROGRAM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Removes everything in the record. Continues after a failure and returns the first one; can be repeated.
+/// Removes a pod that has no worker, because its supervisor was killed or failed early. Idempotent.
 pub(super) async fn remove(
     record: &CleanupRecord,
-    run_dir: &std::path::Path,
+    run_dir: &Path,
     client: Option<&kube::Client>,
 ) -> anyhow::Result<()> {
-    let mut failures = Vec::new();
     if let Some(client) = client {
-        let withdrawn = timeout(SERVER_TIMEOUT, delete_object(client, record)).await;
-        match withdrawn {
-            Ok(Ok(())) => drain(client, record).await,
-            Ok(Err(error)) => tracing::warn!(%error, "cannot delete the Pod object"),
-            Err(_) => tracing::warn!("the server does not respond: the Pod object remains"),
-        }
+        withdraw(client, record).await;
     }
-    let (of, run_dir_too) = (record.clone(), run_dir.to_path_buf());
-    let blocking = tokio::task::spawn_blocking(move || {
-        let mut failures = Vec::new();
-        failures.extend(stop_processes(&of).err());
-        let disconnected = cni::del(&of.attachment(), &run_dir_too);
-        let disconnected = disconnected.with_context(|| format!("disconnect pod {}", of.pod));
-        failures.extend(disconnected.err());
-        match netns::delete(&of.netns) {
-            Err(error) if !error.is_gone() => failures.push(error.into()),
-            _ => {}
-        }
-        failures
-    });
-    failures.extend(blocking.await.unwrap_or_default());
-    let resolv_conf = resolv_conf_of(&record.netns);
-    if let Some(dir) = resolv_conf.parent() {
-        // Removes /etc/netns too if this was its last entry.
-        _ = std::fs::remove_file(&resolv_conf);
-        _ = std::fs::remove_dir(dir).and_then(|()| dir.parent().map_or(Ok(()), std::fs::remove_dir));
-    }
-    if failures.is_empty() {
-        record.remove(run_dir);
-    }
-    failures.into_iter().next().map_or(Ok(()), Err)
+    release(record, run_dir).await
 }
 
-/// Deletes the Pod object at once. Succeeds if it is gone or was replaced.
-async fn delete_object(client: &kube::Client, record: &CleanupRecord) -> Result<(), kube::Error> {
-    let Some(uid) = &record.uid else { return Ok(()) };
-    let params = DeleteParams {
-        preconditions: Some(Preconditions {
-            uid: Some(uid.clone()),
-            resource_version: None,
-        }),
-        ..DeleteParams::default().grace_period(0)
-    };
-    let pods = Api::<Pod>::namespaced(client.clone(), &record.namespace);
-    match pods.delete(&record.pod, &params).await {
-        Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-        Err(error) => Err(error),
+/// Deletes the Pod object and drains the pod. Failures are only logged: a pod must stop without the API server too.
+pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
+    let Some(uid) = &record.uid else { return };
+    match timeout(
+        SERVER_TIMEOUT,
+        delete_pod(client, &record.namespace, &record.pod, uid),
+    )
+    .await
+    {
+        Ok(Ok(())) => drain(client, record).await,
+        Ok(Err(error)) => tracing::warn!(%error, "cannot delete the Pod object"),
+        Err(_) => tracing::warn!("the server does not respond: the Pod object remains"),
+    }
+}
+
+/// Removes the pod's remaining processes, its network and its files. Continues after a failure, returns the first one, and
+/// keeps the record in that case.
+pub(super) async fn release(record: &CleanupRecord, run_dir: &Path) -> anyhow::Result<()> {
+    let (record, run_dir) = (record.clone(), run_dir.to_path_buf());
+    tokio::task::spawn_blocking(move || {
+        let stopped =
+            processes(&record.netns).and_then(|all| process::stop(&all, Signal::SIGTERM, GRACE_PERIOD));
+        let disconnected = cni::disconnect(&record.attachment(), &run_dir);
+        if disconnected.is_err() {
+            // A later DEL does not need the namespace.
+            _ = netns::delete(&record.netns);
+        }
+        remove_resolv_conf(&record.netns);
+
+        stopped?;
+        disconnected.with_context(|| format!("disconnect pod {}", record.pod))?;
+        record.remove(&run_dir);
+        Ok(())
+    })
+    .await?
+}
+
+fn remove_resolv_conf(netns: &str) {
+    let path = resolv_conf_of(netns);
+    _ = std::fs::remove_file(&path);
+    if let Some(dir) = path.parent() {
+        // Removes /etc/netns too if this was its last entry.
+        _ = std::fs::remove_dir(dir).and_then(|()| dir.parent().map_or(Ok(()), std::fs::remove_dir));
     }
 }
 
@@ -105,10 +105,10 @@ async fn drain(client: &kube::Client, record: &CleanupRecord) {
     sleep(DRAIN).await;
 }
 
-fn stop_processes(record: &CleanupRecord) -> anyhow::Result<()> {
-    let Ok(namespace) = NetNs::open(&record.netns) else {
-        return Ok(());
-    };
-    let inside = process::inside(&[namespace.id()?]);
-    process::stop(&inside, Signal::SIGTERM, PROGRAM_TIMEOUT)
+/// The processes in a pod's network namespace.
+pub(super) fn processes(netns: &str) -> anyhow::Result<Vec<ProcessId>> {
+    match NetNs::open(netns) {
+        Ok(netns) => Ok(process::inside(&[netns.id()?])),
+        Err(_) => Ok(Vec::new()),
+    }
 }

@@ -1,0 +1,86 @@
+//! The interface between a pod's worker and the world. The worker decides what happens and when; its driver does it.
+//!
+//! [`super::node_driver`] runs the sandboxed containers of a lab's node, and [`super::standalone`] the process of
+//! `svcnet pod run`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::handler::Target;
+use super::sources::PodSources;
+use super::state::PodState;
+use super::transition::{Notice, StartError, StartedContainer};
+use super::view::{PodView, Probe};
+use crate::container::Container;
+
+/// The pod at the time an operation begins.
+pub(crate) struct Snapshot {
+    pub(crate) view: Arc<PodView>,
+    pub(crate) sources: PodSources,
+    pub(crate) addresses: Vec<IpAddr>,
+}
+
+/// A container that was just started.
+pub(crate) struct Launched {
+    pub(crate) container: Arc<dyn Container>,
+    pub(crate) started: StartedContainer,
+    /// Events that precede `Started`.
+    pub(crate) notices: Vec<Notice>,
+}
+
+/// The worker retries failed operations with back-off. The default methods suit a pod without volumes and stored state.
+#[async_trait]
+pub(crate) trait Driver: Send + Sync + 'static {
+    /// The addresses of the node, the primary one first.
+    fn node_ips(&self) -> &[IpAddr];
+
+    /// Watches the ConfigMaps and Secrets that the pod uses.
+    fn watch_sources(&self, _view: &PodView) -> PodSources {
+        PodSources::default()
+    }
+
+    /// Stores the state for the next process.
+    fn save(&self, _state: &PodState) {}
+
+    fn record_event(&self, view: &PodView, notice: Notice);
+
+    /// Creates the volumes, or updates their files. Returns when the first token has to be renewed.
+    async fn write_volumes(&self, _pod: Snapshot) -> Result<Option<Timestamp>, String> {
+        Ok(None)
+    }
+
+    /// Sets up the pod's network and returns its addresses.
+    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, String>;
+
+    async fn disconnect(&self, pod: Snapshot) -> Result<(), String>;
+
+    /// `attempt` counts the restarts.
+    async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError>;
+
+    /// Called for each container that the worker supervises, including those of an earlier process.
+    fn register(&self, _name: &str, _container: &Arc<dyn Container>) {}
+
+    async fn probe(&self, target: &Target, probe: &Probe) -> Result<(), String>;
+
+    /// Called when a container has exited. Returns its termination message.
+    async fn exited(&self, pod: Snapshot, name: &str, code: i32) -> String;
+
+    /// Adapts the status before it is written. `None` withholds it.
+    fn prepare_status(&self, status: Value) -> Option<Value> {
+        Some(status)
+    }
+
+    async fn write_status(&self, view: &PodView, status: &Value) -> Result<(), kube::Error>;
+
+    /// Completes when the status has to be written again, although it has not changed.
+    async fn status_outdated(&self) {
+        std::future::pending().await
+    }
+
+    /// The last operation. `last` is a status that the API server does not have yet.
+    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), String>;
+}

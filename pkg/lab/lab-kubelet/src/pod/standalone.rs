@@ -1,0 +1,365 @@
+//! Runs the kubelet's pod worker for a single pod, without a kubelet. This is the engine of `svcnet pod run`.
+//!
+//! The worker restarts the container with back-off, schedules its readiness checks, writes the status, and terminates the pod.
+//! The caller's [`PodHost`] provides the network and the process. Unlike a kubelet, a standalone pod:
+//!
+//! - fails if it cannot be connected or started the first time, so that the command can exit with the cause;
+//! - is withdrawn from the API before its container is stopped: the API server does not wait for pods without a kubelet;
+//! - writes no Events, and no status while it is being created.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use async_trait::async_trait;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::{Value, json};
+use svcnet_api::read::{node, pod};
+use svcnet_api::types::Pod;
+use svcnet_runtime::{Change, Informers, Scope, WholeObject};
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::api;
+use super::driver::{Driver, Launched, Snapshot};
+use super::handler::Target;
+use super::state::PodState;
+use super::transition::{Notice, StartError, StartedContainer};
+use super::view::{PodView, Probe};
+use super::worker::{Survivors, Worker};
+use crate::container::Container;
+
+/// Time between SIGTERM and SIGKILL.
+pub const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Limit for stopping the container and releasing the network, after the pod was withdrawn.
+const TERMINATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The reason for operations that are skipped because the pod is terminating.
+const TERMINATING: &str = "the pod is terminating";
+
+/// The network and the single container of a standalone pod.
+#[async_trait]
+pub trait PodHost: Send + Sync + 'static {
+    /// Sets up the network and returns the pod's addresses. Should give up once `stopping` is cancelled.
+    async fn connect(&self, stopping: CancellationToken) -> anyhow::Result<Vec<IpAddr>>;
+
+    /// Starts or restarts the container.
+    fn start(&self) -> anyhow::Result<Arc<dyn Container>>;
+
+    /// The readiness check, used if the container declares ports. The error becomes the message of the Ready condition.
+    fn check_ready(&self) -> Result<(), String>;
+
+    /// Called when the API server has accepted a status. An error terminates the pod.
+    fn reported(&self, health: Health) -> anyhow::Result<()>;
+
+    /// Removes the pod from the API, and waits until it receives no more traffic.
+    async fn withdraw(&self);
+
+    /// Releases everything else, after the container has exited. Also called if [`Self::connect`] failed.
+    async fn release(&self) -> anyhow::Result<()>;
+}
+
+/// A summary of the pod's status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    Ready,
+    NotReady,
+    /// The container has exited and is waiting for its restart.
+    BackingOff,
+}
+
+/// A standalone pod whose Pod object exists.
+pub struct StandalonePod {
+    pub client: kube::Client,
+    /// The Pod object, with its UID and one container.
+    pub object: WholeObject,
+    /// The addresses of the node, the primary one first. May be empty.
+    pub node_ips: Vec<IpAddr>,
+    pub host: Arc<dyn PodHost>,
+}
+
+impl StandalonePod {
+    /// Runs the pod until `shutdown`, a failure, or the deletion of its Pod object, then removes it.
+    pub async fn run(self, shutdown: &CancellationToken) -> anyhow::Result<()> {
+        let view = Arc::new(view_of(&self.object)?);
+        let driver = Arc::new(StandaloneDriver {
+            has_probe: view
+                .spec
+                .containers
+                .iter()
+                .any(|container| container.readiness_probe.is_some()),
+            pod: self,
+            stopping: shutdown.child_token(),
+            started: Notify::new(),
+            outdated: Notify::new(),
+            facts: Mutex::default(),
+        });
+        let (views, receiver) = watch::channel(view.clone());
+        let state = PodState::new(Timestamp::now());
+        let worker = Worker::new(driver.clone(), receiver, state, Survivors::new());
+
+        let terminate = async {
+            driver
+                .stopping
+                .run_until_cancelled(driver.until_deleted(&view))
+                .await;
+            driver.stopping.cancel();
+            driver.pod.host.withdraw().await;
+            views.send_replace(Arc::new(PodView {
+                deletion: Some(GRACE_PERIOD.as_secs()),
+                ..(*view).clone()
+            }));
+            tokio::time::sleep(TERMINATION_TIMEOUT).await;
+        };
+        tokio::select! {
+            // The worker only releases a network that it has begun to set up, so it must run first.
+            biased;
+            () = worker.run() => {}
+            () = terminate => driver.fail(anyhow!(
+                "pod {} did not terminate within {}s: `svcnet pod rm` removes what is left",
+                view.key.name,
+                TERMINATION_TIMEOUT.as_secs()
+            )),
+        }
+
+        let failure = driver.facts().failure.take();
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+/// Adds a readiness probe to containers with ports. It stands for [`PodHost::check_ready`], and is not in the Pod object.
+fn view_of(object: &WholeObject) -> anyhow::Result<PodView> {
+    let mut view = PodView::of(object).context("read the Pod")?;
+    for container in &mut view.spec.containers {
+        container.readiness_probe = (!container.ports.is_empty()).then(|| Probe {
+            period_seconds: 1,
+            failure_threshold: 1,
+            ..Probe::default()
+        });
+    }
+    Ok(view)
+}
+
+struct StandaloneDriver {
+    pod: StandalonePod,
+    has_probe: bool,
+    stopping: CancellationToken,
+    /// Notified when the container has started.
+    started: Notify,
+    /// Notified when the status has to be written again.
+    outdated: Notify,
+    facts: Mutex<Facts>,
+}
+
+#[derive(Default)]
+struct Facts {
+    /// The first fatal error.
+    failure: Option<anyhow::Error>,
+    /// The last readiness check of the current run.
+    last_check: Option<Result<(), String>>,
+    /// The last status that the API server accepted.
+    reported: Option<Health>,
+    /// The controllers have marked the node as lost and its pods as not ready. The pod must not contradict them.
+    is_node_lost: bool,
+}
+
+impl StandaloneDriver {
+    fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Terminates the pod, and keeps the first error for the caller.
+    fn fail(&self, error: anyhow::Error) {
+        self.facts().failure.get_or_insert(error);
+        self.stopping.cancel();
+    }
+
+    /// Watches the Pod and its Node until the Pod is deleted or replaced.
+    async fn until_deleted(&self, view: &PodView) {
+        // Starting late skips the events of the pod's setup.
+        self.started.notified().await;
+        let informers = Informers::new(self.pod.client.clone(), None, self.stopping.child_token());
+        let only = |name: &str, namespace: Option<&str>| Scope {
+            namespace: namespace.map(str::to_string),
+            fields: Some(format!("metadata.name={name}")),
+            ..Scope::default()
+        };
+        let mut pods = informers.subscribe::<Pod>(only(&view.key.name, Some(view.key.namespace.as_str())));
+        let mut nodes = informers.subscribe::<Node>(only(&view.spec.node_name, None));
+        informers.start();
+
+        loop {
+            tokio::select! {
+                Some(change) = pods.recv() => match current(&change).filter(|pod| is_live(pod, &view.uid)) {
+                    Some(pod) => self.observe_pod(pod),
+                    None => return tracing::info!(object.name = view.key.name, "the Pod was deleted: stopping"),
+                },
+                Some(change) = nodes.recv() => self.observe_node(current(&change)),
+                else => return,
+            }
+        }
+    }
+
+    /// Corrects the readiness if another client has changed it, as the controllers do for a lost node.
+    fn observe_pod(&self, pod: &Pod) {
+        let reported = self.facts().reported;
+        if reported.is_some_and(|health| (health == Health::Ready) != pod::is_ready(pod)) {
+            self.outdated.notify_one();
+        }
+    }
+
+    fn observe_node(&self, node: Option<&Node>) {
+        let is_lost = node
+            .and_then(node::ready)
+            .is_some_and(|ready| ready.status == "Unknown");
+        let was_lost = std::mem::replace(&mut self.facts().is_node_lost, is_lost);
+        if was_lost && !is_lost {
+            self.outdated.notify_one();
+        }
+    }
+}
+
+#[async_trait]
+impl Driver for StandaloneDriver {
+    fn node_ips(&self) -> &[IpAddr] {
+        &self.pod.node_ips
+    }
+
+    fn record_event(&self, _: &PodView, notice: Notice) {
+        if notice.reason == "BackOff" {
+            tracing::info!("{}", notice.message);
+        } else {
+            tracing::debug!(reason = notice.reason, "{}", notice.message);
+        }
+    }
+
+    async fn connect(&self, _: Snapshot) -> Result<Vec<IpAddr>, String> {
+        let connecting = self.pod.host.connect(self.stopping.clone());
+        match self.stopping.run_until_cancelled(connecting).await {
+            Some(Ok(addresses)) => return Ok(addresses),
+            Some(Err(error)) if !self.stopping.is_cancelled() => self.fail(error),
+            _ => {}
+        }
+        Err(TERMINATING.to_string())
+    }
+
+    /// A failure is returned to the caller instead of being retried.
+    async fn disconnect(&self, _: Snapshot) -> Result<(), String> {
+        if let Err(error) = self.pod.host.release().await {
+            self.fail(error);
+        }
+        Ok(())
+    }
+
+    async fn start(&self, _: Snapshot, _: &str, attempt: u32) -> Result<Launched, StartError> {
+        if self.stopping.is_cancelled() {
+            return Err(StartError::Failed(TERMINATING.to_string()));
+        }
+
+        let container = self.pod.host.start().map_err(|error| {
+            let message = format!("{error:#}");
+            if attempt == 0 {
+                self.fail(error);
+            } else {
+                // The program was removed since the first start. Keep trying, as a kubelet does for a missing image.
+                tracing::warn!(error = message, "cannot restart the pod's process");
+            }
+            StartError::Failed(message)
+        })?;
+
+        self.facts().last_check = None;
+        self.started.notify_one();
+        Ok(Launched {
+            container,
+            started: StartedContainer::default(),
+            notices: Vec::new(),
+        })
+    }
+
+    async fn probe(&self, _: &Target, _: &Probe) -> Result<(), String> {
+        let result = self.pod.host.check_ready();
+        self.facts().last_check = Some(result.clone());
+        result
+    }
+
+    async fn exited(&self, _: Snapshot, _: &str, code: i32) -> String {
+        if !self.stopping.is_cancelled() {
+            tracing::info!(code, "the pod's process exited");
+        }
+        format!("the process exited with status {code}")
+    }
+
+    fn prepare_status(&self, mut status: Value) -> Option<Value> {
+        let facts = self.facts();
+        let state = &status["containerStatuses"][0]["state"];
+        let is_running = state["running"].is_object();
+        // These states last only milliseconds, and are not worth a write.
+        let is_transient = state["waiting"]["reason"] == "ContainerCreating"
+            || (is_running && self.has_probe && facts.last_check.is_none());
+        if is_transient || facts.is_node_lost || self.stopping.is_cancelled() {
+            return None;
+        }
+
+        if is_running && let Some(Err(why)) = &facts.last_check {
+            for condition in status["conditions"].as_array_mut().into_iter().flatten() {
+                if condition["reason"] == "ContainersNotReady" {
+                    condition["message"] = json!(why);
+                }
+            }
+        }
+        if self.pod.node_ips.is_empty()
+            && let Some(fields) = status.as_object_mut()
+        {
+            fields.retain(|name, _| name != "hostIP" && name != "hostIPs");
+        }
+        Some(status)
+    }
+
+    async fn write_status(&self, view: &PodView, status: &Value) -> Result<(), kube::Error> {
+        api::write_status(&self.pod.client, view, status).await?;
+
+        let health = health_of(status);
+        self.facts().reported = Some(health);
+        // The host may already have released the pod.
+        if !self.stopping.is_cancelled()
+            && let Err(error) = self.pod.host.reported(health)
+        {
+            self.fail(error);
+        }
+        Ok(())
+    }
+
+    async fn status_outdated(&self) {
+        self.outdated.notified().await;
+    }
+
+    /// [`PodHost::withdraw`] has deleted the object.
+    async fn remove(&self, _: Snapshot, _: Option<Value>) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+fn health_of(status: &Value) -> Health {
+    let container = &status["containerStatuses"][0];
+    if container["ready"] == true {
+        Health::Ready
+    } else if container["state"]["running"].is_object() {
+        Health::NotReady
+    } else {
+        Health::BackingOff
+    }
+}
+
+fn is_live(pod: &Pod, uid: &str) -> bool {
+    pod.metadata.uid.as_deref() == Some(uid) && pod.metadata.deletion_timestamp.is_none()
+}
+
+/// The object of a watch that selects a single one. `None` if it is deleted.
+fn current<K>(change: &Change<K>) -> Option<&K> {
+    match change {
+        Change::Reset(all) => all.first().map(AsRef::as_ref),
+        Change::Apply(object) => Some(object),
+        Change::Delete(_) => None,
+    }
+}

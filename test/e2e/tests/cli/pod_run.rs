@@ -1,0 +1,104 @@
+//! `svcnet pod run`, whose pods are run by the same worker as those of a lab's kubelet.
+
+use std::path::Path;
+
+use svcnet_e2e::{Lab, Ran, until};
+
+const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
+
+fn run(lab: &Lab, name: &str, args: &[&str]) -> Ran {
+    lab.lab(&["pod", "run"], &[&[name, "--node", "n1"], args].concat())
+}
+
+#[track_caller]
+fn wait_for(lab: &Lab, pod: &str, path: &str, expected: &str) {
+    until(&format!("{path} of {pod} is {expected}"), || {
+        lab.value(&format!("pod/{pod}"), path)
+            .filter(|value| value == expected)
+    });
+}
+
+#[track_caller]
+fn wait_until_removed(lab: &Lab, pod: &str) {
+    let netns = Path::new("/run/netns").join(lab.namespace(pod));
+    until(&format!("{pod} has no namespace"), || {
+        (!netns.exists()).then_some(())
+    });
+    let listed = lab.kubectl(&["get", "pod", pod, "--ignore-not-found"]);
+    assert_eq!(listed.text(), "");
+}
+
+#[test]
+fn process_pods_start_restart_and_terminate() {
+    // The agent runs no kubelet, as on a host outside a lab.
+    let lab = Lab::up(&["--nodes", "1", "--agent-arg=--lab-pods="]);
+    a_missing_program_fails_the_command(&lab);
+    a_crashing_program_backs_off(&lab);
+    readiness_follows_the_ports(&lab);
+    children_get_one_sigterm_and_time_to_exit(&lab);
+}
+
+fn a_missing_program_fails_the_command(lab: &Lab) {
+    let ran = run(lab, "missing", &["--", "/nonexistent"]);
+    assert!(
+        !ran.ok && ran.err.contains("did not start") && ran.err.contains("run \"/nonexistent\""),
+        "{ran:?}"
+    );
+    wait_until_removed(lab, "missing");
+}
+
+fn a_crashing_program_backs_off(lab: &Lab) {
+    let ran = run(
+        lab,
+        "crash",
+        &["--container-port=80", "--", "sh", "-c", "echo oops; exit 3"],
+    );
+    assert!(!ran.ok && ran.err.contains("restarts with back-off"), "{ran:?}");
+
+    let status = "{.status.containerStatuses[0]['state.waiting.reason','lastState.terminated.exitCode']}";
+    wait_for(lab, "crash", status, "CrashLoopBackOff 3");
+    assert_eq!(lab.kubectl(&["logs", "crash", "--previous"]).text(), "oops");
+
+    lab.kubectl(&["delete", "pod", "crash"]).text();
+    wait_until_removed(lab, "crash");
+}
+
+fn readiness_follows_the_ports(lab: &Lab) {
+    run(
+        lab,
+        "late",
+        &["--container-port=80", "--no-wait", "--", "sleep", "600"],
+    )
+    .text();
+    let message = "{.status.conditions[?(@.type=='Ready')].message}";
+    wait_for(lab, "late", message, "nothing listens on 80/tcp");
+
+    let binary = svcnet_e2e::binary();
+    let respond = [binary.to_str().unwrap(), "pod", "respond", "--container-port=80"];
+    let mut server = lab.exec_command("late", &respond).spawn().unwrap();
+    wait_for(lab, "late", READY, "True");
+
+    // A status that another client has overwritten is corrected.
+    let patch = r#"{"status": {"conditions": [{"type": "Ready", "status": "False"}]}}"#;
+    lab.kubectl(&["patch", "pod", "late", "--subresource=status", "-p", patch])
+        .text();
+    wait_for(lab, "late", READY, "True");
+
+    server.kill().unwrap();
+    server.wait().unwrap();
+    wait_for(lab, "late", READY, "False");
+}
+
+fn children_get_one_sigterm_and_time_to_exit(lab: &Lab) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("signals");
+    // The main process exits at once. Its child keeps running after SIGTERM, until it is killed.
+    let script = r#"(trap 'echo term >> "$0"' TERM; echo up > "$0"; while :; do sleep 1; done) & wait"#;
+    run(lab, "slow", &["--", "sh", "-c", script, file.to_str().unwrap()]).text();
+    let read = || std::fs::read_to_string(&file).unwrap_or_default();
+    until("the trap is set", || (read() == "up\n").then_some(()));
+
+    lab.lab(&["pod", "rm"], &["slow"]).text();
+    assert_eq!(read(), "up\nterm\n");
+    wait_until_removed(lab, "slow");
+}
