@@ -1,12 +1,13 @@
-//! The process that runs a container of a lab: `svcnet container-supervisor DIR`, started by the agent itself.
+//! The process that runs a container of a lab: `svcnet container-supervisor DIR`, started by the agent.
 //!
-//! There is one for each container, so it must not cost what a command costs: it parses no command line and starts no runtime.
+//! There is one for each container, so it must be cheap: it parses no command line and starts no async
+//! runtime.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Arguments before the directory.
+/// The argument that precedes the directory.
 pub(crate) const SUPERVISOR: &str = "container-supervisor";
 
 /// The directory of the container, if the agent called this program as its supervisor.
@@ -17,7 +18,7 @@ pub(crate) fn supervised(args: &[OsString]) -> Option<&Path> {
     }
 }
 
-/// The agent reads the error output.
+/// Runs the supervisor. The agent reads errors from its stderr.
 pub(crate) fn supervise(directory: &Path) -> ExitCode {
     match svcnet_lab_kubelet::sandbox::supervise(directory) {
         Ok(()) => ExitCode::SUCCESS,

@@ -21,18 +21,20 @@ pub(crate) enum Command {
     Run(RunArgs),
     /// Stop a pod of `svcnet pod run` on this node, or clean up after one that was killed
     Rm(RmArgs),
-    /// The built-in responder, in this network namespace
+    /// Run the built-in responder in this network namespace
     #[command(hide = true)]
     Respond(RespondArgs),
 }
 
 /// Run a process as a pod, until the pod is deleted or this command is stopped
 ///
-/// The process gets a network namespace, an address from the CNI plugin, and a Pod object that is Ready while the process
-/// listens on its ports. It is restarted when it exits, as a kubelet would do.
+/// The process gets a network namespace, an address from the CNI plugin, and a Pod object that is Ready while
+/// the process listens on its ports. If it exits, it is restarted with the back-off of a kubelet. `kubectl
+/// logs` shows its output.
 ///
-/// Without a command, a built-in responder runs: over HTTP, / and /hostname return the pod's name and /clientip the caller's
-/// address and port; over plain TCP and UDP, send the words hostname and clientip.
+/// Without a command, a built-in responder runs. Over HTTP, / and /hostname return the pod's name, and
+/// /clientip returns the client's address and port. Over plain TCP and UDP, send the word hostname or
+/// clientip.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -44,7 +46,7 @@ pub(crate) struct RunArgs {
     name: String,
     #[command(flatten)]
     pod: PodFlags,
-    /// Name of its network namespace [default: pod-NAMESPACE-NAME]
+    /// Name of the pod's network namespace [default: pod-NAMESPACE-NAME]
     #[arg(long, value_name = "NAME")]
     netns: Option<String>,
     /// Name of this node [default: the host name]
@@ -60,7 +62,8 @@ pub(crate) struct RunArgs {
 /// Flags of `svcnet pod run` and `svcnet lab pod run`.
 #[derive(Debug, clap::Args)]
 pub(super) struct PodFlags {
-    /// Program and arguments [default: an HTTP server that returns its name (/, /hostname) and the caller's address (/clientip)]
+    /// Program and arguments [default: an HTTP server that returns the pod's name (/, /hostname) and the
+    /// client's address (/clientip)]
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<String>,
     /// Namespace of the Pod object
@@ -81,7 +84,7 @@ pub(crate) struct RmArgs {
     /// Namespace of the Pod object
     #[arg(long, short, default_value = "default")]
     namespace: String,
-    /// Name of its network namespace [default: pod-NAMESPACE-NAME]
+    /// Name of the pod's network namespace [default: pod-NAMESPACE-NAME]
     #[arg(long, value_name = "NAME")]
     netns: Option<String>,
     #[command(flatten)]
@@ -101,13 +104,13 @@ struct ApiArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RespondArgs {
-    /// Name to answer with
+    /// Name to respond with
     #[arg(long, env = "HOSTNAME", default_value = "svcnet")]
     name: String,
-    /// Text before the name in the answer to /
+    /// Text before the name in the response to /
     #[arg(long, value_name = "TEXT")]
     greeting: Option<String>,
-    /// Port to answer on, as NUMBER[/udp]; can be repeated
+    /// Port to listen on, as NUMBER[/udp]; can be repeated
     #[arg(long, value_name = "PORT")]
     container_port: Vec<ContainerPort>,
 }
@@ -143,7 +146,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
                     greeting: args.greeting,
                     ports: args.container_port,
                 };
-                // Process 1 of a container only gets signals that it handles.
+                // PID 1 of a container only receives the signals that it handles.
                 let mut terminate = signal(SignalKind::terminate())?;
                 let mut interrupt = signal(SignalKind::interrupt())?;
                 tokio::select! {

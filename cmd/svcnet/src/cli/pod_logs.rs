@@ -29,7 +29,7 @@ pub(super) fn serve_ingress(process: &Process, ctx: &Context, recent: RecentLine
     });
 }
 
-/// For the pods of `svcnet pod run`.
+/// Serves the logs of the pods of `svcnet pod run`.
 pub(super) fn serve_processes(process: &Process, ctx: &Context) {
     let run_dir = ctx.run_dir.clone();
     process.routes.add_stream(PROCESS, move |request: LogRequest| {

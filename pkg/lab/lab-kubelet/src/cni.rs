@@ -1,4 +1,5 @@
-//! Pod networks: a network namespace for each pod, connected by the CNI plugin, which is called as a container runtime calls it.
+//! Pod networking: one network namespace per pod, connected by calling the CNI plugin as a container runtime
+//! does.
 
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -25,7 +26,7 @@ pub enum CniError {
     #[error("CNI {command}: {message} (code {code})")]
     Refused {
         command: &'static str,
-        /// As in the CNI specification.
+        /// The error code, as in the CNI specification.
         code: u32,
         message: String,
     },
@@ -51,7 +52,7 @@ impl CniError {
     }
 }
 
-/// A pod's place in the network.
+/// A pod's network attachment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
     /// Name of the pod's network namespace.
@@ -76,7 +77,7 @@ pub struct Added {
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 struct AddedIp {
-    /// With its prefix length, as in 10.244.1.2/32.
+    /// The address with its prefix length, as in 10.244.1.2/32.
     address: String,
 }
 
@@ -158,14 +159,14 @@ pub fn disconnect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<()>
 
 /// Prepares the new namespace of a pod.
 pub fn prepare(netns: &NetNs) -> anyhow::Result<()> {
-    raise_loopback(netns)?;
+    set_loopback_up(netns)?;
     match netns.run(|| sysctl::set(UNPRIVILEGED_PORTS, "0"))? {
         Err(error) if !error.is_gone() => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-fn raise_loopback(netns: &NetNs) -> Result<(), rt::Error> {
+fn set_loopback_up(netns: &NetNs) -> Result<(), rt::Error> {
     let mut rtnl = Rtnl::open_in(netns)?;
     match rtnl.link("lo")? {
         Some(found) => rtnl.change_link(found.index, &Change::up()),
@@ -173,7 +174,7 @@ fn raise_loopback(netns: &NetNs) -> Result<(), rt::Error> {
     }
 }
 
-/// Connects a pod through the agent whose run directory this is.
+/// Calls ADD through the agent that uses this run directory.
 pub fn add(attachment: &Attachment, run_dir: &Path) -> Result<Added, CniError> {
     let answer = call("ADD", attachment, run_dir)?;
     serde_json::from_str(&answer).map_err(|_| CniError::Answer {
@@ -182,7 +183,7 @@ pub fn add(attachment: &Attachment, run_dir: &Path) -> Result<Added, CniError> {
     })
 }
 
-/// Succeeds if the pod is not connected, as the CNI specification requires.
+/// Calls DEL. Succeeds if the pod is not connected, as the CNI specification requires.
 pub fn del(attachment: &Attachment, run_dir: &Path) -> Result<(), CniError> {
     call("DEL", attachment, run_dir).map(drop)
 }
@@ -213,7 +214,7 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
         .spawn()
         .map_err(CniError::Run)?;
     if let Some(mut stdin) = plugin.stdin.take() {
-        // The plugin may exit without reading; its answer says why.
+        // The plugin may exit without reading its input; its output then contains the reason.
         _ = stdin.write_all(config.to_string().as_bytes());
     }
     let output = plugin.wait_with_output().map_err(CniError::Run)?;

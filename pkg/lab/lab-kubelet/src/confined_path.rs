@@ -1,4 +1,5 @@
-//! Opens files below a directory that containers can write to. A symbolic link in it leads nowhere else: `/` is that directory.
+//! Opens files below a directory that containers can write to. Symbolic links cannot escape it: they resolve
+//! with that directory as `/`.
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
@@ -31,7 +32,7 @@ impl ConfinedPath {
                 (Err(Errno::ENOENT), Some(mode)) => {
                     mkdirat(&opened, name, Mode::S_IRWXU)?;
                     let new = openat2(&root, &walked, how)?;
-                    // Regardless of the umask.
+                    // Set the mode regardless of the umask.
                     std::fs::set_permissions(path_of(&new), Permissions::from_mode(mode))?;
                     new
                 }
@@ -49,7 +50,7 @@ impl ConfinedPath {
         Ok(())
     }
 
-    /// A path to it for other processes, as long as this exists.
+    /// A path through which other processes can open the file, while this value exists.
     pub(crate) fn path(&self) -> PathBuf {
         path_of(&self.0)
     }

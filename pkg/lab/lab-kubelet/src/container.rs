@@ -1,4 +1,4 @@
-//! Containers, and who runs them.
+//! The interfaces of containers and container runtimes.
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -18,9 +18,10 @@ use tokio::sync::mpsc;
 pub struct ContainerSpec {
     pub pod_uid: String,
     pub name: String,
-    /// How often it was restarted.
+    /// The restart count.
     pub attempt: u32,
-    /// Name of the pod's network namespace. None for `hostNetwork`: the one that this program runs in.
+    /// Name of the pod's network namespace. `None` for `hostNetwork`, which uses the namespace of this
+    /// process.
     pub netns: Option<String>,
     pub hostname: String,
     /// Program and arguments.
@@ -30,24 +31,26 @@ pub struct ContainerSpec {
     pub user: User,
     /// Supplementary groups of its processes.
     pub groups: Vec<u32>,
-    /// The files of a real image, in place of the host's programs. The container changes only its copies.
+    /// The root file system of a real image, used instead of the host's programs. The container's writes are
+    /// copy-on-write.
     #[serde(default)]
     pub root: Option<PathBuf>,
-    /// Files of a stand-in. They lie over the programs of the host, which the container sees too, and it may change its copies.
+    /// The files of a stand-in. They are overlaid on the host's programs, and the container's writes are
+    /// copy-on-write.
     #[serde(skip)]
     pub files: Vec<ImageFile>,
-    /// They lie over everything else, in this order.
+    /// Mounted on top of everything else, in this order.
     pub mounts: Vec<Mount>,
     pub read_only_root: bool,
-    /// A terminal in place of three streams.
+    /// Whether to allocate a terminal instead of three pipes.
     pub terminal: bool,
-    /// Whether its input stays open for `kubectl attach`.
+    /// Whether stdin stays open for `kubectl attach`.
     pub stdin: bool,
-    /// Whether the first client of `attach` that ends its input ends that of the container too.
+    /// Whether stdin is closed when the first attached client closes its input.
     pub stdin_once: bool,
     pub limits: Limits,
-    /// Gets the output, in the format of the CRI: `TIME stdout|stderr F|P TEXT`. A file that has become too long is renamed to the
-    /// same name with `.1` at its end, in place of an earlier one.
+    /// The log file, in the CRI format: `TIME stdout|stderr F|P TEXT`. A full file is rotated to the same
+    /// name with the suffix `.1`, replacing an earlier one.
     pub log: PathBuf,
 }
 
@@ -64,7 +67,7 @@ pub struct ImageFile {
     pub executable: bool,
 }
 
-/// A file or directory of the host that a container sees.
+/// A file or directory of the host that is mounted into a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// May be `/proc/PID/fd/N` of this program, which is valid until [`ContainerRuntime::start`] returns.
@@ -75,18 +78,18 @@ pub struct Mount {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Limits {
-    /// In bytes.
+    /// Memory limit in bytes.
     pub memory: Option<u64>,
-    /// In thousandths of a core.
+    /// CPU limit in millicores.
     pub cpu: Option<u64>,
     pub processes: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
-    /// As a shell reports it: 128 plus the signal, if one ended the process.
+    /// The exit code as a shell reports it: 128 plus the signal number if the process was killed.
     pub code: i32,
-    /// Whether it exceeded its memory limit.
+    /// Whether the container exceeded its memory limit.
     pub out_of_memory: bool,
 }
 
@@ -100,33 +103,34 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         anyhow::bail!("this runtime cannot share the processes of container {target}")
     }
 
-    /// Containers that an earlier process of this program started, as long as their pods are not removed. Those that have ended since
-    /// then return at once from [`Container::wait`].
+    /// Lists the containers that an earlier agent started, unless their pods were removed. For those that
+    /// have exited since, [`Container::wait`] returns immediately.
     async fn running(&self) -> anyhow::Result<Vec<(ContainerSpec, Arc<dyn Container>)>>;
 
-    /// Deletes the files of a pod whose containers have ended.
+    /// Deletes the files of a pod whose containers have exited.
     async fn remove_pod(&self, pod_uid: &str) -> anyhow::Result<()>;
 }
 
 #[async_trait]
 pub trait Container: Send + Sync {
-    /// `svcnet://` and 64 hexadecimal digits, as `kubectl describe` shows it.
+    /// The container's ID: `svcnet://` and 64 hexadecimal digits, as `kubectl describe` shows it. Empty for a
+    /// plain process.
     fn id(&self) -> String;
 
-    /// Waits until it has ended. Any number of callers may wait.
+    /// Waits until the container exits. Any number of callers may wait.
     async fn wait(&self) -> Exit;
 
-    /// Sends a signal to its first process. SIGKILL ends all of them.
+    /// Sends a signal to the container's main process. SIGKILL kills all its processes.
     async fn signal(&self, signal: nix::sys::signal::Signal) -> anyhow::Result<()>;
 
-    /// Runs another program in it.
+    /// Runs another program in the container.
     async fn exec(&self, command: &[String], io: Io) -> anyhow::Result<Session>;
 
-    /// Connects to the streams of its first process.
+    /// Attaches to the streams of the container's main process.
     async fn attach(&self, io: Io) -> anyhow::Result<Session>;
 }
 
-/// The streams that a client wants.
+/// The streams that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Io {
     pub stdin: bool,
@@ -144,7 +148,8 @@ pub struct TerminalSize {
 pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
 pub type Output = Pin<Box<dyn AsyncRead + Send>>;
 
-/// A program with its streams. Dropping it closes them; a program of `exec` then gets SIGHUP, as after a lost terminal.
+/// A program with its streams. Dropping the session closes them; a program started by `exec` then receives
+/// SIGHUP, as if its terminal were closed.
 pub struct Session {
     pub stdin: Option<Input>,
     pub stdout: Option<Output>,
@@ -153,12 +158,12 @@ pub struct Session {
     pub exit: BoxFuture<'static, Exit>,
 }
 
-/// Names a container of a pod on this node.
+/// Identifies a container of a pod on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerRef {
     pub namespace: String,
     pub pod: String,
-    /// The UID that the API server expects, if it names one.
+    /// The UID that the API server expects, if it specifies one.
     pub uid: Option<String>,
     pub container: String,
 }
@@ -184,7 +189,7 @@ pub enum AccessError {
     Failed(#[from] anyhow::Error),
 }
 
-/// What the kubelet's port asks of the pods on this node.
+/// The operations that the kubelet's HTTPS server performs on the pods of this node.
 #[async_trait]
 pub trait PodAccess: Send + Sync + 'static {
     async fn exec(&self, of: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError>;

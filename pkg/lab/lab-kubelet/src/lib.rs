@@ -1,17 +1,17 @@
 //! Runs the pods of lab nodes: sandboxed processes in place of containers, and stand-ins in place of images.
 //!
-//! It does for them what a kubelet and a container runtime do, and answers the same requests on port 10250, so that `kubectl exec`,
+//! It combines a kubelet and a container runtime, and serves the kubelet API on port 10250, so that `kubectl exec`,
 //! `logs` and `port-forward` work.
 //!
-//! | module | what |
+//! | module | content |
 //! |---|---|
 //! | [`cni`] | a network namespace for each pod, and the CNI plugin |
-//! | [`container`] | what a container is: its description, its processes and their streams |
+//! | [`container`] | the interfaces of containers: spec, processes and streams |
 //! | [`sandbox`] | containers as processes with files, processes and limits of their own |
 //! | [`images`] | stand-ins for images, those that users add, and real ones |
-//! | [`pod`] | the life of a pod: init containers, probes, restarts, volumes, status |
+//! | [`pod`] | the pod lifecycle: init containers, probes, restarts, volumes, status |
 //! | [`pod_netns`] | names of the pods' network namespaces |
-//! | [`server`] | the kubelet's port |
+//! | [`server`] | the kubelet API |
 
 pub mod cni;
 mod confined_path;
@@ -34,13 +34,13 @@ use self::sandbox::SandboxRuntime;
 #[derive(Debug, Clone)]
 pub struct Config {
     pub pods: pod::Config,
-    /// The kubeconfig of this node, whose certificate the port shows.
+    /// The kubeconfig of this node. Its certificate also serves the kubelet port.
     pub kubeconfig: PathBuf,
-    /// The arguments with which this program supervises a container.
+    /// The arguments that run this program as a container supervisor.
     pub supervisor: Vec<OsString>,
 }
 
-/// The role.
+/// The kubelet role of a lab's node.
 pub struct Kubelet {
     pods: PodTasks,
     context: Context,
@@ -58,7 +58,7 @@ impl Kubelet {
         }
     }
 
-    /// Runs until shutdown. Containers go on after that, and the next start finds them.
+    /// Runs until shutdown. Containers keep running, and the next agent adopts them.
     pub async fn run(self) -> anyhow::Result<()> {
         let access = self.pods.access();
         let serving = server::serve(&self.context, &self.kubeconfig, access);

@@ -1,8 +1,9 @@
-//! Names of the pods' network namespaces. They tell a lab which ones are its own, after every process of its nodes was killed.
+//! Names of the pods' network namespaces. A lab recognizes its own by them, even after all processes of its
+//! nodes were killed.
 
 use std::fmt;
 
-/// Of a file name.
+/// Maximum length of a file name.
 const LENGTH_MAX: usize = 255;
 
 /// `LAB.NODE.NAMESPACE.POD.UID`, with the first 8 digits of the UID: a StatefulSet reuses names. No part before POD contains a dot.
@@ -11,7 +12,7 @@ pub struct PodNetns {
     pub lab: String,
     pub node: String,
     pub namespace: String,
-    /// Cut off if the whole name would be too long.
+    /// The pod's name, truncated if the whole name would be too long.
     pub pod: String,
     pub uid: String,
 }
@@ -30,7 +31,7 @@ impl PodNetns {
         }
     }
 
-    /// None for other namespaces.
+    /// Returns `None` for other namespaces.
     pub fn parse(name: &str) -> Option<Self> {
         let (rest, uid) = name.rsplit_once('.')?;
         let mut parts = rest.splitn(4, '.').map(str::to_string);

@@ -1,4 +1,5 @@
-//! Pods of the cluster that the nodes' agents run, such as those of Deployments. Their network namespaces say what they are.
+//! Pods that the nodes' agents run, such as those of Deployments. They are identified by the names of their
+//! network namespaces.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use svcnet_netlink::netns::{self, NetNs};
 use crate::names::{LabName, NodeId};
 use crate::process::{self, ProcessId};
 
-/// As long as a kubelet waits for pods when its machine shuts down.
+/// The time that a kubelet gives pods when its machine shuts down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
 pub struct ClusterPod {
     pub of: PodNetns,
-    /// Name of its network namespace.
+    /// Name of the pod's network namespace.
     pub netns: String,
 }
 
@@ -34,7 +35,7 @@ pub fn find(lab: &LabName, name: &str) -> Option<ClusterPod> {
     list(lab).into_iter().find(|pod| pod.of.pod == name)
 }
 
-/// Ends the containers of a node's pods, as when the machine goes down. Its agent restarts them.
+/// Stops the containers of a node's pods, as when the machine shuts down. The node's agent restarts them.
 pub(crate) fn stop(lab: &LabName, node: NodeId, signal: Signal) -> anyhow::Result<()> {
     let node = node.to_string();
     let pods = list(lab).into_iter().filter(|pod| pod.of.node == node);
@@ -48,7 +49,7 @@ impl ClusterPod {
         id.map(|id| process::inside(&[id])).unwrap_or_default()
     }
 
-    /// None without root, or before it has one.
+    /// The pod's address. `None` without root, or if it has none yet.
     pub fn address(&self) -> Option<IpAddr> {
         let mut rtnl = Rtnl::open_in(&NetNs::open(&self.netns).ok()?).ok()?;
         let link = rtnl.link("eth0").ok()??.index;

@@ -1,4 +1,4 @@
-//! `lab down`: removes everything of a lab, also of one that `lab up` left incomplete.
+//! `lab down`: removes all parts of a lab, even if `lab up` left it incomplete.
 
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
@@ -22,7 +22,8 @@ pub struct Removed {
     pub namespaces: usize,
 }
 
-/// Removes processes, namespaces and files. Continues after a failure and returns the first one. None: no such lab.
+/// Removes processes, namespaces and files. Continues after a failure and returns the first one. Returns
+/// `None` if the lab does not exist.
 pub fn down(lab: &LabName) -> anyhow::Result<Option<Removed>> {
     let dir = LabDir::of(lab);
     if !dir.exists() {

@@ -41,7 +41,7 @@ impl Sandbox {
 
     pub fn spawn(&self, command: &mut Command) -> anyhow::Result<Child> {
         let program = command.get_program().to_os_string();
-        // A child inherits the namespaces of the thread that starts it. This thread ends here.
+        // A child inherits the namespaces of the thread that starts it. This thread exits afterwards.
         let spawned = thread::scope(|scope| {
             let body = scope.spawn(|| {
                 self.enter_this_thread()?;
@@ -78,18 +78,19 @@ impl Sandbox {
     }
 }
 
-/// Also used by `ip netns exec`.
+/// The path of a namespace's resolv.conf, which `ip netns exec` also uses.
 pub fn resolv_conf_of(netns: &str) -> PathBuf {
     Path::new("/etc/netns").join(netns).join("resolv.conf")
 }
 
-/// The network of a pod that an agent runs, with the host's programs: `kubectl exec` has those of its containers.
+/// Enters the network of a pod that an agent runs, but keeps the host's programs. `kubectl exec` uses those
+/// of the container.
 fn cluster_pod(dir: &LabDir, pod: &ClusterPod) -> anyhow::Result<Sandbox> {
     let mut sandbox = Sandbox::open(&pod.netns, &pod.of.pod)?;
     let mounts = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
     let host = mounts("self");
     let mut pids = pod.processes().into_iter().map(|process| process.pid.to_string());
-    // The supervisor of a container has the host's files.
+    // Skip the container's supervisor, which is in the host's mount namespace.
     let contained = pids.find(|pid| mounts(pid) != host);
     let resolver = contained.and_then(|pid| std::fs::read(format!("/proc/{pid}/root{RESOLV_CONF}")).ok());
     if let Some(text) = resolver {
@@ -101,7 +102,7 @@ fn cluster_pod(dir: &LabDir, pod: &ClusterPod) -> anyhow::Result<Sandbox> {
     Ok(sandbox)
 }
 
-/// Why a member has no network namespace.
+/// The error for a member without a network namespace.
 fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
     let lab = dir.name();
     let known = match member {
@@ -117,10 +118,11 @@ fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
         let (option, node) = (lab.option(), record.node);
         return if record.resume {
             anyhow!(
-                "pod {pod} is stopped, because its node {node} is: `svcnet lab node start{option} {node}` starts both"
+                "pod {pod} is stopped because its node {node} is stopped: `svcnet lab node start{option} \
+                 {node}` starts both"
             )
         } else {
-            anyhow!("pod {pod} has ended: `svcnet lab logs{option} {pod}` shows its log")
+            anyhow!("pod {pod} has exited: `svcnet lab logs{option} {pod}` shows its log")
         };
     }
     anyhow!("lab {lab} has no {member}; `svcnet lab list` shows its members")

@@ -1,5 +1,5 @@
-//! Records Ctrl-C, SIGTERM and a closed terminal during `lab up` instead of ending the process, so that `lab up` can remove what
-//! it created.
+//! Records Ctrl-C, SIGTERM and SIGHUP during `lab up` instead of exiting, so that `lab up` can remove what it
+//! created.
 
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -40,7 +40,7 @@ pub fn catch() -> io::Result<()> {
     Ok(())
 }
 
-/// As under `nohup`.
+/// Whether SIGHUP is ignored, as under `nohup`.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -4,14 +4,14 @@
 //! own network, and no daemon manages it: between commands, only the processes of nodes and pods run. Its state is in files
 //! under `/run/svcnet/labs/NAME`, each written by one owner, so commands need no lock.
 //!
-//! | module | what |
+//! | module | content |
 //! |---|---|
 //! | [`names`] | labs and members, their namespaces and addresses |
 //! | [`plan`] | the parts of a lab, as data |
 //! | [`state`] | its files |
 //! | [`process`] | processes that outlive the command that started them |
 //! | [`segment`] | namespaces, cables, the bridge |
-//! | [`site`], [`router`] | private networks behind routers |
+//! | [`site`], [`router`] | private networks behind NAT |
 //! | [`up`], [`down`], [`node`], [`pods`], [`list`], [`exec`] | the commands |
 //! | [`relay`] | lets kubectl and a browser on the host reach a lab |
 //! | [`cluster_pods`] | pods that the nodes' agents run |

@@ -40,7 +40,7 @@ pub struct MemberView {
     /// The agent (and server) of a node, or the supervisor of a pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pid: Option<i32>,
-    /// All processes in its network namespace.
+    /// All processes in the member's network namespace.
     pub pids: Vec<i32>,
     /// Site of a node that is behind a router.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +69,7 @@ pub enum Kind {
     Agent,
     /// The host outside the cluster.
     Client,
-    /// Connects a site with the segment.
+    /// Connects a site to the segment.
     Router,
     Pod,
 }
@@ -77,12 +77,12 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// Its process runs; the client and routers are always running.
+    /// The member's process is running. The client and routers are always running.
     Running,
     /// Running, with its cable cut.
     Cut,
     Stopped,
-    /// A pod that does not listen yet.
+    /// A pod that is not listening yet.
     Starting,
     Ready,
     /// A pod that was ready before.
@@ -194,7 +194,7 @@ fn node(dir: &LabDir, lab: &LabRecord, id: NodeId, cut: &[String]) -> MemberView
     }
 }
 
-/// None if the pod ended and left nothing behind, for example because its Pod object was deleted.
+/// Returns `None` if the pod exited and left nothing behind, for example because its Pod object was deleted.
 fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
     let alive = record.process.filter(|process: &ProcessId| process.is_alive());
     let netns = dir.name().netns(&name);
@@ -222,7 +222,7 @@ fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
     })
 }
 
-/// Whether it is ready is a question to the API.
+/// Does not report readiness, which only the API server knows.
 fn cluster_pod(pod: &ClusterPod) -> MemberView {
     let pids: Vec<i32> = pod.processes().into_iter().map(|process| process.pid).collect();
     MemberView {

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 /// The network of nodes and client.
 pub const SEGMENT: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 30, 0, 0), 24);
-/// Its IPv6 network in a dual-stack lab.
+/// The segment's IPv6 network in a dual-stack lab.
 pub const SEGMENT_V6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd00, 0x172, 0x30, 0, 0, 0, 0, 0), 64);
 /// Both networks of the segment.
 pub const LAN: Network = Network {
     v4: SEGMENT,
     v6: SEGMENT_V6,
 };
-/// The lab of commands without `--lab`.
+/// The lab that commands use without `--lab`.
 pub const DEFAULT_LAB: &str = "lab";
 /// Names the lab that commands without `--lab` act on. `svcnet lab exec` sets it.
 pub const LAB_VARIABLE: &str = "SVCNET_LAB";
@@ -31,7 +31,7 @@ pub const MEMBER_LINK: &str = "eth0";
 /// Keeps the addresses of nodes below the client's.
 pub const NODES_MAX: u8 = 80;
 
-/// A router's port on the segment has its site's name, and that is the kernel's limit for an interface.
+/// A router's bridge port is named after its site, and the kernel limits interface names to this length.
 const SITE_NAME_LENGTH_MAX: usize = 15;
 const CLIENT_HOST: u8 = 100;
 const NODE_HOST_BASE: u8 = 10;
@@ -48,7 +48,7 @@ pub enum NameError {
     Member(String),
     #[error("{0:?} is not a node of a lab: n1 to n{NODES_MAX}")]
     Node(String),
-    #[error("a pod cannot be called {0:?}: that is the name of another member")]
+    #[error("{0:?} cannot be used as a pod name: it is the name of another member")]
     Taken(String),
     #[error("a lab has 1 to {NODES_MAX} nodes, not {0}")]
     Count(u32),
@@ -56,7 +56,7 @@ pub enum NameError {
     NoServer,
 }
 
-/// Also the prefix of its network namespaces' names.
+/// The name of a lab, which is also the prefix of its network namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LabName(String);
 
@@ -130,7 +130,7 @@ impl Network {
         Ipv4Addr::new(a, b, c, number)
     }
 
-    /// Same digits as the IPv4 address: n1 is .11 and ::11.
+    /// Uses the same digits as the IPv4 address: n1 is .11 and ::11.
     fn host_v6(self, number: u8) -> Ipv6Addr {
         let digits = [number / 100, number / 10 % 10, number % 10];
         let as_hex = digits
@@ -156,7 +156,7 @@ impl Stack {
     }
 }
 
-/// Numbered from 1. The first node runs the server.
+/// A node's number, starting at 1. The first node runs the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(u8);
 
@@ -174,12 +174,12 @@ impl NodeId {
         self.0
     }
 
-    /// Its number in its network: 11 for n1.
+    /// The node's host number in its network: 11 for n1.
     pub fn host(self) -> u8 {
         NODE_HOST_BASE + self.0
     }
 
-    /// On the segment.
+    /// The node's address on the segment.
     pub fn address(self) -> Ipv4Addr {
         LAN.host(self.host())
     }
@@ -205,7 +205,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Unique in the lab, even across Kubernetes namespaces.
+/// The name of a pod. It is unique in the lab, even across Kubernetes namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PodName(String);
 
@@ -232,7 +232,7 @@ impl fmt::Display for PodName {
     }
 }
 
-/// Also the name of the site's router.
+/// The name of a site and of its router.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SiteName(String);
@@ -247,8 +247,8 @@ impl FromStr for SiteName {
             return Ok(Self(text.to_string()));
         }
         Err(format!(
-            "{text:?} cannot be the name of a site: use up to {SITE_NAME_LENGTH_MAX} characters of a-z, 0-9 and '-', and not the name of \
-             a member or an interface, such as n2, client or eth0"
+            "{text:?} is not a valid site name: use up to {SITE_NAME_LENGTH_MAX} characters of a-z, 0-9 \
+             and '-', and not the name of a member or an interface, such as n2, client or eth0"
         ))
     }
 }
@@ -275,13 +275,13 @@ pub enum Member {
     Client,
     /// The segment itself: the bridge that connects all cables.
     Lan,
-    /// Its name parses as that of a pod: only the lab knows its sites.
+    /// A site's router. Its name parses as a pod name, because only the lab knows its sites.
     Router(SiteName),
     Pod(PodName),
 }
 
 impl Member {
-    /// Its fixed address on the segment, in a lab without sites.
+    /// The member's fixed address on the segment, in a lab without sites.
     pub fn segment_address(&self) -> Option<Ipv4Addr> {
         match self {
             Self::Node(node) => Some(node.address()),

@@ -54,7 +54,7 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
         } else {
             svcnet_handover::terminate_keepers(&dir.node(node).run());
         }
-        // After their agent, which would restart them.
+        // Stop the pods after their agent, which would restart them.
         cluster_pods::stop(lab, node, signal)?;
     }
     dir.node(node).write_record(&NodeRecord {
@@ -75,7 +75,7 @@ pub fn start(lab: &LabName, node: NodeId, more: &[String], wait: bool) -> anyhow
     let made = dir.record()?;
     let mut plan = NodePlan::of(&made, node, Some(more));
     if more.is_empty() {
-        // The arguments of its last start.
+        // Reuse the arguments of the last start.
         plan.args = record.args;
     }
     up::start_node(&dir, &made, &plan)?;

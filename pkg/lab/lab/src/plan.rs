@@ -28,7 +28,7 @@ pub struct Cable {
     /// The network namespace with the bridge: that of the segment, or of a site's router.
     pub bridge: String,
     pub addresses: Vec<IpNet>,
-    /// For the default routes of a node in a site.
+    /// The gateways for the default routes of a node in a site.
     pub gateways: Vec<IpAddr>,
 }
 
@@ -134,7 +134,8 @@ impl NodePlan {
     }
 }
 
-/// Sets what would be a default on a host of its own.
+/// The node's config.yaml, with lab-specific values for the settings that a real host leaves at their
+/// defaults.
 fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
     let at = dir.node(node);
     let mut text = format!(
@@ -152,7 +153,7 @@ fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
     set("cri-socket", &quoted(&at.run().join("containerd.sock")));
     set("lab-pods", dir.name());
     if !record.sites.is_empty() {
-        // VXLAN does not pass routers that masquerade.
+        // VXLAN does not work through NAT.
         set("overlay", &"wireguard");
     }
     if node == NodeId::SERVER {
@@ -181,7 +182,7 @@ pub fn server_url() -> String {
     format!("https://{address}:{API_PORT}")
 }
 
-/// The network namespaces of a lab with these further members.
+/// The network namespaces of a lab with these additional members.
 pub fn namespaces(lab: &LabName, nodes: u32, more: impl IntoIterator<Item = Member>) -> Vec<String> {
     let nodes = NodeId::first(nodes)
         .unwrap_or_default()

@@ -126,7 +126,8 @@ fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Optio
     let failed = |why| {
         let (option, log) = (dir.name().option(), log());
         anyhow!(
-            "pod {name} {why}. It keeps running; `svcnet lab pod rm{option} {name}` removes it. The end of its log:\n{log}"
+            "pod {name} {why}. It keeps running; `svcnet lab pod rm{option} {name}` removes it. Last log \
+             lines:\n{log}"
         )
     };
     let Some(record) = pod.record()? else {
@@ -151,7 +152,7 @@ fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Optio
             bail!("pod {name} did not start:\n{log}");
         }
         if Instant::now() > deadline {
-            return Err(failed("does not listen on all its ports after a minute"));
+            return Err(failed("is not listening on all its ports after one minute"));
         }
         thread::sleep(POLL_INTERVAL);
     }

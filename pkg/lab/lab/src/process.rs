@@ -24,7 +24,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProcessId {
     pub pid: i32,
-    /// Clock ticks from boot to its start (field 22 of /proc/PID/stat).
+    /// Start time in clock ticks since boot (field 22 of /proc/PID/stat).
     pub started: u64,
 }
 
@@ -122,7 +122,7 @@ fn wait_gone(processes: &[ProcessId], timeout: Duration) -> Result<(), ProcessId
 pub struct Launch<'a> {
     pub program: PathBuf,
     pub args: Vec<OsString>,
-    /// Receives its output.
+    /// The file that receives the program's output.
     pub log: PathBuf,
     pub netns: &'a NetNs,
 }

@@ -1,10 +1,12 @@
 //! Lets kubectl and a browser on the host reach a lab.
 //!
-//! The host has no route to a lab. So one process, `svcnet lab relay`, listens on the host's loopback and opens each connection
-//! to the API from the namespace of the server's node. TLS passes through it unchanged. It also serves the page of `svcnet ui`.
-//! The first command that needs it starts it, and `lab down` ends it.
+//! The host has no route to a lab, so one process, `svcnet lab relay`, listens on the host's loopback and
+//! opens each connection to the API from the namespace of the server's node. TLS passes through unchanged.
+//! The relay also serves the dashboard of `svcnet ui`. The first command that needs it starts it, and `lab
+//! down` terminates it.
 //!
-//! Its files are in `relays/ID`, where ID is the inode of the network namespace whose loopback it serves. Only root can read them.
+//! Its files are in `relays/ID`, where ID is the inode of the network namespace whose loopback it serves.
+//! Only root can read them.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,7 +25,7 @@ use crate::state::{self, LabDir};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The pause after a failure to accept, for example without free file descriptors.
+/// Delay after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -34,7 +36,7 @@ struct RelayRecord {
     page_url: String,
 }
 
-/// The relay of a lab for this network namespace, which may not run.
+/// The relay of a lab for this network namespace. It may not be running.
 #[derive(Debug, Clone)]
 pub struct Relay {
     lab: LabDir,
@@ -51,7 +53,7 @@ impl Relay {
         Ok(Self { lab, dir })
     }
 
-    /// The address of the page, with its key. Starts the relay if necessary.
+    /// The URL of the dashboard, with its key. Starts the relay if necessary.
     pub fn page_url(&self) -> anyhow::Result<String> {
         Ok(self.start()?.page_url)
     }
@@ -67,7 +69,7 @@ impl Relay {
     }
 
     fn start(&self) -> anyhow::Result<RelayRecord> {
-        // Two commands at once must not start two relays.
+        // Concurrent commands must not start two relays.
         let lock = File::open(&self.dir).and_then(|dir| dir.lock().map(|()| dir));
         let _lock = lock.with_context(|| format!("lock {}", self.dir.display()))?;
         let running = || self.record().filter(|record| record.process.is_alive());
@@ -103,7 +105,8 @@ impl Relay {
         relayed(&text, self.lab.name(), port).with_context(|| format!("{} names no server", path.display()))
     }
 
-    /// Listens for connections to the API, on the port of the last relay if that is free: kubeconfigs name it.
+    /// Listens for connections to the API. Reuses the port of the previous relay if it is free, because
+    /// existing kubeconfigs contain it.
     pub async fn listen(self) -> anyhow::Result<ListeningRelay> {
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         let listener = match bind(self.record().map_or(0, |record| record.api_port)).await {
@@ -128,14 +131,14 @@ impl Relay {
 pub struct ListeningRelay {
     relay: Relay,
     listener: TcpListener,
-    /// In the lab.
+    /// The address of the API server inside the lab.
     server: SocketAddr,
-    /// Leads through this relay.
+    /// A kubeconfig that points to this relay.
     pub kubeconfig: PathBuf,
 }
 
 impl ListeningRelay {
-    /// Reports to the command that waits for it, and relays connections until it is killed.
+    /// Signals readiness to the waiting command, and relays connections until the process is killed.
     pub async fn run(self, page_url: String) -> anyhow::Result<()> {
         let record = RelayRecord {
             process: ProcessId::this().context("read this process in /proc")?,
@@ -176,7 +179,7 @@ pub(crate) fn processes(lab: &LabDir) -> impl Iterator<Item = ProcessId> {
 
 struct RelayedKubeconfig {
     text: String,
-    /// The server that it named before.
+    /// The server address in the original kubeconfig.
     server: SocketAddr,
 }
 

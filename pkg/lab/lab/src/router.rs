@@ -1,4 +1,4 @@
-//! The router of a site in the kernel: it masquerades what leaves the site, and admits nothing but the answers.
+//! The router of a site: it masquerades outgoing traffic, and admits only replies.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -32,7 +32,7 @@ pub(crate) fn start(plan: &RouterPlan, netns: &NetNs) -> anyhow::Result<()> {
     })?
 }
 
-/// Chains of the type nat see only the first packet of a connection, so answers pass.
+/// Chains of the type nat see only the first packet of a connection, so replies pass.
 fn ruleset(family: Family, ports: PortMapping) -> Ruleset {
     let nat = |name, hook, priority| Chain::base(name, ChainKind::Nat, hook, priority);
     let leaving = Rule::new("postrouting").out_link(MEMBER_LINK);
@@ -57,8 +57,8 @@ pub fn address(lab: &LabName, site: &SiteName) -> anyhow::Result<Ipv4Addr> {
     found.with_context(|| format!("the router {site} has no address on {MEMBER_LINK}"))
 }
 
-/// Gives a router another address on the segment, as a provider does, and returns it. With the old one, the kernel forgets the
-/// connections of the site.
+/// Gives a router a new address on the segment, as an ISP does, and returns it. Removing the old address
+/// flushes the site's NAT mappings.
 pub fn renumber(lab: &LabName, site: &SiteName) -> anyhow::Result<Ipv4Addr> {
     let record = LabDir::of(lab).record()?;
     if record.sites.find(&site.to_string()).is_none() {
@@ -69,7 +69,8 @@ pub fn renumber(lab: &LabName, site: &SiteName) -> anyhow::Result<Ipv4Addr> {
     }
     let [.., old] = address(lab, site)?.octets();
     let (mut rtnl, link) = uplink(lab, site)?;
-    // First the old ones: in one network, the kernel deletes secondary addresses with the primary one.
+    // Remove the old addresses first: within a subnet, the kernel deletes secondary addresses with the
+    // primary one.
     for net in LAN.addresses(old, record.stack) {
         rtnl.delete_address(Address { link, net })?;
     }

@@ -1,4 +1,4 @@
-//! Sites: private networks with nodes, each behind a router on the lab's segment, as in a home or a shop.
+//! Sites: private networks with nodes, each behind a NAT router on the lab's segment, as in a home or a shop.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -20,13 +20,13 @@ const SITES_MAX: u8 = 20;
 const ROUTER_HOST_FIRST: u8 = 101;
 const ROUTER_HOSTS: u8 = 6 * SITES_MAX;
 
-/// Which outer port a router gives to a connection.
+/// How a router chooses the external port of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum PortMapping {
-    /// The inner one, where it is free. Two such routers let their nodes meet.
+    /// The internal port, if it is free. Nodes behind two such routers can connect directly.
     Preserving,
-    /// A random one for each destination ("symmetric NAT").
+    /// A random port for each destination (symmetric NAT).
     Random,
 }
 
@@ -41,7 +41,7 @@ pub struct Site {
 impl FromStr for Site {
     type Err = String;
 
-    /// `NAME=NODES[,strict]`
+    /// Parses `NAME=NODES[,strict]`.
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, rest) = text.split_once('=').unwrap_or((text, ""));
         let (nodes, ports) = match rest.strip_suffix(",strict") {
@@ -51,7 +51,7 @@ impl FromStr for Site {
         let nodes = nodes.parse().ok().filter(|nodes| (1..NODES_MAX).contains(nodes));
         let nodes = nodes.ok_or_else(|| {
             format!(
-                "write NAME=NODES or NAME=NODES,strict, with 1 to {} nodes, as in home=2",
+                "use NAME=NODES or NAME=NODES,strict, with 1 to {} nodes, as in home=2",
                 NODES_MAX - 1
             )
         })?;
@@ -63,7 +63,7 @@ impl FromStr for Site {
     }
 }
 
-/// The sites of a lab. They have its last nodes, in their order.
+/// The sites of a lab. They contain its last nodes, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<Site>")]
 pub struct Sites(Vec<Site>);
@@ -78,7 +78,7 @@ impl TryFrom<Vec<Site>> for Sites {
         for (index, site) in sites.iter().enumerate() {
             if sites[..index].iter().any(|earlier| earlier.name == site.name) {
                 return Err(format!(
-                    "two sites are called {}: give each its own name",
+                    "duplicate site name {}: give each site its own name",
                     site.name
                 ));
             }
@@ -96,7 +96,7 @@ impl Sites {
         self.0.is_empty()
     }
 
-    /// How many nodes are behind routers.
+    /// The number of nodes behind NAT.
     pub fn nodes(&self) -> u32 {
         self.iter().map(|site| u32::from(site.nodes)).sum()
     }
@@ -114,14 +114,14 @@ impl Sites {
         })
     }
 
-    /// The number on the segment with which a router starts.
+    /// A router's initial host number on the segment.
     pub fn router_host(&self, name: &SiteName) -> Option<u8> {
         let mut hosts = self.iter().zip(ROUTER_HOST_FIRST..);
         hosts.find(|(site, _)| site.name == *name).map(|(_, host)| host)
     }
 }
 
-/// The number that a router gets after this one. No other router ever has it.
+/// A router's next host number. No other router ever uses it.
 pub fn next_router_host(host: u8) -> u8 {
     ROUTER_HOST_FIRST + (host.saturating_sub(ROUTER_HOST_FIRST) + SITES_MAX) % ROUTER_HOSTS
 }
@@ -167,7 +167,7 @@ mod tests {
             (&["eth0=1"], "or an interface"),
             (&["Home=1"], "a-z"),
             (&["a-rather-long-name=1"], "up to 15 characters"),
-            (&["home=1", "home=2"], "two sites are called home"),
+            (&["home=1", "home=2"], "duplicate site name home"),
         ] {
             let error = sites(texts).unwrap_err();
             assert!(error.contains(wanted), "{texts:?}: {error}");

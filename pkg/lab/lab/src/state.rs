@@ -63,12 +63,12 @@ pub enum StateError {
 #[serde(rename_all = "camelCase")]
 pub struct LabRecord {
     pub name: LabName,
-    /// Including those in sites.
+    /// The number of nodes, including those in sites.
     pub nodes: u32,
     #[serde(default)]
     pub sites: Sites,
     pub stack: Stack,
-    /// The svcnet binary that runs in it.
+    /// The svcnet binary that the lab runs.
     pub binary: PathBuf,
     pub server_args: Vec<String>,
     pub agent_args: Vec<String>,
@@ -240,7 +240,7 @@ impl LabDir {
         PodDir(self.path.join("pods").join(pod.as_str()))
     }
 
-    /// The pods that were started and not removed, including those that ended.
+    /// The pods that were started and not removed, including those that exited.
     pub fn pods(&self) -> Vec<PodName> {
         children(&self.path.join("pods"))
     }

@@ -29,14 +29,14 @@ use crate::state::{LabDir, LabRecord, NodeRecord, StateError};
 use crate::{down, interrupt, segment};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Long, because machines are often busy.
+/// Generous, because machines are often busy.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const NODES_DEFAULT: u32 = 3;
 const LOG_LINES: usize = 15;
 /// Health endpoint of agents (`--metrics-bind-address`).
 const OPS_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10249);
 
-/// Ctrl-C or SIGTERM ended a command.
+/// A command was interrupted by Ctrl-C or SIGTERM.
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted by {0}")]
 pub struct Interrupted(pub Signal);
@@ -51,7 +51,7 @@ pub struct UpOptions {
     pub binary: PathBuf,
     pub server_args: Vec<String>,
     pub agent_args: Vec<String>,
-    /// Real images come from the first of these that works. Empty for stand-ins.
+    /// Real images come from the first of these engines that works. Empty for stand-ins.
     pub engines: Vec<EngineKind>,
     /// Whether to keep a lab that fails to start, for inspection.
     pub keep: bool,
@@ -70,11 +70,11 @@ pub enum Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Waiting(pid) => write!(f, "the lab is starting already (process {pid}): waiting for it"),
+            Self::Waiting(pid) => write!(f, "the lab is already starting (process {pid}): waiting for it"),
             Self::Segment => f.write_str("created network namespaces and cables"),
             Self::Server => f.write_str("started the server"),
             Self::Node(node) => write!(f, "{node} is ready"),
-            Self::Cluster => f.write_str("the API shows every node as Ready"),
+            Self::Cluster => f.write_str("all nodes are Ready"),
         }
     }
 }
@@ -164,7 +164,8 @@ fn existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
     let there = dir.record()?;
     if !options.sites.is_empty() && options.sites != there.sites {
         bail!(
-            "lab {} is up already, without these sites: remove it first, or give the new one another name with --lab",
+            "lab {} is already up, without these sites: remove it first, or give the new one another name \
+             with --lab",
             there.name
         );
     }
@@ -173,21 +174,24 @@ fn existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
         .map(|nodes| nodes.saturating_add(there.sites.nodes()));
     if let Some(want) = want.filter(|want| *want != there.nodes) {
         bail!(
-            "lab {} is up already, with {} nodes instead of {want}: remove it first, or give the new one another name with --lab",
+            "lab {} is already up, with {} nodes instead of {want}: remove it first, or give the new one \
+             another name with --lab",
             there.name,
             there.nodes
         );
     }
     if options.stack == Stack::Dual && there.stack == Stack::Single {
         bail!(
-            "lab {} is up already, without IPv6: remove it first, or give the new one another name with --lab",
+            "lab {} is already up, without IPv6: remove it first, or give the new one another name with \
+             --lab",
             there.name
         );
     }
     let engine = Engine::open(&dir.engine())?;
     if !options.engines.is_empty() && !engine.is_some_and(|engine| options.engines.contains(&engine.kind())) {
         bail!(
-            "lab {} is up already, without these --containers: remove it first, or give the new one another name with --lab",
+            "lab {} is already up, without these --containers: remove it first, or give the new one \
+             another name with --lab",
             there.name
         );
     }
@@ -260,11 +264,11 @@ fn wait<T>(
         };
         check_interrupt()?;
         if !process.is_some_and(ProcessId::is_alive) {
-            bail!("the process of {node} exited. The end of its log:\n{}", log());
+            bail!("the process of {node} exited. Last log lines:\n{}", log());
         }
         if Instant::now() > deadline {
             bail!(
-                "{node} is not ready after {TIMEOUT:?}: {why}. The end of its log:\n{}",
+                "{node} is not ready after {TIMEOUT:?}: {why}. Last log lines:\n{}",
                 log()
             );
         }
@@ -330,7 +334,7 @@ fn make_token(dir: &LabDir, node: NodeId) -> anyhow::Result<String> {
     let made: Value = request(dir, async |client| client.request(post).await)?;
     let token = made["token"].as_str();
     Ok(token
-        .context("the server's answer contains no token")?
+        .context("the server's response contains no token")?
         .to_string())
 }
 

@@ -83,7 +83,7 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     assert!(
         added
             .text()
-            .contains("replacing the pods that asked for it: api-"),
+            .contains("replacing the pods that use it: api-"),
         "{added:?}"
     );
     answers(&lab, "api", "mine api-");

@@ -318,7 +318,7 @@ fn a_second_up_waits_for_a_lab_that_is_starting() {
     assert!(told.contains("waiting for it"), "{told}");
     let second = second.wait_with_output().unwrap();
     let out = String::from_utf8_lossy(&second.stdout).into_owned();
-    assert!(second.status.success() && out.contains("is up already"), "{out}");
+    assert!(second.status.success() && out.contains("is already up"), "{out}");
     assert!(lab.up.wait().unwrap().success());
 }
 

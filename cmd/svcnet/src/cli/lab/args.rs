@@ -9,11 +9,14 @@ use svcnet_lab::site::Site;
 use crate::cli::completion;
 use crate::cli::pod::PodFlags;
 
-/// Run Kubernetes clusters in network namespaces of this machine: real packets, no images or containers
+/// Run Kubernetes clusters in network namespaces on this machine
 ///
-/// A lab has nodes n1, n2, … (n1 runs the server) and a host `client` on the same layer 2 but outside the cluster. The pods of
-/// Deployments and the like run as processes: svcnet stands in for their images. Nodes and client share the network 172.30.0.0/24 (n1 is .11, n2 .12, client .100), which is separate from the
-/// host's own network. Several labs can run at once, each with its own --lab NAME.
+/// A lab has the nodes n1, n2, … (n1 runs the server) and a host `client`, which is on the same layer-2
+/// network but outside the cluster. They share the network 172.30.0.0/24 (n1 is .11, n2 is .12, client is
+/// .100), which is isolated from the host's own.
+///
+/// By default, pods run as processes and svcnet stands in for their images, so no container engine is needed.
+/// `svcnet lab up --containers` runs real images. Several labs can run at once, each with its own --lab NAME.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -51,7 +54,9 @@ pub(super) enum Command {
     /// List labs and their members
     #[command(aliases = ["ls", "ps", "status"])]
     List(ListArgs),
-    /// Run a command in a member: n1, n2, …, client, lan (the layer-2 segment) or a pod; `svcnet` is the lab's own binary there
+    /// Run a command in a node, a pod, client or lan (the layer-2 segment)
+    ///
+    /// Inside the member, `svcnet` is the lab's own binary.
     Exec(ExecArgs),
     /// Run and remove pods
     #[command(subcommand)]
@@ -59,27 +64,27 @@ pub(super) enum Command {
     /// Choose what pods run in place of an image
     #[command(subcommand)]
     Image(ImageCommand),
-    /// Stop and start nodes, cut and reconnect their cables
+    /// Stop and start nodes, disconnect and reconnect their cables
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Change the routers of sites
+    /// Change the NAT routers of sites
     #[command(subcommand)]
     Site(SiteCommand),
     /// Show the log of a node or a pod
     Logs(LogsArgs),
-    /// Print the address of a page that shows the lab's network, for a browser on this machine
+    /// Print the URL of the lab's dashboard, for a browser on this machine
     ///
-    /// The page is that of `svcnet ui`. It is served on loopback until the lab is removed.
+    /// This is the dashboard of `svcnet ui`. It is served on loopback until the lab is removed.
     Ui,
-    /// Print a kubeconfig with which kubectl, k9s and others on this machine reach the lab
+    /// Print a kubeconfig for kubectl, k9s and other clients on this machine
     ///
-    /// It names a port on loopback that leads to the lab's API server until the lab is removed.
+    /// It points to a loopback port that is forwarded to the lab's API server until the lab is removed.
     #[command(after_help = "\
 Example:
   svcnet lab kubeconfig > lab.yaml
   KUBECONFIG=lab.yaml k9s")]
     Kubeconfig,
-    /// Serve the page and relay connections to the API; started by `lab ui` and `lab kubeconfig`
+    /// Serve the dashboard and relay connections to the API; started by `lab ui` and `lab kubeconfig`
     #[command(hide = true)]
     Relay,
 }
@@ -89,17 +94,17 @@ pub(super) struct UpArgs {
     /// Name of the lab, as with --lab
     #[arg(value_name = "LAB")]
     pub(super) name: Option<LabName>,
-    /// Number of nodes, besides those in sites [default: 3, or 1 with sites]
+    /// Number of nodes, excluding those in sites [default: 3, or 1 with sites]
     #[arg(long, short, value_name = "COUNT")]
     pub(super) nodes: Option<u32>,
-    /// Put further nodes behind a router that admits nothing from outside, as in --site home=2, and use WireGuard between all nodes.
-    /// With `,strict` the router chooses random ports, so that nodes of other sites need a relay; can be repeated
+    /// Add nodes behind NAT, as in --site home=2, and use WireGuard between all nodes. With `,strict` the NAT
+    /// is symmetric, so nodes of other sites need a relay; can be repeated
     #[arg(long, value_name = "NAME=NODES[,strict]")]
     pub(super) site: Vec<Site>,
     /// Add IPv6 addresses for nodes, pods and Services (nodes are in fd00:172:30::/64: n1 is ::11, client ::100)
     #[arg(long)]
     pub(super) dual_stack: bool,
-    /// Run real images in place of stand-ins: podman or containerd of this machine pulls and stores them
+    /// Run real images instead of stand-ins; podman or containerd on this machine pulls and stores them
     #[arg(long, value_enum, value_name = "ENGINE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
     pub(super) containers: Option<Containers>,
     /// Extra argument for `svcnet server` on n1, as in --server-arg=--service-node-port-range=30000-40000; can be repeated
@@ -125,7 +130,7 @@ pub(super) enum Containers {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListArgs {
-    /// Only this lab, as with --lab
+    /// List only this lab, as with --lab
     #[arg(value_name = "LAB", add = completion::labs())]
     pub(super) name: Option<LabName>,
     /// Output format
@@ -143,7 +148,7 @@ pub(super) enum Format {
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "svcnet lab exec [--lab LAB] MEMBER [COMMAND [ARGUMENT]...]")]
 pub(super) struct ExecArgs {
-    /// Accepted as in docker and kubectl: the command always has the terminal
+    /// Ignored, for compatibility with docker and kubectl: the command always inherits the terminal
     #[arg(short = 'i', hide = true)]
     pub(super) _interactive: bool,
     #[arg(short = 't', hide = true)]
@@ -188,10 +193,11 @@ pub(super) struct PodRunArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ImageCommand {
-    /// Run a program of this machine in place of an image
+    /// Run a program from this machine in place of an image
     ///
-    /// Pods see the program's directory, and those of files among its arguments, read-only. Without a tag, IMAGE stands for all its
-    /// tags. Pods that already run something else for this image are replaced, if a Deployment or the like can create new ones.
+    /// The program's directory, and the directories of files among its arguments, are mounted read-only into
+    /// the pods. Without a tag, IMAGE matches all tags. Running pods with this image are replaced if a
+    /// controller, such as a Deployment, recreates them.
     #[command(
         override_usage = "svcnet lab image add [--lab LAB] IMAGE -- PROGRAM [ARGUMENT]...",
         after_help = "\
@@ -220,10 +226,10 @@ Example:
 pub(super) enum NodeCommand {
     /// Stop a node's processes and pods
     Stop {
-        /// The node
+        /// Name of the node
         #[arg(add = completion::nodes())]
         node: NodeId,
-        /// TERM shuts down in order and kills what does not stop; KILL simulates a power cut
+        /// TERM shuts down gracefully and kills what does not exit; KILL simulates a power failure
         #[arg(long, value_enum, default_value_t = StopSignal::Term)]
         signal: StopSignal,
         /// Stop only the agent (and the server), not the pods
@@ -232,7 +238,7 @@ pub(super) enum NodeCommand {
     },
     /// Restart a node's processes and the pods that were stopped with it
     Start {
-        /// The node
+        /// Name of the node
         #[arg(add = completion::nodes())]
         node: NodeId,
         /// Extra argument for `svcnet server`, if it runs on the node; can be repeated
@@ -241,25 +247,25 @@ pub(super) enum NodeCommand {
         /// Extra argument for `svcnet agent`; can be repeated
         #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
         agent_arg: Vec<String>,
-        /// Do not wait until it is ready
+        /// Do not wait until the node is ready
         #[arg(long)]
         no_wait: bool,
     },
     /// Stop a node's processes and pods, and start them again
     Restart {
-        /// The node
+        /// Name of the node
         #[arg(add = completion::nodes())]
         node: NodeId,
     },
-    /// Cut the cable of a node, of a site's router or of `client`
+    /// Disconnect the cable of a node, a site's router or `client`
     Cut {
-        /// The node, the site, or client
+        /// Name of a node or a site, or client
         #[arg(add = completion::members())]
         member: Member,
     },
-    /// Reconnect the cable of a node, of a site's router or of `client`
+    /// Reconnect the cable of a node, a site's router or `client`
     Heal {
-        /// The node, the site, or client
+        /// Name of a node or a site, or client
         #[arg(add = completion::members())]
         member: Member,
     },
@@ -267,7 +273,7 @@ pub(super) enum NodeCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SiteCommand {
-    /// Give a site's router another outer address, as a provider does: it forgets all connections
+    /// Give a site's router a new external address, as an ISP does; this drops its NAT mappings
     Renumber {
         /// Name of the site
         site: SiteName,

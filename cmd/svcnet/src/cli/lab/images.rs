@@ -32,7 +32,7 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
         ImageCommand::Rm { image } => {
             if !images.remove(&image) {
                 bail!(
-                    "{image} was not added to lab {lab}: `svcnet lab image list{}` shows what was",
+                    "{image} was not added to lab {lab}: `svcnet lab image list{}` lists the added images",
                     lab.option()
                 );
             }
@@ -62,7 +62,7 @@ fn print(lab: &LabName, images: &OwnImages) {
     }
 }
 
-/// Deletes the pods with this image that a controller creates again, and names the others.
+/// Deletes the pods with this image that a controller recreates, and lists the others.
 fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
     let wanted: Reference = image.parse()?;
     let matches = |name: &str| {
@@ -97,10 +97,10 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
         }
     }
     if !replaced.is_empty() {
-        println!("replacing the pods that asked for it: {}", replaced.join(", "));
+        println!("replacing the pods that use it: {}", replaced.join(", "));
     }
     for pod in kept {
-        println!("pod {pod} keeps what it runs until you delete and create it again");
+        println!("recreate pod {pod} to use the new image");
     }
     Ok(())
 }

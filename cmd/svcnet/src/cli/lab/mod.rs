@@ -84,7 +84,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 fn take_down(name: &LabName) -> anyhow::Result<()> {
     match down::down(name)? {
         Some(gone) => println!(
-            "removed lab {name}: {} processes, {} network namespaces",
+            "removed lab \"{name}\": {} processes, {} network namespaces",
             gone.processes, gone.namespaces
         ),
         None => println!("lab {name} does not exist"),
@@ -125,12 +125,15 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
     let is_terminal = io::stderr().is_terminal();
     let progress = |step: Progress| {
         if is_terminal || matches!(step, Progress::Waiting(_)) {
-            tell(format_args!("{:6.3} s  {step}", begun.elapsed().as_secs_f64()));
+            print_to_stderr(format_args!("{:6.3} s  {step}", begun.elapsed().as_secs_f64()));
         }
     };
     match up::up(options, &progress) {
-        Ok(Outcome::Made) => println!("lab {name} is up after {:.2} s", begun.elapsed().as_secs_f64()),
-        Ok(Outcome::WasUp) => println!("lab {name} is up already"),
+        Ok(Outcome::Made) => println!(
+            "lab \"{name}\" is up after {:.2} s",
+            begun.elapsed().as_secs_f64()
+        ),
+        Ok(Outcome::WasUp) => println!("lab \"{name}\" is already up"),
         Err(error) => {
             let Some(Interrupted(signal)) = error.downcast_ref() else {
                 return Err(error);
@@ -141,10 +144,10 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
                     name.option()
                 )
             } else {
-                format!("removed lab {name}")
+                format!("removed lab \"{name}\"")
             };
-            tell(format_args!("svcnet: interrupted: {rest}"));
-            // The shell's convention for a program that a signal ended.
+            print_to_stderr(format_args!("svcnet: interrupted: {rest}"));
+            // The shell's convention for a program that was terminated by a signal.
             return Ok(ExitCode::from(128 + u8::try_from(*signal as i32)?));
         }
     }
@@ -155,8 +158,8 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A line on standard error. The terminal may be closed, and then the lab must still be removed.
-fn tell(line: fmt::Arguments<'_>) {
+/// Prints a line to stderr. Ignores errors: if the terminal was closed, the lab must still be removed.
+fn print_to_stderr(line: fmt::Arguments<'_>) {
     _ = writeln!(io::stderr(), "{line}");
 }
 
@@ -164,23 +167,29 @@ fn print_hints(lab: &LabName) {
     let option = lab.option();
     println!(
         "
-Try:
-  svcnet lab exec{option} n1                    a shell in which kubectl talks to the lab; there:
+Open a shell in which kubectl uses the lab:
+  svcnet lab exec{option} n1
+
+In that shell, try:
   kubectl create deployment shop --image=myapp:v1 --replicas=2
   kubectl expose deployment shop --port=80
-  kubectl exec -it deploy/shop -- sh     a shell in a pod; there: curl http://shop
+  kubectl exec -it deploy/shop -- sh   # a shell in a pod; try: curl http://shop
   kubectl create ingress shop --rule='shop.test/*=shop:80'
   curl -H 'Host: shop.test' http://172.30.0.11
 
-A canary, for requests with the header X-Beta: always
+Add a canary for requests with the header `X-Beta: always`:
   kubectl create deployment beta --image=myapp:v2
   kubectl expose deployment beta --port=80
   kubectl create ingress beta --rule='shop.test/*=beta:80' \\
-    --annotation=nginx.ingress.kubernetes.io/canary=true --annotation=nginx.ingress.kubernetes.io/canary-by-header=X-Beta
+    --annotation=nginx.ingress.kubernetes.io/canary=true \\
+    --annotation=nginx.ingress.kubernetes.io/canary-by-header=X-Beta
   curl -H 'Host: shop.test' -H 'X-Beta: always' http://172.30.0.11
 
-Pods are processes of this machine: svcnet stands in for images such as myapp and nginx, and answers for all others with their name.
-`svcnet lab image add{option}` runs your own program. `svcnet lab ui{option}` shows the lab in a browser. `svcnet lab down{option}` removes the lab."
+Pods run as processes on this machine. svcnet stands in for images such as myapp and nginx;
+any other image responds with its name.
+`svcnet lab image add{option}` runs your own program.
+`svcnet lab ui{option}` shows the lab in a browser.
+`svcnet lab down{option}` removes the lab."
     );
 }
 
@@ -188,13 +197,16 @@ fn print_hints_with_images(lab: &LabName, engine: EngineKind) {
     let option = lab.option();
     println!(
         "
-Try:
-  svcnet lab exec{option} n1                    a shell in which kubectl talks to the lab; there:
+Open a shell in which kubectl uses the lab:
+  svcnet lab exec{option} n1
+
+In that shell, try:
   kubectl create deployment web --image=nginx --replicas=2
   kubectl expose deployment web --port=80
-  kubectl exec -it deploy/web -- sh      a shell in a pod; there: curl http://web
+  kubectl exec -it deploy/web -- sh   # a shell in a pod; try: curl http://web
 
-Pods run real images: those that {engine} has on this machine, or pulls. `svcnet lab down{option}` removes the lab."
+Pods run real images, which {engine} pulls and stores on this machine.
+`svcnet lab down{option}` removes the lab."
     );
 }
 

@@ -13,10 +13,10 @@ const USUAL_PORTS: [u16; 2] = [80, 8080];
 /// Flags with which charts choose the ports of a server.
 const PORT_FLAGS: [&str; 5] = ["port", "http-port", "grpc-port", "metrics-port", "port-metrics"];
 
-/// For images that serve nothing.
+/// The description of images that run no server.
 pub const PROGRAMS: &str = "its commands are the programs of this machine";
 
-/// What an image brings: the same as in a Dockerfile.
+/// The contents and defaults of an image, as in a Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     pub entrypoint: Vec<String>,
@@ -25,13 +25,13 @@ pub struct Image {
     pub working_dir: PathBuf,
     pub user: User,
     pub files: Vec<ImageFile>,
-    /// The TCP ports on which its server listens.
+    /// The TCP ports on which the image's server listens.
     pub ports: Vec<u16>,
-    /// What its server does, as the end of a sentence.
+    /// Describes the image's server, as the end of a sentence.
     pub does: String,
 }
 
-/// Images of which users run a shell or a command, with the program that runs without one.
+/// Images that users run for a shell or a command, each with its default program.
 const SHELLS: &[(&str, &[&str])] = &[
     ("almalinux", &["/bin/bash"]),
     ("alpine", &["/bin/sh"]),
@@ -54,8 +54,9 @@ const SHELLS: &[(&str, &[&str])] = &[
     ("ubuntu", &["/bin/bash"]),
 ];
 
-/// Web servers of tutorials that answer every request with a text: owner (any if empty), name, port, text. `{host}` is the pod's name
-/// and `{tag}` the image's tag; the server fills in what concerns the request.
+/// Web servers from tutorials that respond to every request with a text: owner (any if empty), name, port,
+/// text. `{host}` is the pod's name and `{tag}` the image's tag; the server substitutes the request's
+/// variables.
 const GREETERS: &[(&str, &str, u16, &str)] = &[
     ("ealen", "echo-server", 80, SERVED),
     ("", "echo-server", 8080, SERVED),
@@ -95,12 +96,13 @@ const SERVED: &str = "Request served by {host}\n\n{request}";
 const ECHOED: &str = "\n\nHostname: {host}\n\nRequest Information:\n\tclient_address={client_ip}\n\tmethod={method}\n\treal path={path}\n\
                       \tquery={query}\n\nRequest Headers:\n{headers}\nRequest Body:\n\t{body}\n\n";
 
-/// What stands in for an image.
+/// Returns the stand-in for an image.
 pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -> Image {
     image_with_ports(reference, request, &OtherPorts::default(), add_command)
 }
 
-/// Whether a container's command names the server of a known image, as `./podinfo` does. This machine lacks that program.
+/// Whether a container's command is the server of a known image, such as `./podinfo`. This machine lacks that
+/// program.
 pub(super) fn is_own_program(reference: &Reference, program: &str) -> bool {
     let name = reference.name();
     let is_known = GREETERS.iter().any(|(_, known, ..)| *known == name);
@@ -133,7 +135,7 @@ pub(super) fn image_with_ports(
             .replace("{tag}", tag.trim_start_matches('v'));
         let more = more_ports(&[*port], request, &[], &other.of_neighbours);
         let does = format!(
-            "svcnet answers on port {}",
+            "svcnet responds on port {}",
             numbers(&[&[*port], &more[..]].concat())
         );
         return greeter(&[*port], &more, &text, does);
@@ -145,12 +147,17 @@ pub(super) fn image_with_ports(
         "myapp" => myapp(tag, &request.hostname),
         "httpd" => httpd(),
         "redis" | "valkey" => redis(),
-        "http-echo" => server("http-echo", &[], &[5678], "svcnet answers with its -text"),
+        "http-echo" => server(
+            "http-echo",
+            &[],
+            &[5678],
+            "svcnet responds with the value of -text",
+        ),
         "whoami" => server(
             "whoami",
             &[],
             &[80],
-            "svcnet answers with the request and the pod's addresses",
+            "svcnet responds with the request and the pod's addresses",
         ),
         "agnhost" => server(
             "agnhost",
@@ -263,7 +270,7 @@ fn myapp(tag: &str, hostname: &str) -> Image {
         text(&format!("{root}/index.html"), &index),
         text(&format!("{root}/hostname.html"), &format!("{hostname}\n")),
     ]);
-    image.does = "svcnet answers with its version and the pod's name on ports 80 and 8080".to_string();
+    image.does = "svcnet responds with the version and the pod's name on ports 80 and 8080".to_string();
     image
 }
 
@@ -295,12 +302,12 @@ fn redis() -> Image {
             .map(|name| script(&format!("/usr/local/bin/{name}"), name))
             .to_vec(),
         ports: vec![6379],
-        does: "svcnet answers on port 6379 with a small Redis, which keeps its data in memory".to_string(),
+        does: "svcnet runs a minimal in-memory Redis on port 6379".to_string(),
         ..Image::empty()
     }
 }
 
-/// As the image's own entrypoint: arguments that are no program are curl's.
+/// Like the real image's entrypoint, passes arguments that are not a program to curl.
 fn curl() -> Image {
     let script = r#"command -v -- "$1" >/dev/null && exec "$@"; exec curl "$@""#;
     Image {
@@ -311,7 +318,7 @@ fn curl() -> Image {
     }
 }
 
-/// Answers every path with 200, so that probes succeed. It skips those of `more` that another process has taken.
+/// Responds to every path with 200, so that probes succeed. Ports in `more` are skipped if they are in use.
 fn greeter(ports: &[u16], more: &[u16], text: &str, does: String) -> Image {
     let mut entrypoint = words(&[SVCNET, "stand-in", "answer"]);
     entrypoint.extend(ports.iter().map(|port| format!("--port={port}")));
@@ -326,7 +333,8 @@ fn greeter(ports: &[u16], more: &[u16], text: &str, does: String) -> Image {
     }
 }
 
-/// The ports besides `known` that the container's arguments or probes name, unless they belong to another container.
+/// The ports other than `known` that appear in the container's arguments or probes, unless they belong to
+/// another container.
 fn more_ports(known: &[u16], request: &ImageRequest, probed: &[u16], of_neighbours: &[u16]) -> Vec<u16> {
     let flags = Flags(&request.args);
     let in_flags = PORT_FLAGS
@@ -351,9 +359,9 @@ fn unknown(reference: &Reference, request: &ImageRequest, other: &OtherPorts, ad
     );
     let more = more_ports(ports, request, &other.probed, &other.of_neighbours);
     let does = match [ports, &more].concat().as_slice() {
-        [] => format!("it declares no port, and svcnet only waits. {remedy}"),
+        [] => format!("it declares no port, so svcnet only sleeps. {remedy}"),
         ports => format!(
-            "svcnet answers with its name on port {}. {remedy}",
+            "svcnet responds with its name on port {}. {remedy}",
             numbers(ports)
         ),
     };

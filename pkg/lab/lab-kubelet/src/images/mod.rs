@@ -1,9 +1,9 @@
-//! What runs for an image. Unless it asks for real ones, a lab needs neither a registry nor a container engine.
+//! Resolves images to programs. Unless it uses real images, a lab needs neither a registry nor a container engine.
 //!
-//! A stand-in consists of what an image consists of: a program, its arguments, an environment and files. `command` and `args` of a
+//! A stand-in has the same parts as an image: a program, its arguments, an environment and files. `command` and `args` of a
 //! container replace program and arguments as usual, so `sh -c 'echo hi >/usr/share/nginx/html/index.html; nginx'` works.
 //!
-//! | module | what |
+//! | module | content |
 //! |---|---|
 //! | [`reference`] | names of images |
 //! | [`catalog`] | the known images |
@@ -31,7 +31,7 @@ use crate::container::{ImageFile, Mount, User};
 pub const SVCNET: &str = "/svcnet";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What a container wants of its image.
+/// A container's requirements for its image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageRequest {
     pub image: String,
@@ -51,12 +51,12 @@ pub struct ImageRequest {
 pub(crate) struct OtherPorts {
     /// The ports that the container's probes and hooks connect to.
     pub(crate) probed: Vec<u16>,
-    /// Those on which the pod's other containers listen.
+    /// The ports on which the pod's other containers listen.
     pub(crate) of_neighbours: Vec<u16>,
 }
 
 impl ImageRequest {
-    /// The same request, with the image's own program in place of a command that names it.
+    /// Returns the request without a command that only invokes the image's own program.
     fn normalized(&self, reference: &Reference) -> Self {
         let mut request = self.clone();
         if let Some((program, arguments)) = self.command.split_first()
@@ -78,7 +78,7 @@ impl ImageRequest {
     }
 }
 
-/// What to run.
+/// The program that runs for an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageProgram {
     /// Program and arguments.
@@ -88,16 +88,16 @@ pub struct ImageProgram {
     /// Created if it does not exist.
     pub working_dir: PathBuf,
     pub user: User,
-    /// Where the files of a real image are.
+    /// The root file system of a real image.
     pub root: Option<PathBuf>,
     pub files: Vec<ImageFile>,
-    /// Below those of the pod's volumes.
+    /// Mounted before the pod's volumes.
     pub mounts: Vec<Mount>,
     /// The TCP ports on which the stand-in listens, if the container does not replace its program.
     pub ports: Vec<u16>,
-    /// For `imageID` in the container's status: `kubectl describe` shows it.
+    /// The `imageID` of the container's status, which `kubectl describe` shows.
     pub image_id: String,
-    /// One sentence for an Event: what runs.
+    /// One sentence for an Event, describing what runs.
     pub note: String,
 }
 
@@ -107,14 +107,15 @@ pub struct Images {
     /// The svcnet binary on this host.
     pub binary: PathBuf,
     pub own: OwnImages,
-    /// The beginning of the command that adds an image to this lab.
+    /// The command prefix that adds an image to this lab.
     pub add_command: String,
-    /// Files of every image.
+    /// Files that are added to every image.
     pub tools: Vec<ImageFile>,
 }
 
 impl Images {
-    /// `file` is that of [`OwnImages`], and `option` the one that names the lab, such as ` --lab tour`.
+    /// `file` stores the [`OwnImages`], and `option` selects the lab in suggested commands, as in ` --lab
+    /// tour`.
     pub fn read(file: &Path, option: &str) -> anyhow::Result<Self> {
         Ok(Self {
             binary: std::env::current_exe().context("find the path of this binary")?,
@@ -124,7 +125,7 @@ impl Images {
         })
     }
 
-    /// What a container runs. Reads and starts nothing.
+    /// Resolves the program of a container. Performs no I/O.
     pub fn program(&self, request: &ImageRequest) -> Result<ImageProgram, InvalidReference> {
         self.program_with_ports(request, &OtherPorts::default())
     }
@@ -167,7 +168,7 @@ impl Images {
         })
     }
 
-    /// Why a program of an image cannot start, and how to add it: for exit code 127.
+    /// Explains exit code 127: which program is missing, and how to add it.
     pub fn not_found(&self, image: &str, program: &str) -> String {
         format!(
             "{program:?} does not exist on this machine. A lab has no images: containers run the machine's programs. To run yours: \

@@ -21,13 +21,13 @@ pub struct OwnImages {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnImage {
-    /// Without a tag, it stands for all tags.
+    /// The image name. Without a tag, it matches all tags.
     pub image: String,
     /// Program and arguments. The program is an absolute path, or a name on the PATH.
     pub command: Vec<String>,
-    /// Where it was added, so that relative arguments keep their meaning.
+    /// The directory in which the image was added, so that relative arguments keep working.
     pub working_dir: PathBuf,
-    /// Containers see these files and directories, read-only and at the same paths.
+    /// Files and directories that are mounted read-only into containers, at the same paths.
     #[serde(default)]
     pub visible: Vec<PathBuf>,
 }
@@ -36,7 +36,7 @@ pub struct OwnImage {
 pub enum OwnImageError {
     #[error(transparent)]
     Name(#[from] InvalidReference),
-    #[error("{0}: there is no such program")]
+    #[error("{0}: no such program")]
     NoProgram(String),
     #[error("{} cannot be executed: try chmod +x", .0.display())]
     NotExecutable(PathBuf),
@@ -113,7 +113,7 @@ fn same(one: &str, other: &str) -> bool {
 }
 
 impl OwnImage {
-    /// Checks the program and finds what it needs. `here` is the current directory.
+    /// Validates the program and finds the files that it needs. `here` is the current directory.
     pub fn of(image: &str, command: &[String], here: &Path) -> Result<Self, OwnImageError> {
         image.parse::<Reference>()?;
         let mut command = command.to_vec();
@@ -183,8 +183,8 @@ impl OwnImage {
     }
 }
 
-/// What containers get to see of a file: its directory, or only the file if that directory contains much more than a program. None:
-/// they see it anyway.
+/// The path to mount for a file: its directory, or only the file if that directory contains much more than a
+/// program. `None` if containers already see it.
 fn visible(file: PathBuf) -> Option<PathBuf> {
     const PROGRAMS: [&str; 5] = ["/usr", "/bin", "/sbin", "/lib", "/lib64"];
     if PROGRAMS.iter().any(|dir| file.starts_with(dir)) {

@@ -4,14 +4,14 @@ use std::fmt;
 use std::str::FromStr;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not the name of an image: use [REGISTRY/]NAME[:TAG], as in shop/api:1.2")]
+#[error("{0:?} is not a valid image name: use [REGISTRY/]NAME[:TAG], as in shop/api:1.2")]
 pub struct InvalidReference(String);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     /// None for Docker Hub.
     pub registry: Option<String>,
-    /// Without `library/`.
+    /// The repository, without the prefix `library/`.
     pub repository: String,
     pub tag: Option<String>,
     pub digest: Option<String>,
@@ -25,7 +25,7 @@ impl Reference {
             .map_or(&self.repository, |(_, name)| name)
     }
 
-    /// With the registry and the tag that are implied, as container engines store it. A digest replaces the tag.
+    /// The name with its implied registry and tag, as container engines store it. A digest replaces the tag.
     pub fn qualified(&self) -> String {
         let is_official = self.registry.is_none() && !self.repository.contains('/');
         let registry = self.registry.as_deref().unwrap_or("docker.io");

@@ -1,4 +1,4 @@
-//! Programs with which people look around in a container. Where this machine lacks one, a script says what to install.
+//! Debugging tools for containers. If this machine lacks one, a script explains what to install.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ const TOOLS: &[(&str, &str)] = &[
 /// busybox has none of these.
 const WITHOUT_BUSYBOX: [&str; 2] = ["curl", "dig"];
 
-/// The scripts for what this machine lacks, if its programs are in these directories.
+/// The placeholder scripts for the tools that are not on this PATH.
 pub(super) fn replacements(path: &str) -> Vec<ImageFile> {
     let find = |name: &str| -> Option<PathBuf> {
         let mut candidates = path.split(':').map(|dir| Path::new(dir).join(name));

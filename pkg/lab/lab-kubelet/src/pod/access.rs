@@ -1,4 +1,4 @@
-//! What the kubelet's port asks of the pods on this node.
+//! Implements exec, attach, logs and port-forward for the pods on this node.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,7 +19,7 @@ use super::entry::PodEntry;
 use crate::container::{AccessError, Container, ContainerRef, Io, LogOptions, PodAccess, Session};
 use crate::server::logs;
 
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pods on this node, by uid.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Pods {
         pods.values().cloned().collect()
     }
 
-    /// Of several pods with the same name, the one that is not being deleted.
+    /// Finds a pod. If several have the same name, prefers one that is not being deleted.
     fn find(&self, namespace: &str, name: &str, uid: Option<&str>) -> Result<Arc<PodEntry>, AccessError> {
         let mut found: Vec<_> = self
             .all()
@@ -135,7 +135,7 @@ impl PodAccess for Pods {
     }
 }
 
-/// Without a network namespace, on the host's network.
+/// Connects in the pod's network namespace, or on the host's network if it has none.
 fn connect(netns: Option<&str>, port: u16) -> anyhow::Result<std::net::TcpStream> {
     let connected = match netns {
         Some(netns) => NetNs::open(netns)?.run(|| connect_locally(port))?,
@@ -144,9 +144,9 @@ fn connect(netns: Option<&str>, port: u16) -> anyhow::Result<std::net::TcpStream
     Ok(connected?)
 }
 
-/// Programs may listen on one address family alone.
+/// Tries IPv4 and then IPv6, because programs may listen on only one of them.
 fn connect_locally(port: u16) -> io::Result<std::net::TcpStream> {
-    let to = |address| std::net::TcpStream::connect_timeout(&address, CONNECT_MAX);
+    let to = |address| std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
     let stream = to(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
         .or_else(|error| to(SocketAddr::from((Ipv6Addr::LOCALHOST, port))).map_err(|_| error))?;
     stream.set_nonblocking(true)?;

@@ -1,7 +1,8 @@
-//! The interface between a pod's worker and the world. The worker decides what happens and when; its driver does it.
+//! The interface for the side effects of a pod's worker. The worker decides what happens and when; its driver
+//! does it.
 //!
-//! [`super::node_driver`] runs the sandboxed containers of a lab's node, and [`super::standalone`] the process of
-//! `svcnet pod run`.
+//! [`super::node_driver`] runs the sandboxed containers of a lab's node, and [`super::standalone`] the
+//! process of `svcnet pod run`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

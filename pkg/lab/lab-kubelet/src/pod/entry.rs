@@ -1,4 +1,4 @@
-//! What other requests to this node need to know of a pod: `kubectl exec`, `logs` and the like.
+//! The state of a pod that is shared with `kubectl exec`, `logs` and similar requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use crate::container::Container;
 
 pub(crate) struct PodEntry {
     pub(crate) files: PodFiles,
-    /// Name of its network namespace; none on the host's network.
+    /// Name of the pod's network namespace. `None` with `hostNetwork`.
     pub(crate) netns: Option<String>,
     latest: Mutex<LatestPod>,
     containers: Mutex<BTreeMap<String, Arc<dyn Container>>>,
@@ -46,7 +46,7 @@ impl PodEntry {
         *lock(&self.latest) = latest;
     }
 
-    /// The last run of a container, which may have ended.
+    /// The last run of a container, which may have exited.
     pub(crate) fn container(&self, name: &str) -> Option<Arc<dyn Container>> {
         lock(&self.containers).get(name).cloned()
     }
@@ -55,7 +55,7 @@ impl PodEntry {
         lock(&self.containers).insert(name.to_string(), container);
     }
 
-    /// Whether its network namespace exists.
+    /// Whether the pod's network namespace exists.
     pub(crate) fn has_network(&self) -> bool {
         let netns = self.netns.as_ref();
         netns.is_none_or(|name| netns::NetNs::open(name).is_ok())

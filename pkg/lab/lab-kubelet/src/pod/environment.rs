@@ -1,4 +1,4 @@
-//! The environment variables of a container, and what a pod can learn about itself (the downward API).
+//! The environment variables of a container, and the downward API.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,16 +11,16 @@ use super::services::ServiceTable;
 use super::sources::{Content, SourceState, Sources};
 use super::view::{Container, FieldRef, KeyRef, PodView, ResourceFieldRef, Source, ValueFrom};
 
-/// What pods may use of a node.
+/// The allocatable resources of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Capacity {
-    /// In thousandths of a core.
+    /// CPU in millicores.
     pub cpu: u64,
-    /// In bytes.
+    /// Memory in bytes.
     pub memory: u64,
 }
 
-/// What a pod can learn besides its own object.
+/// The data that the downward API and variables need besides the pod's object.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PodContext<'a> {
     pub(crate) view: &'a PodView,
@@ -30,7 +30,7 @@ pub(crate) struct PodContext<'a> {
     pub(crate) sources: &'a Sources,
 }
 
-/// The variables of a container, in the order in which it declares them. The error says what is missing.
+/// The variables of a container, in declaration order. The error reports what is missing.
 pub(crate) fn variables(
     context: &PodContext<'_>,
     container: &Container,
@@ -79,7 +79,7 @@ pub(crate) fn variables(
     Ok(variables.list)
 }
 
-/// In the order in which they were first set.
+/// Variables, in the order in which they were first set.
 #[derive(Debug, Default)]
 struct Variables {
     list: Vec<(String, String)>,
@@ -101,7 +101,7 @@ impl Variables {
     }
 }
 
-/// Whether a key can name a variable; the others are left out.
+/// Whether a key is a valid variable name. Invalid ones are skipped.
 fn is_variable(key: &str) -> bool {
     !key.is_empty() && !key.contains('=') && key.chars().all(|c| c.is_ascii_graphic())
 }
@@ -167,7 +167,7 @@ impl PodContext<'_> {
         }
     }
 
-    /// A field of the pod, as `fieldRef` names it.
+    /// Resolves a `fieldRef`.
     pub(crate) fn field(&self, field: &FieldRef) -> Result<String, String> {
         let (view, path) = (self.view, field.field_path.as_str());
         let first = |ips: &[IpAddr]| ips.first().map(IpAddr::to_string).unwrap_or_default();
@@ -198,7 +198,7 @@ impl PodContext<'_> {
         })
     }
 
-    /// A limit or request of a container. Without a limit, it is what the node has.
+    /// Resolves a limit or request of a container. A missing limit defaults to the node's capacity.
     pub(crate) fn resource(&self, own: &Container, of: &ResourceFieldRef) -> Result<String, String> {
         let container = match of.container_name.as_str() {
             "" => own,
@@ -233,7 +233,7 @@ impl PodContext<'_> {
     }
 }
 
-/// Thousandths of a core, or bytes.
+/// Converts a quantity to millicores or bytes.
 pub(crate) fn amount(resource: &str, quantity: &Value) -> u64 {
     let text = match quantity {
         Value::String(text) => text.clone(),

@@ -1,4 +1,4 @@
-//! Carries out what the plan of a pod says. Decides nothing about the pod's life.
+//! Executes the planned operations of a pod on a lab's node. It makes no lifecycle decisions.
 
 use std::io;
 use std::net::IpAddr;
@@ -30,15 +30,15 @@ use crate::confined_path::ConfinedPath;
 
 /// Any user may write to a volume.
 const VOLUME_MODE: u32 = 0o777;
-/// What a kubelet gives the directories that it creates for `hostPath`.
+/// The mode of the directories that a kubelet creates for `hostPath`.
 const HOST_PATH_MODE: u32 = 0o755;
 /// How long to wait until a PersistentVolumeClaim is bound, which happens once its pod has a node.
-const BINDING_MAX: Duration = Duration::from_secs(10);
+const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 const BINDING_POLL: Duration = Duration::from_millis(100);
 /// How long to wait for an agent that is starting.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the operations of a pod need.
+/// The inputs of one operation.
 #[derive(Clone)]
 pub(crate) struct Executor {
     pub(crate) shared: Arc<Shared>,
@@ -116,10 +116,11 @@ impl Executor {
             return super::files::write_shared(&self.files.claim(&volume.name), &path.display().to_string())
                 .map_err(text);
         }
-        Err("lab nodes have no volumes of this type".to_string())
+        Err("lab nodes do not support this volume type".to_string())
     }
 
-    /// A path of `hostPath`. It is below a directory of the lab's node: pods must not reach the files of the machine.
+    /// Opens a `hostPath`. It is confined to a directory of the lab's node, because pods must not reach the
+    /// files of the machine.
     pub(crate) fn open_node_path(&self, path: &str, type_: &str) -> Result<ConfinedPath, String> {
         let create = match type_ {
             "" | "DirectoryOrCreate" => Some(HOST_PATH_MODE),
@@ -136,7 +137,7 @@ impl Executor {
             }
             other => {
                 return Err(format!(
-                    "hostPath {path}: a lab node has no files of type {other}"
+                    "hostPath {path}: lab nodes do not support the type {other}"
                 ));
             }
         };
@@ -148,7 +149,7 @@ impl Executor {
     async fn claimed_path(&self, claim: &str) -> Result<PathBuf, String> {
         let namespace = &self.view.key.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
-        let deadline = tokio::time::Instant::now() + BINDING_MAX;
+        let deadline = tokio::time::Instant::now() + BINDING_TIMEOUT;
         let bound = loop {
             let object = self.get(&path, claim).await?;
             let found = volume::Claim::of(&object.metadata, &object.fields);
@@ -189,7 +190,7 @@ impl Executor {
         found.map_err(|error| svcnet_runtime::reason(&error))
     }
 
-    /// Asks for a token of the pod's ServiceAccount. Returns when to renew it.
+    /// Requests a token for the pod's ServiceAccount. Also returns when to renew it.
     async fn token(&self, of: &TokenFile) -> anyhow::Result<(String, Timestamp)> {
         let PodView { key, uid, spec, .. } = &*self.view;
         let account = match spec.service_account_name.as_str() {
@@ -214,7 +215,7 @@ impl Executor {
             .request(request)
             .await
             .with_context(|| format!("get a token of the ServiceAccount {account}"))?;
-        // The kubelet renews a token after 80 % of its time, or a day.
+        // The kubelet renews a token after 80 % of its lifetime, or after a day.
         let (now, end) = (Timestamp::now(), issued.status.expiration_timestamp);
         let lasts = end.duration_since(now).as_secs() * 4 / 5;
         let renewal = later(now, SignedDuration::from_secs(lasts.clamp(60, 24 * 3600)));
@@ -263,7 +264,8 @@ impl Executor {
         disconnected.map_err(|error| format!("error killing pod: {error:#}"))
     }
 
-    /// Deletes the pod's files, and its object, which waits for that. `last` is a status that the API server does not have yet.
+    /// Deletes the pod's files and its terminating object. `last` is a status that the API server does not
+    /// have yet.
     pub(crate) async fn remove(self, last: Option<Value>) -> Result<(), String> {
         if let Some(status) = last
             && let Err(error) = api::write_status(&self.shared.client, &self.view, &status).await
@@ -292,7 +294,7 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 fn connect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<Vec<IpAddr>> {
     let netns = match NetNs::create(&attachment.netns) {
         Err(netns::Error::Exists(_)) => {
-            // Left by an agent that was killed, or by an earlier try.
+            // Left behind by a killed agent or an earlier attempt.
             cni::disconnect(attachment, run_dir)?;
             NetNs::create(&attachment.netns)?
         }

@@ -1,8 +1,8 @@
-//! Where the files of a pod are, below the agent's run directory.
+//! The files of a pod, below the agent's run directory.
 //!
 //! ```text
 //! kubelet/UID/pod.json          the pod's object
-//! kubelet/UID/state.json        what has happened to it
+//! kubelet/UID/state.json        its state
 //! kubelet/UID/volumes/NAME/     its volumes
 //! kubelet/UID/claims/NAME       where the directory of a PersistentVolumeClaim is
 //! kubelet/UID/etc/              hosts, hostname and resolv.conf
@@ -19,8 +19,8 @@ use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
 
 const DIRECTORY: &str = "kubelet";
-/// Runs whose output is kept, beside the current one.
-const FORMER_LOGS: u32 = 1;
+/// The number of previous runs whose logs are kept.
+const PREVIOUS_LOGS: u32 = 1;
 
 #[derive(Debug, Clone)]
 pub(crate) struct PodFiles(PathBuf);
@@ -40,7 +40,7 @@ impl PodFiles {
         names.collect()
     }
 
-    /// Only root may enter: volumes contain secrets.
+    /// Creates the directory, accessible only to root because volumes contain secrets.
     pub(crate) fn create(&self) -> io::Result<()> {
         let mut builder = DirBuilder::new();
         builder.mode(0o700).recursive(true).create(&self.0)
@@ -58,7 +58,7 @@ impl PodFiles {
         self.0.join("volumes").join(name)
     }
 
-    /// Contains the path of a claim's directory.
+    /// The file that stores the path of a claim's directory.
     pub(crate) fn claim(&self, volume: &str) -> PathBuf {
         self.0.join("claims").join(volume)
     }
@@ -93,7 +93,7 @@ impl PodFiles {
     pub(crate) fn begin_log(&self, container: &str, attempt: u32) -> io::Result<()> {
         fs::create_dir_all(self.logs(container))?;
         for old in self.attempts(container) {
-            if old + FORMER_LOGS < attempt {
+            if old + PREVIOUS_LOGS < attempt {
                 let path = self.log(container, old);
                 _ = fs::remove_file(path.with_extension("log.1"));
                 fs::remove_file(path)?;
@@ -110,7 +110,7 @@ impl PodFiles {
     }
 }
 
-/// Replaces a file in one step. It need not survive a power failure, so nothing is synced.
+/// Replaces a file atomically. It need not survive a power failure, so nothing is synced.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let draft = svcnet_files::draft(path);
     fs::write(&draft, content)?;
@@ -138,7 +138,7 @@ pub(crate) fn has_content(path: &Path, content: &[u8]) -> bool {
     read_tail(path, content.len() + 1).is_ok_and(|known| known == content)
 }
 
-/// Writes a file that containers may have mounted: it stays the same file.
+/// Writes a file in place, because containers may have it mounted.
 pub(crate) fn write_shared(path: &Path, content: &str) -> io::Result<()> {
     if has_content(path, content.as_bytes()) {
         return Ok(());

@@ -34,7 +34,7 @@ pub(super) fn by_uid(pods: impl IntoIterator<Item = Arc<WholeObject>>) -> PodLis
         .collect()
 }
 
-/// Lists the pods of a node, and retries until the server answers.
+/// Lists the pods of a node, and retries until the server responds.
 pub(super) async fn current_pods(client: kube::Client, node: String) -> PodList {
     let params = ListParams::default().fields(&field_selector(&node));
     let mut backoff = Backoff::default();
@@ -43,7 +43,7 @@ pub(super) async fn current_pods(client: kube::Client, node: String) -> PodList 
         let request = Request::new("/api/v1/pods").list(&params);
         let response = lenient::request::<ObjectList<WholeObject>>(&client, request);
 
-        // The informer logs why the server does not answer.
+        // The informer logs why the server is not responding.
         if let Ok(Ok(list)) = tokio::time::timeout(SERVER_TIMEOUT, response).await {
             return by_uid(list.items.into_iter().map(Arc::new));
         }

@@ -1,4 +1,4 @@
-//! Carries out probes and hooks: a program in the container, or a request to it.
+//! Executes probes and hooks: a program in the container, or a request to it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const SERVING: u8 = 1;
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// The container that a handler concerns.
+/// The container on which a handler runs.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) address: Option<IpAddr>,
@@ -40,14 +40,14 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// The error says what went wrong.
+    /// Runs a handler. The error is the message of the Event.
     pub(crate) async fn handle(&self, handler: &Handler, limit: Option<Duration>) -> Result<(), String> {
         let work = self.work(handler);
         match limit {
             None => work.await,
             Some(limit) => match tokio::time::timeout(limit, work).await {
                 Ok(result) => result,
-                Err(_) => Err(format!("no answer within {}s", limit.as_secs())),
+                Err(_) => Err(format!("timed out after {}s", limit.as_secs())),
             },
         }
     }
@@ -73,7 +73,7 @@ impl Target {
         }
     }
 
-    /// The pod, unless the handler names another host.
+    /// The address to connect to: the pod's, unless the handler specifies a host.
     async fn address(&self, host: &str, port: Option<u16>) -> Result<SocketAddr, String> {
         let port = port.ok_or("the container has no port of that name")?;
         if host.is_empty() {
@@ -185,7 +185,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
     connected.map_err(|error| format!("dial tcp {address}: {error}"))
 }
 
-/// Returns the status, and where it redirects to.
+/// Sends a GET request. Returns the status and the redirect location.
 pub(crate) async fn request(
     address: SocketAddr,
     is_tls: bool,
@@ -224,7 +224,7 @@ pub(crate) async fn request(
     Ok((response.status(), location.map(str::to_string)))
 }
 
-/// The path of a redirection to the same server; `None` for another one.
+/// The path of a redirect to the same server; `None` for another server.
 fn local_path(location: &str, address: SocketAddr) -> Option<String> {
     let uri: Uri = location.parse().ok()?;
     let is_local = uri

@@ -21,7 +21,7 @@ use super::volumes::Files;
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 
-/// Brings the directory to these files. `group` may read them, if it is set.
+/// Updates the directory to contain these files. `group` may read them, if it is set.
 pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestamp) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, Permissions::from_mode(0o755))?;

@@ -1,4 +1,4 @@
-//! What a pod needs next.
+//! Plans the next operations of a pod.
 
 use jiff::Timestamp;
 
@@ -13,7 +13,7 @@ pub(crate) enum Operation {
     Start(String),
     PostStart(String),
     Probe(String, ProbeKind),
-    /// Begin to end a container, within so many seconds.
+    /// Begin to stop a container, with a grace period in seconds.
     Stop {
         container: String,
         grace: u64,
@@ -38,7 +38,7 @@ pub(crate) enum StopReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) operations: Vec<Operation>,
-    /// When to plan again, unless something happens before.
+    /// When to plan again, unless an event occurs earlier.
     pub(crate) again: Option<Timestamp>,
     now: Timestamp,
 }
@@ -49,7 +49,7 @@ pub(crate) fn plan(view: &PodView, state: &PodState, now: Timestamp) -> Plan {
         again: None,
         now,
     };
-    if is_ending(view, state) {
+    if is_terminating(view, state) {
         plan.end(view, state);
     } else {
         if let Some(limit) = view.spec.active_deadline_seconds {
@@ -66,8 +66,8 @@ pub(crate) fn plan(view: &PodView, state: &PodState, now: Timestamp) -> Plan {
     plan
 }
 
-/// Whether no container starts any more.
-pub(crate) fn is_ending(view: &PodView, state: &PodState) -> bool {
+/// Whether the pod is terminating, so that no container starts any more.
+pub(crate) fn is_terminating(view: &PodView, state: &PodState) -> bool {
     view.deletion.is_some() || state.failure.is_some() || outcome(view, state).is_some()
 }
 
@@ -131,7 +131,7 @@ impl Plan {
         }
     }
 
-    /// Ends the containers, and then the pod. Sidecars end after the others, the last one first.
+    /// Stops the containers, and then the pod. Sidecars stop after the others, in reverse order.
     fn end(&mut self, view: &PodView, state: &PodState) {
         let is_live = |name: &str| matches!(state.run(name), Run::Starting | Run::Running(_));
         let live = || {
@@ -180,7 +180,7 @@ impl Plan {
         }
     }
 
-    /// Hooks, probes and signals of a container that runs.
+    /// Plans the hooks, probes and signals of a running container.
     fn maintain(&mut self, view: &PodView, container: &Container, running: &Running) {
         let name = || container.name.clone();
         if let Some(stop) = &running.stop {

@@ -7,16 +7,16 @@ use svcnet_runtime::resolv_conf::ResolvConf;
 
 use super::view::PodView;
 
-/// What the C library reads (`MAXNS`), and what Kubernetes allows.
+/// The limits of the C library (`MAXNS`) and of Kubernetes.
 const SERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 
 /// The cluster's DNS server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterDns {
-    /// Empty without one.
+    /// The server's addresses. Empty if the cluster has no DNS server.
     pub addresses: Vec<IpAddr>,
-    /// As in `cluster.local`.
+    /// The cluster domain, as in `cluster.local`.
     pub domain: String,
 }
 
@@ -82,7 +82,7 @@ fn unique(list: Vec<String>, most: usize) -> Vec<String> {
     kept
 }
 
-/// The name by which a pod finds itself, `web.db.default.svc.cluster.local` for a pod with a subdomain.
+/// The FQDN of a pod with a subdomain, as in `web.db.default.svc.cluster.local`.
 pub(crate) fn full_name(view: &PodView, cluster: &ClusterDns) -> Option<String> {
     let subdomain = Some(&view.spec.subdomain).filter(|subdomain| !subdomain.is_empty())?;
     let (namespace, domain) = (&view.key.namespace, &cluster.domain);

@@ -1,4 +1,4 @@
-//! The Services that containers find in their environment, as `NAME_SERVICE_HOST` and in the form of Docker's links.
+//! The environment variables for Services: `NAME_SERVICE_HOST`, and those in the format of Docker links.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +9,7 @@ use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_runtime::{Change, Index};
 
 const NAMESPACE_DEFAULT: &str = "default";
-/// The Service of the API, which every container finds.
+/// The Service of the API server, whose variables every container gets.
 const API: &str = "kubernetes";
 
 #[derive(Debug, Default)]

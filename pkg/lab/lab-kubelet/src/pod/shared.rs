@@ -1,4 +1,4 @@
-//! What all pods of this node share.
+//! The state that all pods of this node share.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use super::view::PodView;
 use crate::container::ContainerRuntime;
 use crate::pod_netns::PodNetns;
 
-/// Kubelets name themselves so in Events.
+/// The source component of a kubelet's Events.
 const COMPONENT: &str = "kubelet";
 
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ pub struct Config {
 #[derive(Debug, Clone)]
 pub struct Lab {
     pub name: String,
-    /// Names the lab in suggested commands, as in ` --lab tour`.
+    /// Selects the lab in suggested commands, as in ` --lab tour`.
     pub option: String,
     /// The file with the images that users have added.
     pub images: PathBuf,
@@ -46,9 +46,9 @@ pub(crate) struct Shared {
     pub(crate) client: kube::Client,
     pub(crate) config: Config,
     pub(crate) runtime: Arc<dyn ContainerRuntime>,
-    /// Of the agent.
+    /// The agent's run directory.
     pub(crate) run_dir: PathBuf,
-    /// Stands for `/` of this node in the paths of volumes.
+    /// The directory that serves as this node's `/` in the paths of volumes.
     pub(crate) node_dir: PathBuf,
     pub(crate) sources: SourceWatches,
     services: RwLock<ServiceTable>,
@@ -56,7 +56,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Returns the writer of Events too.
+    /// Also returns the future that writes Events.
     pub(crate) fn new(
         config: Config,
         context: &Context,

@@ -1,5 +1,5 @@
-//! The ConfigMaps and Secrets that pods use. A node may not read other Secrets, so each object has a watch of its own, which the pods of
-//! this node share. It ends with the last of them.
+//! The ConfigMaps and Secrets that pods use. A node may not read other Secrets, so each object has its own
+//! watch. The pods of this node share it, and it is closed when the last of them is removed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::view::Source;
 
 /// How long a pod waits for the first state of an object.
-const FIRST_MAX: Duration = Duration::from_secs(10);
+const FIRST_STATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) type Content = BTreeMap<String, Vec<u8>>;
 pub(crate) type Sources = BTreeMap<Source, SourceState>;
@@ -50,7 +50,8 @@ pub(crate) struct PodSources(Vec<PodSource>);
 #[derive(Clone)]
 struct PodSource {
     source: Source,
-    /// Whether its first state has arrived, which is no change: [`PodSources::all`] waits for it.
+    /// Whether the initial state has arrived. That does not count as a change: [`PodSources::all`] waits for
+    /// it.
     is_known: bool,
     found: watch::Receiver<Option<SourceState>>,
     _watch: Arc<SourceWatch>,
@@ -120,12 +121,12 @@ impl PodSources {
         let mut all = Sources::new();
         for PodSource { source, found, .. } in &self.0 {
             let mut found = found.clone();
-            let first = timeout(FIRST_MAX, found.wait_for(Option::is_some)).await;
+            let first = timeout(FIRST_STATE_TIMEOUT, found.wait_for(Option::is_some)).await;
             let first = match first {
                 Ok(Ok(found)) => found.clone(),
                 _ => None,
             };
-            let silent = || SourceState::Unreadable("the API server does not answer".to_string());
+            let silent = || SourceState::Unreadable("the API server is not responding".to_string());
             all.insert(source.clone(), first.unwrap_or_else(silent));
         }
         all
@@ -149,7 +150,7 @@ impl PodSources {
         }
     }
 
-    /// Considers the present states as known.
+    /// Marks the current states as seen.
     pub(crate) fn mark_seen(&mut self) {
         for source in &mut self.0 {
             source.found.mark_unchanged();
@@ -213,13 +214,15 @@ async fn follow(
                     send(found.map_or(SourceState::Missing, |object| object.content(&source)));
                 });
                 if let Err(error) = watched.await {
-                    tracing::debug!(object.name = name, %error, "the watch of an object of a pod has ended");
+                    tracing::debug!(object.name = name, %error, "the watch of a pod's ConfigMap or Secret was closed");
                 }
             }
             Err(kube::Error::Api(status)) if status.is_forbidden() => {
                 send(SourceState::Unreadable(status.message))
             }
-            Err(error) => tracing::debug!(object.name = name, %error, "cannot read an object of a pod"),
+            Err(error) => {
+                tracing::debug!(object.name = name, %error, "cannot read a pod's ConfigMap or Secret")
+            }
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }

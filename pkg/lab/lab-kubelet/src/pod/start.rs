@@ -25,14 +25,14 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
 const HOSTNAME: &str = "/etc/hostname";
 const MESSAGE: &str = "/dev/termination-log";
-/// For stand-ins that have to run without root's rights. As in distroless images.
+/// The user of stand-ins that must run as non-root, as in distroless images.
 const USER_NON_ROOT: u32 = 65532;
 
-/// A container that runs.
+/// A running container.
 pub(crate) struct StartedProgram {
     pub(crate) container: Arc<dyn Container>,
     pub(crate) image_id: String,
-    /// What stands in for its image.
+    /// Describes what runs in place of the image.
     pub(crate) note: String,
 }
 
@@ -63,7 +63,7 @@ impl Executor {
         if self.view.spec.share_process_namespace || self.view.spec.host_pid {
             note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own processes";
         }
-        // Kept open until the container has them.
+        // These must stay open until the container has mounted them.
         let (mounts, _places) = self.mounts(container, &program, &own).map_err(refused)?;
         let spec = ContainerSpec {
             attempt,
@@ -92,7 +92,7 @@ impl Executor {
         }
     }
 
-    /// Everything but its mounts, its log and the number of its attempt.
+    /// Builds the spec, except for mounts, log and attempt.
     fn container_spec(
         &self,
         container: &ContainerView,
@@ -134,7 +134,7 @@ impl Executor {
         })
     }
 
-    /// The lab's engine and the name to ask it for, unless a stand-in or a user's program runs.
+    /// The lab's engine and the image reference, unless a stand-in or a user's program runs.
     fn engine_for(&self, container: &ContainerView) -> anyhow::Result<Option<(Engine, Reference)>> {
         let (Some(engine), Ok(name)) = (
             Engine::open(&self.shared.config.lab.engine)?,
@@ -230,7 +230,7 @@ impl Executor {
         ports
     }
 
-    /// How to add the program of a container, if the machine does not have it.
+    /// Explains how to add the program of a container, if the machine does not have it.
     pub(crate) fn missing_program(&self, container: &ContainerView) -> Option<String> {
         if self.engine_for(container).ok()?.is_some() {
             return None;
@@ -286,7 +286,7 @@ impl Executor {
         })
     }
 
-    /// The mounts, and the open files that some of them name.
+    /// The mounts, and the open files that some of them refer to.
     fn mounts(
         &self,
         container: &ContainerView,
@@ -298,7 +298,7 @@ impl Executor {
         mounts.extend(shared);
         let mut sources = Vec::new();
         let mut volumes: Vec<&VolumeMount> = container.volume_mounts.iter().collect();
-        // A volume may lie within another.
+        // Volumes may be nested.
         volumes.sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
         for mount in volumes {
             let source = self.open_volume(mount, own)?;
@@ -381,7 +381,7 @@ impl Executor {
         }
         let message = self.files.message(&container.name);
         write_shared(&message, "")?;
-        // Written by any user.
+        // Any user may write it.
         fs::set_permissions(&message, Permissions::from_mode(0o666))?;
         let path = match container.termination_message_path.as_str() {
             "" => MESSAGE,

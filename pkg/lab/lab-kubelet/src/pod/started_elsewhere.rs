@@ -1,9 +1,10 @@
-//! Recognizes the Pods that only describe something that runs already. A second copy would take over the Pod's address.
+//! Recognizes Pods that represent something that is already running. A second copy would take over the Pod's
+//! address.
 
 use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 use svcnet_runtime::WholeObject;
 
-/// Whether the Pod stands for a process of `lab pod run`, or for a container that the CNI daemon has registered.
+/// Whether the Pod represents a process of `lab pod run`, or a container that the CNI daemon has registered.
 pub(super) fn is_started_elsewhere(pod: &WholeObject) -> bool {
     let annotations = pod.metadata.annotations.as_ref();
     annotations.is_some_and(|all| all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)) || is_of_first_release(pod)

@@ -1,4 +1,4 @@
-//! What has happened to a pod so far. It is stored, so that a restarted agent continues where the last one stopped.
+//! The state of a pod. It is stored, so that a restarted agent resumes where the previous one stopped.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,10 +12,10 @@ use super::view::{ContainerKind, PodView, Probe, ProbeKind, RestartPolicy};
 const BACKOFF_FIRST: u32 = 10;
 const BACKOFF_MAX: u32 = 300;
 const BACKOFF_RESET: SignedDuration = SignedDuration::from_mins(10);
-/// What is repeated after a failure, such as connecting the pod, in milliseconds.
+/// Back-off for retrying a failed operation, such as connecting the pod, in milliseconds.
 const RETRY_FIRST: u32 = 200;
 const RETRY_MAX: u32 = 30_000;
-/// The pause after the first failed probe, in milliseconds, and how often it is doubled.
+/// The delay after the first failed probe, in milliseconds, and how often it is doubled.
 const PROBE_FIRST: i64 = 50;
 const PROBE_DOUBLINGS: u32 = 8;
 
@@ -33,23 +33,23 @@ pub(crate) struct PodState {
     pub(crate) network: RetriedAction,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) containers: BTreeMap<String, ContainerState>,
-    /// Why the node has ended the pod.
+    /// Why the node has terminated the pod.
     pub(crate) failure: Option<PodFailure>,
-    /// When the end of the pod began.
+    /// When the pod began to terminate.
     pub(crate) ending: Option<Timestamp>,
     pub(crate) disconnection: RetriedAction,
     pub(crate) removal: RetriedAction,
-    /// The conditions, and since when they are as they are.
+    /// The conditions, each with its last transition time.
     pub(crate) conditions: BTreeMap<String, (bool, Timestamp)>,
 }
 
-/// Something that is done once, and again after a failure.
+/// An action that runs once, and is retried after a failure.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetriedAction {
     phase: Phase,
-    /// Whether it was ever begun.
+    /// Whether the action was ever started.
     is_begun: bool,
-    /// After a failure, when to try again, and the pause before.
+    /// After a failure, the time of the next attempt and the delay before it.
     again: Timestamp,
     pause_ms: u32,
 }
@@ -59,14 +59,14 @@ enum Phase {
     #[default]
     Due,
     Running,
-    /// Running, and due again then.
+    /// Running, and due again afterwards.
     Outdated,
     Done,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PodFailure {
-    /// `activeDeadlineSeconds` are over.
+    /// `activeDeadlineSeconds` has expired.
     DeadlineExceeded,
 }
 
@@ -74,16 +74,16 @@ pub(crate) enum PodFailure {
 #[serde(default)]
 pub(crate) struct ContainerState {
     pub(crate) run: Run,
-    /// Why it cannot start, for example because a ConfigMap is missing.
+    /// Why the container cannot start, for example because a ConfigMap is missing.
     pub(crate) refusal: Option<StartRejection>,
-    /// What runs in place of its image.
+    /// Identifies what runs in place of the image.
     pub(crate) image_id: String,
     pub(crate) restarts: u32,
     /// The run before the current one.
     pub(crate) last: Option<Termination>,
     /// The earliest time of the next start.
     pub(crate) again: Timestamp,
-    /// Seconds to wait after the next end.
+    /// The restart delay after the next exit, in seconds.
     pub(crate) pause: u32,
 }
 
@@ -98,7 +98,7 @@ pub(crate) enum Run {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StartRejection {
-    /// As in `CreateContainerConfigError`.
+    /// The waiting reason, as in `CreateContainerConfigError`.
     pub(crate) reason: String,
     pub(crate) message: String,
 }
@@ -124,12 +124,12 @@ pub(crate) enum Hook {
     Failed,
 }
 
-/// A container that has to end.
+/// The progress of stopping a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stop {
-    /// In seconds.
+    /// The grace period, in seconds.
     pub(crate) grace: u64,
-    /// When it is killed.
+    /// When the container is killed.
     pub(crate) deadline: Timestamp,
     pub(crate) pre_stop: Hook,
     pub(crate) sent: Option<StopSignal>,
@@ -142,7 +142,7 @@ pub(crate) enum StopSignal {
     Kill,
 }
 
-/// Only the result is stored: a restarted agent probes again.
+/// The state of a probe. Only the result is stored: a restarted agent probes again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ProbeState {
@@ -153,7 +153,7 @@ pub(crate) struct ProbeState {
     /// The time of the next probe.
     #[serde(skip)]
     pub(crate) next: Timestamp,
-    /// The time from which on a failure counts.
+    /// Failures count only from this time on.
     #[serde(skip)]
     counts: Timestamp,
     /// How many results in a row contradict `passes`.
@@ -174,7 +174,7 @@ pub(crate) struct Termination {
 }
 
 impl RetriedAction {
-    /// When to begin; `None` if it runs or is done.
+    /// When to start; `None` if the action is running or done.
     pub(crate) fn due(self) -> Option<Timestamp> {
         (self.phase == Phase::Due).then_some(self.again)
     }
@@ -208,7 +208,7 @@ impl RetriedAction {
         }
     }
 
-    /// What it needs has changed.
+    /// Makes the action due again, because its inputs have changed.
     pub(super) fn outdate(&mut self) {
         self.again = Timestamp::UNIX_EPOCH;
         self.phase = if self.is_running() {
@@ -225,7 +225,7 @@ impl RetriedAction {
     }
 }
 
-/// The end of time is later than everything.
+/// Adds a duration, saturating at the maximum timestamp.
 pub(crate) fn later(from: Timestamp, by: SignedDuration) -> Timestamp {
     from.checked_add(by).unwrap_or(Timestamp::MAX)
 }
@@ -262,8 +262,8 @@ impl PodState {
         }
     }
 
-    /// Continues after a restart of this program. `survivors` are the ids of the containers that it can still reach, by name. Without its
-    /// network namespace, the pod starts again.
+    /// Resumes after a restart of the agent. `survivors` has the IDs of the containers that are still
+    /// reachable, by name. If the network namespace is gone, the pod is restarted.
     pub(crate) fn resume(
         &mut self,
         view: &PodView,
@@ -329,7 +329,7 @@ impl ContainerState {
         }
     }
 
-    /// It ended while nobody could see how, as after a reboot.
+    /// Records an exit whose status is unknown, as after a reboot.
     fn lost(&mut self, id: String, started: Timestamp, now: Timestamp) {
         self.run = Run::Ended(Termination {
             id,
@@ -384,10 +384,10 @@ impl ProbeState {
         self.next.max(later(since, seconds(probe.initial_delay_seconds)))
     }
 
-    /// Takes a result, and returns whether it counts.
+    /// Records a result, and returns whether it counts.
     ///
-    /// Until the first success, a container is probed more often than its period says, so that it is ready as soon as it can be.
-    /// These additional failures do not count.
+    /// Until the first success, a container is probed more often than its period, so that it becomes ready as
+    /// early as possible. These additional failures do not count.
     pub(super) fn take(&mut self, passes: bool, probe: &Probe, since: Timestamp, now: Timestamp) -> bool {
         self.is_running = false;
         let first = later(since, seconds(probe.initial_delay_seconds.max(1)));
@@ -426,7 +426,7 @@ impl ProbeState {
     }
 }
 
-/// Whether a container that has ended with this code starts again.
+/// Whether a container that exited with this code is restarted.
 pub(crate) fn restarts(policy: RestartPolicy, kind: ContainerKind, code: i32) -> bool {
     match (kind, policy) {
         (ContainerKind::Sidecar, _) | (ContainerKind::Main, RestartPolicy::Always) => true,
@@ -436,7 +436,7 @@ pub(crate) fn restarts(policy: RestartPolicy, kind: ContainerKind, code: i32) ->
     }
 }
 
-/// Whether a pod has succeeded, once all containers have ended and none starts again.
+/// Whether a pod has succeeded. `None` until all containers have exited and none is restarted.
 pub(crate) fn outcome(view: &PodView, state: &PodState) -> Option<bool> {
     let policy = view.spec.restart_policy;
     let code = |name: &str| match state.run(name) {

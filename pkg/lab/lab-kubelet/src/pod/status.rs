@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::plan::{is_ending, is_ready, is_started};
+use super::plan::{is_ready, is_started, is_terminating};
 use super::state::{ContainerState, PodState, Run, Termination, outcome, restarts};
 use super::transition::pod_text;
 use super::view::{Container, ContainerKind, ObservedCondition, PodView, without_nulls};
 
-/// As a kubelet lists them.
+/// The order in which a kubelet lists conditions.
 pub(super) const CONDITION_ORDER: [&str; 5] = [
     "PodReadyToStartContainers",
     "Initialized",
@@ -19,7 +19,7 @@ pub(super) const CONDITION_ORDER: [&str; 5] = [
     "PodScheduled",
 ];
 
-/// A condition before it has a time.
+/// A condition without its transition time.
 struct Condition {
     type_: &'static str,
     holds: bool,
@@ -159,7 +159,7 @@ fn conditions(view: &PodView, state: &PodState, phase: &str) -> Vec<Condition> {
         ],
         _ => [initialized, gated(view, ready("Ready")), ready("ContainersReady")],
     });
-    // The scheduler sets it, unless the pod names its node itself.
+    // The scheduler sets this condition, unless the pod specifies `nodeName` itself.
     let is_set = |condition: &ObservedCondition| condition.type_ == "PodScheduled";
     if state.conditions.contains_key("PodScheduled") || !view.observed.conditions.iter().any(is_set) {
         all.push(Condition::plain("PodScheduled", true));
@@ -167,7 +167,7 @@ fn conditions(view: &PodView, state: &PodState, phase: &str) -> Vec<Condition> {
     all
 }
 
-/// The names of the containers to which something applies.
+/// The names of the containers that match a predicate.
 fn names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -> bool) -> Vec<String> {
     let all = view
         .spec
@@ -186,7 +186,7 @@ impl Condition {
         }
     }
 
-    /// Holds unless there are such containers.
+    /// A condition that is true if `names` is empty.
     fn unless(type_: &'static str, names: &[String], reason: &'static str, what: &str) -> Self {
         if names.is_empty() {
             return Self::plain(type_, true);
@@ -199,7 +199,7 @@ impl Condition {
     }
 }
 
-/// A pod is ready only if the conditions that it names as gates hold too.
+/// A pod is ready only if the conditions of its readiness gates are also true.
 fn gated(view: &PodView, ready: Condition) -> Condition {
     let status = |type_: &str| {
         let mut conditions = view.observed.conditions.iter();
@@ -304,7 +304,8 @@ fn states<'a>(
         },
         Run::Running(running) => (json!({"running": {"startedAt": time(running.since)}}), last),
         Run::Ended(ended) => {
-            let is_back = !is_ending(view, state) && restarts(view.spec.restart_policy, kind, ended.code);
+            let is_back =
+                !is_terminating(view, state) && restarts(view.spec.restart_policy, kind, ended.code);
             if !is_back {
                 return (json!({"terminated": terminated(ended)}), last);
             }

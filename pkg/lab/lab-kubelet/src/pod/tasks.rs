@@ -1,4 +1,4 @@
-//! Follows the pods that are bound to this node, and gives each one its task.
+//! Watches the pods that are bound to this node, and starts a worker for each.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use super::view::PodView;
 use super::worker::Survivors;
 use crate::container::ContainerRuntime;
 
-/// What a pod has to end whose object was deleted without asking, in seconds.
-const GRACE_GONE: u64 = 1;
+/// The grace period of a pod whose object was force-deleted, in seconds.
+const GRACE_FORCE_DELETED: u64 = 1;
 
 pub struct PodTasks {
     shared: Arc<Shared>,
     pods: Arc<Pods>,
     changes: mpsc::Receiver<Change<WholeObject>>,
     services: mpsc::Receiver<Change<Service>>,
-    /// By uid.
+    /// The channels to the workers, by UID.
     views: HashMap<String, watch::Sender<Arc<PodView>>>,
     survivors: HashMap<String, Survivors>,
     events: tokio::task::JoinHandle<()>,
@@ -60,16 +60,16 @@ impl PodTasks {
         }
     }
 
-    /// What the kubelet's port asks.
+    /// The handle through which the kubelet's HTTPS server reaches the pods.
     pub fn access(&self) -> Arc<Pods> {
         self.pods.clone()
     }
 
-    /// Runs until shutdown. The containers go on after that.
+    /// Runs until shutdown. The containers keep running afterwards.
     pub async fn run(mut self) -> anyhow::Result<()> {
         std::fs::create_dir_all(&self.shared.node_dir).context("create the directory for volumes")?;
         let running = self.shared.runtime.running().await;
-        for (spec, container) in running.context("look for the containers of an earlier start")? {
+        for (spec, container) in running.context("find the containers of the previous agent")? {
             let survivors = self.survivors.entry(spec.pod_uid).or_default();
             survivors.insert(spec.name, container);
         }
@@ -80,7 +80,7 @@ impl PodTasks {
     }
 
     async fn follow(&mut self) {
-        // Containers find the Services in their environment.
+        // Containers need the Services for their environment variables.
         while !self
             .shared
             .with_services(super::services::ServiceTable::is_synced)
@@ -99,7 +99,7 @@ impl PodTasks {
 
         loop {
             tokio::select! {
-                current = &mut current => self.end_missing(&unconfirmed, &current),
+                current = &mut current => self.terminate_missing(&unconfirmed, &current),
                 Some(change) = self.services.recv() => self.shared.take_services(change),
                 change = self.changes.recv() => match change {
                     Some(change) => self.take(change),
@@ -109,9 +109,11 @@ impl PodTasks {
         }
     }
 
-    /// Starts the pods of the first list that still exist. If the server does not answer, starts all of them and ends none.
+    /// Starts the pods of the first list that still exist. If the server does not respond, starts all of them
+    /// and terminates none.
     ///
-    /// Returns the uids that are still to be checked against the server's list, and the request for that list.
+    /// Returns the UIDs that still have to be checked against the server's list, and the request for that
+    /// list.
     pub(super) async fn begin(
         &mut self,
         first: PodList,
@@ -125,13 +127,14 @@ impl PodTasks {
                 .boxed()
                 .fuse();
             match tokio::time::timeout(SERVER_TIMEOUT, &mut request).await {
-                // The watch reports the other pods. Its list may be older than this one, and would end them.
+                // The watch reports the other pods. Its list may be older than this one, and would terminate
+                // them.
                 Ok(current) => {
                     known
                         .iter()
                         .filter_map(|uid| current.get(uid))
                         .for_each(|pod| self.apply(pod));
-                    self.end_missing(&known, &current);
+                    self.terminate_missing(&known, &current);
                 }
                 Err(_) => first.values().for_each(|pod| self.apply(pod)),
             }
@@ -140,8 +143,8 @@ impl PodTasks {
         (known, request)
     }
 
-    /// Ends those of the `known` pods that the server no longer has.
-    fn end_missing(&mut self, known: &HashSet<String>, current: &PodList) {
+    /// Terminates the `known` pods that the server no longer has.
+    fn terminate_missing(&mut self, known: &HashSet<String>, current: &PodList) {
         for uid in known.iter().filter(|uid| !current.contains_key(*uid)) {
             if self.views.contains_key(uid) {
                 self.gone(uid);
@@ -160,7 +163,7 @@ impl PodTasks {
                 // The directories include those of pods that were deleted while this program was not running.
                 let mut known: HashSet<String> = self.views.keys().cloned().collect();
                 known.extend(PodFiles::all(&self.shared.run_dir));
-                self.end_missing(&known, &by_uid(objects));
+                self.terminate_missing(&known, &by_uid(objects));
             }
         }
     }
@@ -181,7 +184,7 @@ impl PodTasks {
             }
             Err(error) => {
                 let name = object.metadata.name.as_deref().unwrap_or_default();
-                tracing::warn!(object.kind = "Pod", object.name = name, %error, "cannot read a pod: it does not start");
+                tracing::warn!(object.kind = "Pod", object.name = name, %error, "cannot decode a pod: not starting it");
                 return;
             }
         };
@@ -211,14 +214,14 @@ impl PodTasks {
         }
     }
 
-    /// Ends a pod whose object no longer exists.
+    /// Terminates a pod whose object no longer exists.
     fn gone(&mut self, uid: &str) {
         let Some(sender) = self.views.get(uid) else { return };
         sender.send_if_modified(|view| {
-            let is_new = view.deletion.is_none_or(|grace| grace > GRACE_GONE);
+            let is_new = view.deletion.is_none_or(|grace| grace > GRACE_FORCE_DELETED);
             if is_new {
                 *view = Arc::new(PodView {
-                    deletion: Some(GRACE_GONE),
+                    deletion: Some(GRACE_FORCE_DELETED),
                     ..(**view).clone()
                 });
             }
@@ -226,13 +229,13 @@ impl PodTasks {
         });
     }
 
-    /// Ends a pod of an earlier start whose object no longer exists.
+    /// Terminates a pod of a previous agent whose object no longer exists.
     fn restore(&mut self, uid: &str) {
         let files = PodFiles::new(&self.shared.run_dir, uid);
         let object: Option<WholeObject> = read_json(&files.object());
         let view = object.as_ref().and_then(|object| PodView::of(object).ok());
         if let (Some(object), Some(mut view)) = (object, view) {
-            view.deletion = Some(GRACE_GONE);
+            view.deletion = Some(GRACE_FORCE_DELETED);
             let (object, view) = (Arc::new(object), Arc::new(view));
             self.start(files, LatestPod { object, view });
         }

@@ -8,12 +8,12 @@ use super::view::Container;
 use crate::container::LogOptions;
 use crate::server::logs;
 
-/// In bytes.
+/// Maximum length of a termination message, in bytes.
 const MESSAGE_MAX: usize = 4096;
-/// How much of its output may take the place of a message (kubelet, `MaxContainerTerminationMessageLogLength`).
+/// How much log output may substitute for a message (kubelet, `MaxContainerTerminationMessageLogLength`).
 const LOG_MAX: usize = 2048;
 const LOG_LINES: u64 = 80;
-/// As shells report that a program does not exist.
+/// The exit code of a shell for a command that is not found.
 const CODE_NO_PROGRAM: i32 = 127;
 
 impl Executor {

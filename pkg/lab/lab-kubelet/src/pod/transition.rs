@@ -1,27 +1,28 @@
-//! How a pod's state follows from what was begun, and from what came of it. Returns what the pod's Events say.
+//! The state transitions of a pod, when an operation starts or completes. They return the pod's Events.
 
 use std::net::IpAddr;
 
 use jiff::Timestamp;
 
-use super::plan::{Operation, StopReason, is_ending};
+use super::plan::{Operation, StopReason, is_terminating};
 use super::state::{
     ContainerState, Hook, PodFailure, PodState, RetriedAction, Run, Running, StartRejection, Stop,
     Termination, later, restarts, seconds,
 };
 use super::view::{Container, ContainerKind, PodView, ProbeKind};
 
-/// What a container that is asked to end has at least, in seconds.
+/// Minimum termination grace period, in seconds.
 const GRACE_MIN: i64 = 2;
-/// How long to wait before the next try to start a refused container. A change of what it needs starts it at once.
-const REFUSED_AGAIN: i64 = 10;
+/// Delay before retrying a rejected container, in seconds. A change to its ConfigMaps or Secrets retries it
+/// immediately.
+const REFUSED_RETRY_SECONDS: i64 = 10;
 /// The exit code of a container that did not start, as container runtimes report it.
 const CODE_NOT_STARTED: i32 = 128;
 
-/// What came of an operation, or happened by itself.
+/// The result of an operation, or an external event.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Observation {
-    /// With the time at which the next token has to be renewed.
+    /// Contains the time at which the next token has to be renewed.
     VolumesWritten(Result<Option<Timestamp>, String>),
     Connected(Result<Vec<IpAddr>, String>),
     Started(String, Result<StartedContainer, StartError>),
@@ -31,22 +32,22 @@ pub(crate) enum Observation {
     Exited(String, ContainerExit),
     Disconnected(Result<(), String>),
     Removed(Result<(), String>),
-    /// A ConfigMap or Secret that the pod uses, or a label of the pod.
+    /// A ConfigMap or Secret that the pod uses has changed, or a label of the pod.
     SourceChanged,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct StartedContainer {
     pub(crate) id: String,
-    /// What runs in place of its image.
+    /// Identifies what runs in place of the image.
     pub(crate) image_id: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StartError {
-    /// The container cannot start like this.
+    /// The container cannot start with this configuration.
     Refused(StartRejection),
-    /// It was tried.
+    /// The start was attempted and failed.
     Failed(String),
 }
 
@@ -54,7 +55,7 @@ pub(crate) enum StartError {
 pub(crate) struct ContainerExit {
     pub(crate) code: i32,
     pub(crate) out_of_memory: bool,
-    /// Its termination message.
+    /// The container's termination message.
     pub(crate) message: String,
 }
 
@@ -95,7 +96,7 @@ impl Notice {
 }
 
 impl PodState {
-    /// Notes that an operation begins. Planning again does not repeat it.
+    /// Records that an operation has started, so that the next plan does not repeat it.
     pub(crate) fn begin(&mut self, operation: &Operation, now: Timestamp) -> Option<Notice> {
         match operation {
             Operation::WriteVolumes => self.volumes.begin(),
@@ -241,7 +242,7 @@ impl PodState {
         self.backoff(view, kind, name, exit.code, now)
     }
 
-    /// Reports a restart that has to wait.
+    /// Returns the Event for a delayed restart.
     fn backoff(
         &self,
         view: &PodView,
@@ -251,7 +252,7 @@ impl PodState {
         now: Timestamp,
     ) -> Option<Notice> {
         let waits = self.containers.get(name)?.again > now;
-        if !waits || is_ending(view, self) || !restarts(view.spec.restart_policy, kind, code) {
+        if !waits || is_terminating(view, self) || !restarts(view.spec.restart_policy, kind, code) {
             return None;
         }
         let message = format!(
@@ -262,7 +263,7 @@ impl PodState {
     }
 }
 
-/// Says what `hostPath` means in a lab.
+/// Returns an Event that explains what `hostPath` means in a lab.
 fn host_paths(view: &PodView) -> Option<Notice> {
     let volumes = view
         .spec
@@ -282,7 +283,7 @@ fn host_paths(view: &PodView) -> Option<Notice> {
     })
 }
 
-/// As kubelets name a pod in messages.
+/// Formats a pod's name as kubelets do in messages.
 pub(crate) fn pod_text(view: &PodView) -> String {
     format!("{}_{}({})", view.key.name, view.key.namespace, view.uid)
 }
@@ -332,7 +333,7 @@ impl ContainerState {
             Err(StartError::Refused(refusal)) => {
                 let message = format!("Error: {}", refusal.message);
                 (self.run, self.refusal) = (Run::Created, Some(refusal));
-                self.again = later(now, seconds(REFUSED_AGAIN));
+                self.again = later(now, seconds(REFUSED_RETRY_SECONDS));
                 Some(Notice::warning(name, "Failed", message))
             }
             Err(StartError::Failed(message)) => {

@@ -1,4 +1,4 @@
-//! The files of volumes that show objects: ConfigMaps, Secrets, tokens, and the pod itself.
+//! The files of projected volumes: ConfigMaps, Secrets, tokens and the downward API.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -6,7 +6,7 @@ use std::path::{Component, Path};
 use super::environment::PodContext;
 use super::view::{Container, DownwardApi, ObjectFiles, Projection, Source, TokenFile, Volume};
 
-/// 0644
+/// The `defaultMode` of Kubernetes.
 const MODE_DEFAULT: u32 = 0o644;
 
 pub(crate) type Files = BTreeMap<String, VolumeFile>;
@@ -19,7 +19,7 @@ pub(crate) struct VolumeFile {
     pub(crate) mode: u32,
 }
 
-/// The files of a volume; `None` if it does not show objects.
+/// The files of a volume; `None` if it does not project objects.
 pub(crate) fn files(
     volume: &Volume,
     context: &PodContext<'_>,
@@ -63,7 +63,7 @@ pub(crate) fn files(
     Ok(Some(files))
 }
 
-/// The tokens that a pod's volumes show.
+/// The tokens that a pod's volumes project.
 pub(crate) fn tokens_needed(volumes: &[Volume]) -> impl Iterator<Item = &TokenFile> {
     let projected = volumes.iter().filter_map(|volume| volume.projected.as_ref());
     let sources = projected.flat_map(|projected| &projected.sources);

@@ -39,17 +39,18 @@ pub(crate) struct Worker {
     report: Report,
 }
 
-/// What a piece of work leads to.
+/// The result of an asynchronous operation.
 enum Outcome {
     Observed(Observation),
-    /// Of a run of a container, which may have ended meanwhile: its name, and how often it was restarted before.
+    /// An observation of one run of a container, which may have exited meanwhile. Contains the container's
+    /// name and restart count.
     ObservedOfRun(String, u32, Observation),
     Started(String, Launched),
     Reported(Value, Result<(), kube::Error>),
     Nothing,
 }
 
-/// The status that the API server has.
+/// Tracks the status that the API server has accepted.
 #[derive(Default)]
 struct Report {
     accepted: Option<Value>,
@@ -172,7 +173,7 @@ impl Worker {
         }
     }
 
-    /// Waits for the end of a container.
+    /// Waits in the background for a container to exit.
     fn follow(&mut self, name: String, container: Arc<dyn Container>) {
         self.driver.register(&name, &container);
         self.containers.insert(name.clone(), container.clone());
@@ -215,7 +216,7 @@ impl Worker {
                 Box::pin(async move { observed(Observation::Disconnected(driver.disconnect(pod).await)) })
             }
             Operation::Remove => {
-                // Controllers of Jobs read how the pod has ended, and keep its object until then.
+                // The Job controller needs the pod's final status, and keeps its object until then.
                 let last = self.status(Timestamp::now());
                 let last = last.filter(|last| self.report.accepted.as_ref() != Some(last));
                 Box::pin(async move { observed(Observation::Removed(driver.remove(pod, last).await)) })
@@ -237,7 +238,7 @@ impl Worker {
         }
     }
 
-    /// How often a container was restarted.
+    /// The restart count of a container.
     fn attempt(&self, name: &str) -> u32 {
         self.state.containers.get(name).map_or(0, |state| state.restarts)
     }
@@ -296,7 +297,7 @@ impl Worker {
         };
         Box::pin(async move {
             if let Err(error) = target.container.signal(signal).await {
-                tracing::debug!(%error, "cannot signal a container, which may have ended");
+                tracing::debug!(%error, "cannot signal a container, which may have exited");
             }
             Outcome::Nothing
         })
@@ -311,7 +312,7 @@ impl Worker {
     /// Writes the status, unless the API server has it.
     fn report(&mut self, now: Timestamp) {
         if self.state.removal.is_begun() {
-            // The removal writes the last status. A deadline that stayed would wake the worker for ever.
+            // The removal writes the last status. A stale deadline would wake the worker forever.
             self.report.again = None;
             return;
         }

@@ -346,22 +346,28 @@ async fn after_restart(
 
 #[tokio::test(start_paused = true)]
 async fn the_journal_neither_revives_nor_ends_a_pod() {
-    let is_ending = |view: Option<Arc<PodView>>| view.map(|view| view.deletion.is_some());
+    let is_terminating = |view: Option<Arc<PodView>>| view.map(|view| view.deletion.is_some());
     let (none, one) = (|| Some(json!([])), || Some(json!([pod()])));
 
-    assert_eq!(is_ending(after_restart(vec![pod()], none(), false).await), None);
     assert_eq!(
-        is_ending(after_restart(vec![pod()], none(), true).await),
+        is_terminating(after_restart(vec![pod()], none(), false).await),
+        None
+    );
+    assert_eq!(
+        is_terminating(after_restart(vec![pod()], none(), true).await),
         Some(true)
     );
-    assert_eq!(is_ending(after_restart(vec![], one(), true).await), Some(false));
+    assert_eq!(
+        is_terminating(after_restart(vec![], one(), true).await),
+        Some(false)
+    );
 
     // Without a server, the journal starts pods, but its gaps prove nothing.
     assert_eq!(
-        is_ending(after_restart(vec![pod()], None, false).await),
+        is_terminating(after_restart(vec![pod()], None, false).await),
         Some(false)
     );
-    assert_eq!(is_ending(after_restart(vec![], None, true).await), None);
+    assert_eq!(is_terminating(after_restart(vec![], None, true).await), None);
 }
 
 #[tokio::test]

@@ -1,7 +1,8 @@
-//! Limits of a container, and a record of its processes, in control groups.
+//! Cgroups, which limit a container and track its processes.
 //!
-//! In version 1, a group lies below that of the agent, whose own limits so hold for its containers too. In version 2 it lies below the top:
-//! there, a group with processes, such as the agent's, cannot have limits below it.
+//! With cgroup v1, a container's group is below the agent's, so the agent's limits also apply to its
+//! containers. With cgroup v2 it is below the root, because a group with processes, such as the agent's,
+//! cannot have children with limits.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,18 +21,18 @@ use crate::container::Limits;
 const MEMORY: &str = "memory";
 const PROCESSES: &str = "pids";
 const CPU: &str = "cpu";
-/// Without a limit of its own, as podman: a container that starts processes without end must not stop the host.
+/// The default PID limit, as in podman: a fork bomb in a container must not stop the host.
 const PROCESSES_MAX: u64 = 2048;
-/// In microseconds, as the kernel's default.
+/// The kernel's default CFS period, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
-/// The kernel frees the processes of a group shortly after it has reported their end.
+/// The kernel frees the processes of a group shortly after it reports their exit.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 const REMOVAL_POLL: Duration = Duration::from_millis(2);
 
 /// The group of one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cgroup {
-    /// One, or in version 1 one for each controller.
+    /// One group with cgroup v2, or one per controller with v1.
     groups: Vec<Group>,
     /// Limits that this host cannot enforce.
     pub(super) missing: Vec<String>,
@@ -39,7 +40,7 @@ pub(super) struct Cgroup {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Group {
-    /// Where programs look for it, below /sys/fs/cgroup.
+    /// The directory below /sys/fs/cgroup where programs look for this group.
     pub(super) name: String,
     pub(super) path: PathBuf,
 }
@@ -85,7 +86,7 @@ impl Cgroup {
         for (name, value) in files {
             let path = directory.join(name);
             match fs::write(&path, value) {
-                // Without swap, its limits do not exist.
+                // The swap limits do not exist on hosts without swap.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && name.contains("sw") => {}
                 written => written.with_context(|| format!("write {value} to {}", path.display()))?,
             }
@@ -110,7 +111,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Whether the kernel killed one of its processes because of the limit.
+    /// Whether the kernel killed a process of the group because of its memory limit.
     pub(super) fn was_out_of_memory(&self) -> bool {
         let files = ["memory.events", "memory.oom_control"];
         self.groups
@@ -123,12 +124,12 @@ impl Cgroup {
             })
     }
 
-    /// Ends its processes, if a killed supervisor has left some.
+    /// Kills the processes that a killed supervisor has left in the group.
     pub(super) fn kill(&self) {
         for Group { path: directory, .. } in &self.groups {
             let listed = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
             for pid in listed.lines().filter_map(|line| line.parse().ok()) {
-                // It may end in between. Zero stands for processes of another namespace.
+                // The process may exit in between. PID 0 represents a process of another namespace.
                 if pid > 0 {
                     _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
                 }
@@ -166,7 +167,7 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'stat
             vec![
                 ("memory.max", bytes.to_string()),
                 ("memory.swap.max", "0".to_string()),
-                // As a kubelet: the container ends as a whole.
+                // As with a kubelet, an OOM kill affects the whole container.
                 ("memory.oom.group", "1".to_string()),
             ]
         } else {

@@ -4,13 +4,13 @@
 //! DIRECTORY/POD-UID/NAME/
 //!   record.json     how it was started; written by the agent
 //!   socket          the supervisor listens here
-//!   exit.json       how it ended; written last by the supervisor
+//!   exit.json       exit status; written last by the supervisor
 //!   root/           its files, except the host's programs
 //!   image/usr/      what the image adds to the host's programs
-//!   writes/usr/     what it changes of them
+//!   writes/usr/     its writes to them
 //! ```
 //!
-//! They end with the machine, as the containers do, so they are not synced.
+//! Like the containers, they do not survive a reboot, so they are not synced.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -56,7 +56,7 @@ impl Directory {
         self.0.join("root")
     }
 
-    /// What the image adds to a directory of [`PROGRAMS`].
+    /// The files that the image adds to a directory of [`PROGRAMS`].
     pub(super) fn image(&self, programs: &str) -> PathBuf {
         self.0.join("image").join(programs)
     }
@@ -74,7 +74,7 @@ impl Directory {
         self.write("record.json", record)
     }
 
-    /// None while it runs, or if its supervisor was killed.
+    /// The exit status. `None` while the container is running, or if its supervisor was killed.
     pub(super) fn exit(&self) -> Option<Exit> {
         self.read("exit.json").ok().flatten()
     }
@@ -120,7 +120,7 @@ impl Directory {
 
     pub(super) fn write_image(&self, files: &[ImageFile]) -> anyhow::Result<()> {
         for file in files {
-            let path = self.place_of(&file.path)?;
+            let path = self.host_path_of(&file.path)?;
             let context = || format!("write {} of the image", file.path.display());
             create_directories(&self.0, &path).with_context(context)?;
             let mode = if file.executable { 0o755 } else { 0o644 };
@@ -131,8 +131,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Where a path of the container lies on the host.
-    fn place_of(&self, path: &Path) -> anyhow::Result<PathBuf> {
+    /// Maps a path in the container to a path on the host.
+    fn host_path_of(&self, path: &Path) -> anyhow::Result<PathBuf> {
         let names: Option<Vec<&str>> = path
             .components()
             .filter(|component| *component != Component::RootDir)
@@ -168,7 +168,7 @@ impl Directory {
         }
     }
 
-    /// Readers never see a part of a file.
+    /// Writes a file atomically.
     fn write(&self, name: &str, value: &impl Serialize) -> anyhow::Result<()> {
         let path = self.0.join(name);
         let draft = svcnet_files::draft(&path);
@@ -177,7 +177,8 @@ impl Directory {
     }
 }
 
-/// Creates the directories above a file, open to all users whatever this process' umask says: in an overlay they stand for the host's.
+/// Creates the parent directories of a file, accessible to all users regardless of the umask: in an overlay,
+/// their modes override those of the host's directories.
 fn create_directories(below: &Path, file: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = file
         .ancestors()
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn files_of_an_image_lie_over_programs_or_in_the_root() {
         let directory = Directory::new("/d".into());
-        let place = |path: &str| directory.place_of(Path::new(path)).ok();
+        let place = |path: &str| directory.host_path_of(Path::new(path)).ok();
         assert_eq!(
             place("/usr/share/nginx/html/index.html"),
             Some("/d/image/usr/share/nginx/html/index.html".into())

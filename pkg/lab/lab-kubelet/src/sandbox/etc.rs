@@ -1,4 +1,4 @@
-//! The container's /etc: what programs need of the host's, without its secrets.
+//! The container's /etc: the host's files that programs need, without its secrets.
 
 use std::fs;
 use std::io;
@@ -29,7 +29,7 @@ const COPIED: [&str; 18] = [
     "ssl/openssl.cnf",
     "timezone",
 ];
-/// Directories that are shown read-only. None contains keys.
+/// Directories that are mounted read-only. None contains keys.
 const SHOWN: [&str; 9] = [
     "alternatives",
     "ca-certificates/extracted",
@@ -41,17 +41,17 @@ const SHOWN: [&str; 9] = [
     "terminfo",
     "vim",
 ];
-/// Beginnings of further names: their languages put settings there that their programs need.
+/// Prefixes of further directories, where language runtimes keep settings that their programs need.
 const LANGUAGES: [&str; 2] = ["java-", "python3"];
-/// Accounts of people begin here; `nobody` is above them.
-const FIRST_PERSON: u32 = 1000;
+/// The first UID of regular users. `nobody` is above their range.
+const FIRST_REGULAR_UID: u32 = 1000;
 const NOBODY: u32 = 65534;
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
-/// The host's may name services that only run there.
+/// Replaces the host's nsswitch.conf, which may refer to services that only run there.
 const NAME_SERVICES: &str =
     "passwd: files\ngroup: files\nhosts: files dns\nnetworks: files\nprotocols: files\nservices: files\n";
 
-/// Writes it to a directory that may contain files of the image, which stay.
+/// Writes /etc to a directory. Files of the image that are already there are kept.
 pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
     let host = Path::new("/etc");
     for name in COPIED {
@@ -63,7 +63,7 @@ pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
         let accounts = fs::read_to_string(host.join(name)).unwrap_or_default();
         add(to, name, system_accounts(&accounts).as_bytes())?;
     }
-    // As `ip netns exec` does; the host's own for a pod in the host's network.
+    // Use the namespace's file as `ip netns exec` does, or the host's for a pod with `hostNetwork`.
     let resolv_conf = spec.netns.as_ref().map_or_else(
         || host.join("resolv.conf"),
         |netns| host.join("netns").join(netns).join("resolv.conf"),
@@ -97,11 +97,11 @@ fn add(to: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     fs::write(path, content)
 }
 
-/// The lines of /etc/passwd or /etc/group without accounts of people: images know none of them.
+/// The lines of /etc/passwd or /etc/group without regular users, which images do not have.
 fn system_accounts(text: &str) -> String {
     let is_system = |line: &&str| {
         let id = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok());
-        id.is_some_and(|id| id < FIRST_PERSON || id == NOBODY)
+        id.is_some_and(|id| id < FIRST_REGULAR_UID || id == NOBODY)
     };
     text.lines()
         .filter(is_system)

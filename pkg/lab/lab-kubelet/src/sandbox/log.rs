@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-/// As `containerLogMaxSize` of a kubelet.
+/// The default `containerLogMaxSize` of a kubelet.
 const SIZE_MAX: u64 = 10 << 20;
 /// Longer lines continue in another entry, as with containerd.
 const LINE_MAX: usize = 16 << 10;
@@ -18,7 +18,7 @@ fn rotated(log: &Path) -> PathBuf {
     name.into()
 }
 
-/// Appends entries to a file, and starts another when it is full.
+/// Appends entries to a file, and rotates it when it is full.
 #[derive(Debug)]
 pub struct Log {
     path: PathBuf,
@@ -50,11 +50,11 @@ impl Log {
     }
 }
 
-/// Cuts the bytes of one stream into entries.
+/// Splits the bytes of one stream into entries.
 #[derive(Debug)]
 pub struct Entries {
     stream: &'static str,
-    /// A line that has not ended.
+    /// The current incomplete line.
     line: Vec<u8>,
 }
 
@@ -96,7 +96,7 @@ impl Entries {
         entries.extend_from_slice(format!("{now:.9} {} {tag} ", self.stream).as_bytes());
         entries.append(&mut self.line);
         entries.push(b'\n');
-        // Most lines are short: a long one need not keep its memory.
+        // Most lines are short, so release the memory of a long one.
         self.line = Vec::new();
     }
 }

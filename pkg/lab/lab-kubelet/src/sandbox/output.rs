@@ -1,4 +1,4 @@
-//! What a container writes, on its way to the log and to clients of `attach`.
+//! Copies a container's output to the log and to attached clients.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -14,7 +14,7 @@ use svcnet_netlink::descriptors;
 use super::log::Entries;
 use super::program::Streams;
 
-/// Bytes for one read. A larger buffer would cost every container its memory.
+/// Size of the read buffer, in bytes. A larger one would cost memory in every container.
 const READ_MAX: usize = 16 << 10;
 
 /// The supervisor's ends of a container's streams.
@@ -24,7 +24,7 @@ pub(super) enum StdioEnds {
         output: OwnedFd,
         errors: OwnedFd,
     },
-    /// Gets the terminal once the container has one.
+    /// Receives the terminal once the container has one.
     Terminal(UnixStream),
 }
 
@@ -75,7 +75,7 @@ impl StdioEnds {
 pub(super) struct Output {
     pub(super) from: File,
     pub(super) is_errors: bool,
-    /// Whether no process has it open any more.
+    /// Whether all writers have closed the stream.
     pub(super) is_closed: bool,
     entries: Entries,
 }
@@ -105,7 +105,7 @@ impl Output {
             {
                 return None;
             }
-            // So a terminal reports that no process has it open.
+            // This is how a terminal reports that no process has it open.
             Err(_) => &[],
         };
         for client in clients
@@ -142,7 +142,7 @@ impl Attached {
         })
     }
 
-    /// Whether it must read before the container may write more.
+    /// Whether the client must read before the container may write more.
     pub(super) fn is_behind(&self) -> bool {
         !self.waiting.is_empty() && !self.is_gone
     }
@@ -155,7 +155,7 @@ impl Attached {
         self.is_gone = true;
     }
 
-    /// Passes on as much as the client takes. Without bytes, the stream has ended.
+    /// Writes as much as the client accepts.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.waiting.extend_from_slice(bytes);
         while !self.waiting.is_empty() {

@@ -1,4 +1,4 @@
-//! How a child of the supervisor becomes a program in the container.
+//! Turns a child of the supervisor into a program in the container.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -30,7 +30,8 @@ use super::directory::{Directory, Record};
 use super::root;
 use crate::container::{ContainerSpec, User};
 
-/// The set of container engines, without MKNOD, as no device may work, and AUDIT_WRITE, as the audit log is the host's.
+/// The default capabilities of container engines, without MKNOD, because devices must not work, and
+/// AUDIT_WRITE, because the audit log is the host's.
 const CAPABILITIES: Capabilities = Capabilities(
     1 << 0 // CHOWN
     | 1 << 1 // DAC_OVERRIDE
@@ -46,8 +47,9 @@ const CAPABILITIES: Capabilities = Capabilities(
     | 1 << 31, // SETFCAP
 );
 
-/// What belongs to no namespace, or leads into new ones with all capabilities. The C library starts threads without `clone3` if that does not
-/// exist; its flags are out of a filter's reach. `io_uring` would go around the filter.
+/// System calls that reach resources without a namespace, or create new namespaces with all capabilities. A
+/// filter cannot inspect the flags of `clone3`, and the C library falls back if it does not exist. `io_uring`
+/// would bypass the filter.
 const REFUSED: [Refused; 14] = [
     Refused::Always(libc::SYS_add_key, libc::EPERM),
     Refused::Always(libc::SYS_keyctl, libc::EPERM),
@@ -73,10 +75,10 @@ const NEW_NAMESPACES: u32 = (libc::CLONE_NEWNS
     | libc::CLONE_NEWNET)
     .cast_unsigned();
 
-/// Where container engines look for programs.
+/// The default PATH of container engines.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Standard input, output and error output of a program.
+/// The stdin, stdout and stderr of a program.
 pub(super) enum Streams {
     Separate([OwnedFd; 3]),
     /// A new terminal of the container, whose other end is sent here.
@@ -91,7 +93,7 @@ pub(super) struct Program<'a> {
 }
 
 impl Program<'_> {
-    /// Turns this process, the first one in a process namespace, into the container's first.
+    /// Turns this process, which is PID 1 of a new PID namespace, into the container's main process.
     pub(super) fn start_container(self, directory: &Directory) -> anyhow::Result<Infallible> {
         self.record.cgroup.enter()?;
         unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWCGROUP)
@@ -102,7 +104,8 @@ impl Program<'_> {
         self.exec()
     }
 
-    /// Turns this process, which is in the container's process namespace, into one more program beside the first.
+    /// Turns this process, which is in the container's PID namespace, into an additional program of the
+    /// container.
     pub(super) fn join_container(self, first: Pid) -> anyhow::Result<Infallible> {
         self.record.cgroup.enter()?;
         let namespaces = [
@@ -114,7 +117,7 @@ impl Program<'_> {
         let opened =
             namespaces.map(|(name, kind)| (fs::File::open(format!("/proc/{first}/ns/{name}")), kind));
         for (namespace, kind) in opened {
-            let namespace = namespace.map_err(|_| anyhow!("the container has ended"))?;
+            let namespace = namespace.map_err(|_| anyhow!("the container has exited"))?;
             setns(namespace, kind).context("enter the container")?;
         }
         umask(Mode::from_bits_truncate(0o022));
@@ -149,7 +152,7 @@ impl Streams {
                 let ours = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)?;
                 grantpt(&ours)?;
                 unlockpt(&ours)?;
-                // The first terminal that the leader of a session opens controls it.
+                // The first terminal that a session leader opens becomes its controlling terminal.
                 let theirs = OpenOptions::new()
                     .read(true)
                     .write(true)
@@ -163,7 +166,7 @@ impl Streams {
             }
         };
         for stream in [&input, &output, &errors] {
-            // So that a program without root's rights may open /dev/stdout. /dev/null belongs to all.
+            // Lets a non-root program open /dev/stdout. /dev/null is shared, so it keeps its owner.
             let about = nix::sys::stat::fstat(stream)?;
             if about.st_rdev != nix::sys::stat::makedev(1, 3) {
                 fchown(stream, Some(Uid::from_raw(user.uid)), None)?;
@@ -215,7 +218,7 @@ fn home_of(uid: u32, accounts: &str) -> Option<&str> {
     })
 }
 
-/// Takes every right from this process that the container must not have.
+/// Drops all privileges that the container must not have.
 fn restrict(spec: &ContainerSpec) -> anyhow::Result<()> {
     let failed = "drop privileges";
     process::limit_capabilities(CAPABILITIES).context(failed)?;
@@ -227,13 +230,13 @@ fn restrict(spec: &ContainerSpec) -> anyhow::Result<()> {
     if uid.is_root() {
         process::set_capabilities(CAPABILITIES).context(failed)?;
     }
-    // After the change of user, which clears it.
+    // This must follow the change of user, which clears it.
     prctl::set_pdeathsig(Signal::SIGKILL).context(failed)?;
     prctl::set_no_new_privs().context(failed)?;
     syscall_filter::refuse(&REFUSED).context("refuse system calls")
 }
 
-/// Replaces this process. Errors read as those of runc, which people search for.
+/// Executes the program. Error messages match those of runc, which users search for.
 fn run(command: &[String], path: &str, environment: &[(String, String)]) -> anyhow::Result<Infallible> {
     let Some(name) = command.first() else {
         bail!("no command specified");
@@ -275,7 +278,7 @@ fn exec_error(name: &str, reason: Option<Errno>) -> anyhow::Error {
     }
 }
 
-/// Runs the body in a child, which must not return from it, and gives its error to `errors`.
+/// Runs the body in a child, which must not return from it, and writes its error to `errors`.
 pub(super) fn become_or_report(errors: OwnedFd, body: impl FnOnce() -> anyhow::Result<Infallible>) -> ! {
     let Err(error) = body();
     _ = fs::File::from(errors).write_all(format!("{error:#}").as_bytes());

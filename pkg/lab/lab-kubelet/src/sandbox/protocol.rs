@@ -1,6 +1,7 @@
-//! What the agent asks of a supervisor: one request for each connection.
+//! The protocol between the agent and a supervisor: one request per connection.
 //!
-//! A request comes with descriptors, and ends with the client's half of the connection. The supervisor closes its half when all is said.
+//! A request carries descriptors, and ends when the client shuts down its half of the connection. The
+//! supervisor closes its half after the response.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
@@ -13,20 +14,21 @@ use svcnet_netlink::descriptors;
 
 use super::directory::Directory;
 
-/// Clients send their request at once; a stopped one must not hold the supervisor.
+/// Clients send their request immediately; a stopped client must not block the supervisor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// The connection ends with the container.
+    /// The connection is closed when the container exits.
     Wait,
-    /// To the first process. The answer is empty, or an error.
+    /// Signals the main process. The response is empty, or an error.
     Signal(i32),
-    /// Comes with a pipe for an error at the start, and, unless it has a terminal, three streams. The answers are the other end of the
-    /// terminal, if it has one, and at the end its [`crate::container::Exit`].
+    /// Runs a program. Carries a pipe for a startup error and, unless it has a terminal, three streams. The
+    /// responses are the other end of the terminal, if it has one, and finally its
+    /// [`crate::container::Exit`].
     Exec { command: Vec<String>, terminal: bool },
-    /// Comes with a pipe for each stream: `false` for the output, `true` for the error output. The answer is the container's input or terminal,
-    /// if it has one and the client wants it.
+    /// Attaches a client. Carries a pipe for each stream: `false` for stdout, `true` for stderr. The response
+    /// is the container's stdin or terminal, if it has one and the client requested it.
     Attach { stdin: bool, streams: Vec<bool> },
 }
 

@@ -1,6 +1,6 @@
-//! The files that a container sees.
+//! The root file system of a container.
 //!
-//! The calling process becomes the first one in a mount namespace of its own. Nothing of the host's mounts remains in it.
+//! The calling process moves into a new mount namespace, in which none of the host's mounts remain.
 
 use std::fs::{self, Permissions};
 use std::os::fd::OwnedFd;
@@ -37,7 +37,7 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("stdout", "/proc/self/fd/1"),
     ("stderr", "/proc/self/fd/2"),
 ];
-/// What container engines hide of /proc: it belongs to the host.
+/// The paths in /proc that container engines mask, because they expose the host.
 const PROC_HIDDEN: [&str; 10] = [
     "acpi",
     "asound",
@@ -51,7 +51,7 @@ const PROC_HIDDEN: [&str; 10] = [
     "timer_stats",
 ];
 const PROC_READ_ONLY: [&str; 5] = ["bus", "fs", "irq", "sys", "sysrq-trigger"];
-/// What a container sees of /sys: its links, and how many processors there are.
+/// The parts of /sys that a container sees: its network interfaces and the CPU count.
 const SYS_SHOWN: [&str; 3] = ["class/net", "devices/virtual/net", "devices/system/cpu"];
 /// Where administrators keep settings of programs that they have installed, which may contain passwords.
 const SETTINGS: &str = "local/etc";
@@ -86,7 +86,7 @@ const LINKS: [(&str, &str); 3] = [
 /// Moves the calling process into a root of its own.
 pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()> {
     let spec = &record.spec;
-    // Copied while the host's mounts are still those of this process: a source may be a descriptor of the agent.
+    // Clone the mounts while this process still sees the host's: a source may be a descriptor of the agent.
     let volumes = spec.mounts.iter().map(|volume| {
         let copied = DetachedMount::of(&volume.from, volume.read_only);
         copied.with_context(|| format!("mount {} at {}", volume.from.display(), volume.to.display()))
@@ -135,12 +135,12 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
         }
     }
     drop(opened);
-    leave_host(&root).context("leave the host's files")
+    switch_root(&root).context("pivot_root")
 }
 
-fn leave_host(root: &Path) -> nix::Result<()> {
+fn switch_root(root: &Path) -> nix::Result<()> {
     chdir(root)?;
-    // The host's root then lies over the new one, and goes.
+    // This stacks the old root on top of the new one, from where it is unmounted.
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     chdir("/")
@@ -153,7 +153,7 @@ fn attach(source: Option<&Path>, to: &Path, kind: &str, flags: MsFlags, options:
 fn create_directories(root: &Path) -> anyhow::Result<()> {
     for (name, mode) in DIRECTORIES {
         let path = root.join(name);
-        // The image may have brought it.
+        // The image may already contain it.
         if !path.exists() {
             fs::create_dir(&path).with_context(|| format!("create its /{name}"))?;
         }
@@ -167,25 +167,25 @@ fn create_directories(root: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes room for what a container changes, and enters its directory: the options of overlays have no escape for the separators
-/// that a path may contain.
+/// Creates the directory for the container's writes, and enters the container's directory: overlay options
+/// cannot escape the separators that a path may contain.
 fn prepare_overlays(directory: &Directory) -> anyhow::Result<()> {
     let writes = directory.writes();
     fs::create_dir_all(&writes)?;
     if statfs(&writes)?.filesystem_type() == OVERLAYFS_SUPER_MAGIC {
-        // In a container: an overlay cannot hold what another one changes.
-        attach(None, &writes, "tmpfs", MsFlags::empty(), "").context("mount memory for its changes")?;
+        // Inside a container: an overlay cannot be the upper layer of another one.
+        attach(None, &writes, "tmpfs", MsFlags::empty(), "").context("mount tmpfs for the overlay")?;
     }
     Ok(chdir(directory.path())?)
 }
 
-/// Shows the directories of `lower` at a mount point. Changes go to `writes/NAME`.
+/// Mounts an overlay of the directories in `lower`. Writes go to `writes/NAME`.
 fn mount_overlay(name: &str, lower: &str, to: &Path) -> anyhow::Result<()> {
     let (upper, work) = (format!("writes/{name}/upper"), format!("writes/{name}/work"));
     for path in [to, Path::new(&upper), Path::new(&work)] {
         fs::create_dir_all(path)?;
     }
-    // Volatile: nothing is synced when it ends.
+    // With `volatile`, nothing is synced on unmount.
     let options = format!("lowerdir={lower},upperdir={upper},workdir={work},volatile");
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     attach(Some(Path::new("svcnet")), to, "overlay", flags, &options)
@@ -200,7 +200,7 @@ fn mount_image(directory: &Directory, image: &Path) -> anyhow::Result<()> {
     let root = directory.root();
     mount_overlay("root", "image/root", &root)?;
     for name in ["dev", "proc", "sys"] {
-        // A link of the image would lead the next mounts to the host's files.
+        // A symbolic link in the image could redirect the next mounts to the host's files.
         let path = root.join(name);
         if !fs::symlink_metadata(&path).is_ok_and(|about| about.is_dir()) {
             svcnet_files::remove(&path)?;
@@ -210,7 +210,7 @@ fn mount_image(directory: &Directory, image: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Shows the host's programs, with the image's files above them. What the container changes there goes to files of its own.
+/// Mounts the host's programs, overlaid with the image's files. The container's writes are copy-on-write.
 fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     prepare_overlays(directory)?;
     let mut mounted = Vec::new();
@@ -259,7 +259,7 @@ fn mount_devices(dev: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Must run in the container's process namespace.
+/// Mounts /proc. Must run in the container's PID namespace.
 fn mount_processes(proc: &Path) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, proc, "proc", flags, "")?;
@@ -284,13 +284,13 @@ fn mount_processes(proc: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Must run in the pod's network namespace, whose links it shows.
+/// Mounts /sys. Must run in the pod's network namespace, whose interfaces it shows.
 fn mount_system(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, sys, "tmpfs", flags, "mode=755,size=64k")?;
     attach(None, staging, "sysfs", flags, "")?;
     let shown = SYS_SHOWN.map(|name| (staging.join(name), sys.join(name)));
-    // Programs read there how much memory they may use.
+    // Programs read their memory limit there.
     let limits = limits
         .iter()
         .map(|group| (group.path.clone(), sys.join("fs/cgroup").join(&group.name)));
@@ -315,8 +315,8 @@ pub(super) fn open(path: &Path) -> nix::Result<OwnedFd> {
     nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
 }
 
-/// Opens a path of the container, and creates what is missing of it. Symbolic links, which an earlier container may have left in a volume,
-/// do not lead out of the root.
+/// Opens a path in the container, and creates its missing components. Symbolic links, which an earlier
+/// container may have left in a volume, cannot escape the root.
 fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)

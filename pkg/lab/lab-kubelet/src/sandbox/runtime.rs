@@ -27,14 +27,14 @@ use crate::container::{Container, ContainerRuntime, ContainerSpec, Exit, Input, 
 
 /// The running program, even if an upgrade has replaced its file.
 const THIS_PROGRAM: &str = "/proc/self/exe";
-/// What a container has that ended without a trace: its supervisor was killed.
+/// The exit status of a container whose supervisor was killed.
 const KILLED: Exit = Exit {
     code: 128 + Signal::SIGKILL as i32,
     out_of_memory: false,
 };
 
-/// What the user reads when there is no supervisor to ask.
-const ENDED: &str = "the container has ended";
+/// The error for a request to a container without a supervisor.
+const ENDED: &str = "the container has exited";
 
 /// Runs containers as sandboxed processes of this host.
 #[derive(Debug, Clone)]
@@ -49,7 +49,8 @@ struct Sandbox {
 }
 
 impl SandboxRuntime {
-    /// Keeps its files in the directory. With the arguments `supervisor` and one more, a path, this program must call [`super::supervise`].
+    /// Creates a runtime that keeps its files in `directory`. When run with the arguments `supervisor` and a
+    /// path, this program must call [`super::supervise`].
     pub fn new(directory: PathBuf, supervisor: impl IntoIterator<Item = OsString>) -> Self {
         Self {
             // Supervisors have another working directory.
@@ -58,7 +59,8 @@ impl SandboxRuntime {
         }
     }
 
-    /// Ends all containers whose files are in the directory, and removes what a killed agent and its supervisors have left of them.
+    /// Kills all containers whose files are in the directory, and removes what a killed agent and its
+    /// supervisors have left.
     pub fn remove_all(directory: &Path) -> anyhow::Result<()> {
         for pod in children(directory)? {
             for path in children(&pod)? {
@@ -78,20 +80,20 @@ impl SandboxRuntime {
         svcnet_files::private_directory(&self.directory)?;
         let directory = Directory::new(child(&pod, &spec.name)?);
         let target = target.map(|name| child(&pod, &name)).transpose()?;
-        // An earlier attempt.
+        // Remove an earlier attempt.
         remove(&directory)?;
         fs::create_dir_all(directory.path())
             .with_context(|| format!("create {}", directory.path().display()))?;
         let id = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
         let cgroup = Cgroup::create(&id, &spec.limits)?;
         if !cgroup.missing.is_empty() {
-            // The same for every container.
+            // Log once, because this applies to every container.
             static REPORTED: Once = Once::new();
             let limits = cgroup.missing.join(", ");
             REPORTED.call_once(|| {
                 tracing::warn!(
                     limits,
-                    "this host has no control groups for these limits of containers"
+                    "this host lacks the cgroup controllers for these container limits"
                 )
             });
         }
@@ -209,7 +211,7 @@ impl Container for Sandbox {
             return exit;
         }
         let directory = self.directory.clone();
-        _ = spawn_blocking(move || end_leftovers(&directory)).await;
+        _ = spawn_blocking(move || kill_leftovers(&directory)).await;
         KILLED
     }
 
@@ -296,7 +298,7 @@ impl StartedProgram {
             request.send(directory, &with).map_err(ended)?
         };
         drop(report);
-        // It ends when the program runs.
+        // The pipe is closed when the program is executed.
         let mut error = String::new();
         fs::File::from(errors).read_to_string(&mut error)?;
         if !error.is_empty() {
@@ -373,7 +375,7 @@ enum Direction {
     FromProgram,
 }
 
-/// The program's end, and ours.
+/// Returns the program's end and ours.
 fn pipe(direction: Direction) -> nix::Result<(OwnedFd, Option<OwnedFd>)> {
     let (reading, writing) = pipe2(OFlag::O_CLOEXEC)?;
     Ok(match direction {
@@ -395,7 +397,7 @@ fn asynchronous(connection: UnixStream) -> io::Result<tokio::net::UnixStream> {
     tokio::net::UnixStream::from_std(connection)
 }
 
-/// Ends a container if it still runs, and deletes its files.
+/// Kills a container if it is still running, and deletes its files.
 fn remove(directory: &Directory) -> anyhow::Result<()> {
     if !directory.path().exists() {
         return Ok(());
@@ -404,12 +406,12 @@ fn remove(directory: &Directory) -> anyhow::Result<()> {
         _ = Request::Signal(Signal::SIGKILL as i32).send(directory, &[]);
         _ = running.read_to_end(&mut Vec::new());
     }
-    end_leftovers(directory);
+    kill_leftovers(directory);
     delete(directory.path())
 }
 
-/// Ends what a killed supervisor has left.
-fn end_leftovers(directory: &Directory) {
+/// Kills the processes that a killed supervisor has left.
+fn kill_leftovers(directory: &Directory) {
     if let Ok(record) = directory.record() {
         record.cgroup.kill();
         record.cgroup.remove();
@@ -435,11 +437,11 @@ fn children(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     }
 }
 
-/// A directory named after a pod or a container, whose name must not lead elsewhere.
+/// A directory named after a pod or a container. The name must not escape its parent.
 fn child(of: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let mut components = Path::new(name).components();
     let is_name = matches!(components.next(), Some(Component::Normal(only)) if only == name)
         && components.next().is_none();
-    anyhow::ensure!(is_name, "{name:?} is not a name for a directory");
+    anyhow::ensure!(is_name, "{name:?} is not a valid directory name");
     Ok(of.join(name))
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::container::{Input, Output, TerminalSize};
 
-/// Must be called in the runtime, as the others.
+/// Like the other functions here, this must be called within the tokio runtime.
 pub(super) fn input(to: OwnedFd) -> io::Result<Input> {
     set_nonblocking(&to)?;
     // A terminal takes the same calls as a pipe.
@@ -44,7 +44,7 @@ fn set_nonblocking(descriptor: &OwnedFd) -> nix::Result<()> {
     fcntl(descriptor, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK)).map(drop)
 }
 
-/// Closes the pipe at shutdown, so that the program reads an end.
+/// Closes the pipe at shutdown, so that the program reads EOF.
 struct Writer(Option<pipe::Sender>);
 
 impl AsyncWrite for Writer {
@@ -78,7 +78,7 @@ impl AsyncRead for Reader {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match Pin::new(&mut self.0).poll_read(context, buffer) {
-            // So a terminal reports that no program has it open any more.
+            // This is how a terminal reports that no program has it open.
             Poll::Ready(Err(error)) if error.raw_os_error() == Some(Errno::EIO as i32) => Poll::Ready(Ok(())),
             other => other,
         }

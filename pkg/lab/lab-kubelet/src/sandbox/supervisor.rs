@@ -30,19 +30,20 @@ use super::program::{self, Program, Streams};
 use super::protocol::Request;
 use crate::container::Exit;
 
-/// For clients of `attach` that read slowly, after the container has ended.
+/// How long to wait for slow attached clients after the container has exited.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the container that the agent has described in the directory. Returns at once, while a child of this process goes on. The error
-/// output of this process ends when the container runs, and is empty unless that failed.
+/// Runs the container that the agent has described in the directory. Returns immediately, while a child of
+/// this process continues. Stderr is closed once the container is running, and is empty unless the start
+/// failed.
 pub fn supervise(directory: &Path) -> anyhow::Result<()> {
-    // The container must not reach into children of this process before they are restricted.
+    // The container must not ptrace children of this process before they are restricted.
     prctl::set_dumpable(false)?;
     if let ForkResult::Parent { .. } = process::fork()? {
         return Ok(());
     }
     setsid()?;
-    // The kernel would name it after the link by which the agent starts its own program.
+    // The kernel would name this process after /proc/self/exe, through which the agent starts it.
     prctl::set_name(c"svcnet")?;
     let directory = Directory::new(directory.to_path_buf());
     let supervisor = Supervisor::start(&directory, directory.record()?)?;
@@ -61,16 +62,16 @@ struct Supervisor<'a> {
     log: Log,
     requests: UnixListener,
     signals: SignalFd,
-    /// The container's first process.
+    /// The container's main process.
     first: Pid,
-    /// The other end of its standard input, or its terminal.
+    /// The other end of the container's stdin, or its terminal.
     input: Option<OwnedFd>,
     outputs: Vec<Output>,
     attached: Vec<Attached>,
     clients: Vec<Client>,
 }
 
-/// Waits for the end of a program that it started, or of the container.
+/// A client that waits for the exit of a program that it started, or of the container.
 struct Client {
     connection: UnixStream,
     program: Option<Pid>,
@@ -90,7 +91,7 @@ impl<'a> Supervisor<'a> {
     fn start(directory: &'a Directory, record: Record) -> anyhow::Result<Self> {
         if let Some(netns) = &record.spec.netns {
             NetNs::open(netns)?.enter_this_thread()?;
-            // As containerd: programs without root's rights may serve port 80, and ping.
+            // As with containerd, non-root programs may listen on port 80 and use ping.
             sysctl::set("net/ipv4/ip_unprivileged_port_start", "0")?;
             sysctl::set("net/ipv4/ping_group_range", "0\t2147483647")?;
         }
@@ -118,8 +119,8 @@ impl<'a> Supervisor<'a> {
         loop {
             for (source, events) in self.wait()? {
                 match source {
-                    // `reap` looks for ended children. SIGTERM is ignored: a lab sends it to the container's processes too, and this one
-                    // waits for their end.
+                    // `reap` collects exited children. SIGTERM is ignored: a lab also sends it to the
+                    // container's processes, and this process waits for them to exit.
                     Source::Signals => while let Ok(Some(_)) = self.signals.read_signal() {},
                     Source::Requests => self.accept(),
                     Source::Output(at) => _ = self.copy(at),
@@ -153,7 +154,7 @@ impl<'a> Supervisor<'a> {
                 .attached
                 .iter()
                 .filter(|client| client.is_errors == output.is_errors);
-            // A client that does not read holds the container, as a terminal does.
+            // A client that does not read blocks the container, as a terminal does.
             if !clients.any(Attached::is_behind) {
                 watched.push((Source::Output(at), output.from.as_fd(), PollFlags::POLLIN));
             }
@@ -167,7 +168,7 @@ impl<'a> Supervisor<'a> {
             watched.push((Source::Attached(at), client.to.as_fd(), events));
         }
         for (at, client) in self.clients.iter().enumerate() {
-            // The kernel reports a closed connection without being asked to.
+            // `poll` always reports a closed connection.
             watched.push((Source::Client(at), client.connection.as_fd(), PollFlags::empty()));
         }
         let mut polled: Vec<PollFd<'_>> = watched
@@ -186,7 +187,7 @@ impl<'a> Supervisor<'a> {
     /// Copies output to the log and to clients. Returns whether there was any.
     fn copy(&mut self, at: usize) -> bool {
         let entries = self.outputs[at].read(&mut self.attached);
-        // A full disk must not end the container.
+        // A full disk must not terminate the container.
         _ = self.log.append(entries.as_deref().unwrap_or_default());
         entries.is_some()
     }
@@ -195,7 +196,7 @@ impl<'a> Supervisor<'a> {
         let Ok((mut connection, _)) = self.requests.accept() else {
             return;
         };
-        // Else the agent was killed in between.
+        // This fails if the agent was killed in between.
         let Ok((request, with)) = Request::receive(&mut connection) else {
             return;
         };
@@ -226,7 +227,7 @@ impl<'a> Supervisor<'a> {
         });
     }
 
-    /// Starts one more program in the container.
+    /// Starts an additional program in the container.
     fn exec(
         &self,
         command: &[String],
@@ -235,12 +236,12 @@ impl<'a> Supervisor<'a> {
         with: Vec<OwnedFd>,
     ) -> anyhow::Result<Pid> {
         let mut with = with.into_iter();
-        let report = with.next().context("no pipe for an error")?;
+        let report = with.next().context("the request has no error pipe")?;
         let streams = if terminal {
             Streams::Terminal(connection.try_clone()?)
         } else {
             let streams: Result<[OwnedFd; 3], _> = with.collect::<Vec<_>>().try_into();
-            Streams::Separate(streams.ok().context("a program has three streams")?)
+            Streams::Separate(streams.ok().context("the request must have three streams")?)
         };
         let program = Program {
             record: &self.record,
@@ -250,9 +251,9 @@ impl<'a> Supervisor<'a> {
         match process::fork() {
             Ok(ForkResult::Parent { child }) => Ok(child),
             Ok(ForkResult::Child) => program::become_or_report(report, || program.join_container(self.first)),
-            // Its first process has just ended.
+            // The container's main process has just exited.
             Err(error) => {
-                File::from(report).write_all(b"the container has ended")?;
+                File::from(report).write_all(b"the container has exited")?;
                 Err(error.into())
             }
         }
@@ -272,13 +273,13 @@ impl<'a> Supervisor<'a> {
         let input = self.input.as_ref().filter(|_| stdin || terminal).map(AsFd::as_fd);
         descriptors::send(connection, input.as_slice())?;
         if stdin && !terminal && self.record.spec.stdin_once {
-            // It ends with the client's copy.
+            // Stdin is closed when the client closes its copy.
             self.input = None;
         }
         Ok(())
     }
 
-    /// Collects the exit codes of programs. Returns that of the first process, with which all others end.
+    /// Reaps exited programs. Returns the exit code of the main process, whose exit terminates all others.
     fn reap(&mut self) -> Option<i32> {
         loop {
             let (pid, code) = match waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)) {
@@ -301,7 +302,7 @@ impl<'a> Supervisor<'a> {
             {
                 client.program = None;
                 client.is_gone = true;
-                // It may be gone already.
+                // The client may have disconnected.
                 _ = client
                     .connection
                     .write_all(&serde_json::to_vec(&exit).unwrap_or_default());
@@ -311,11 +312,11 @@ impl<'a> Supervisor<'a> {
 
     fn end(mut self, code: i32) -> anyhow::Result<()> {
         if self.record.target.is_some() {
-            // The kernel does this only for process 1 of a namespace.
+            // The kernel only does this for PID 1 of a namespace.
             self.record.cgroup.kill();
         }
         for at in 0..self.outputs.len() {
-            // All its processes are gone, so what is there is all.
+            // All processes have exited, so no more output can arrive.
             while !self.outputs[at].is_closed && self.copy(at) {}
         }
         let deadline = Instant::now() + LAST_OUTPUT_TIMEOUT;
@@ -333,7 +334,7 @@ impl<'a> Supervisor<'a> {
         };
         self.directory.write_exit(&exit)?;
         self.record.cgroup.remove();
-        // Clients learn that the container has ended when this process closes their connections.
+        // Clients learn that the container has exited when this process closes their connections.
         Ok(self.directory.remove_contents()?)
     }
 }
@@ -356,7 +357,7 @@ fn block_signals() -> nix::Result<SignalFd> {
     SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
 }
 
-/// Starts the first process. All later children of this process are in its process namespace too.
+/// Starts the main process. All later children of this process are also in its PID namespace.
 fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pid, StdioEnds)> {
     match &record.target {
         None => unshare(CloneFlags::CLONE_NEWPID).context("create a process namespace")?,
@@ -374,7 +375,7 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         ForkResult::Child => program::become_or_report(report, || program.start_container(directory)),
     };
     drop((program, report));
-    // Its end means that the program runs.
+    // EOF means that the program is running.
     let mut error = String::new();
     File::from(errors).read_to_string(&mut error)?;
     if !error.is_empty() {
@@ -384,7 +385,7 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
     Ok((first, ends))
 }
 
-/// Makes later children of this process start among the processes of another container.
+/// Makes later children of this process start in the PID namespace of another container.
 fn join_pid_namespace(target: &Directory) -> anyhow::Result<()> {
     let name = target.path().file_name().unwrap_or_default().display();
     let connection = Request::Wait.send(target, &[]);

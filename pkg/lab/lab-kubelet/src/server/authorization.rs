@@ -1,4 +1,5 @@
-//! What a client may do here: only a holder of the right to `nodes/proxy` of this node gets in. The API server decides, as for a kubelet.
+//! Authorization: a client needs permission for `nodes/proxy` on this node. The API server decides, as for a
+//! kubelet.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub(super) struct User {
 }
 
 impl User {
-    /// `None` if the certificate names nobody.
+    /// Returns `None` if the certificate has no user name.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
         let subject = certificate.subject();
@@ -42,13 +43,13 @@ pub(super) struct Authorizer {
 }
 
 impl Authorizer {
-    /// Fails with 401 without a user, and with 403 without the right.
+    /// Fails with 401 without a user, and with 403 without permission.
     pub(super) async fn check(&self, user: Option<&User>, verb: &str) -> Result<(), ErrorResponse> {
         let user = user.ok_or_else(|| ErrorResponse::new(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
         let answer = timeout(REVIEW_MAX, self.review(user, verb)).await;
         let failed = |why: &str| {
             let why = format!(
-                "cannot ask the API server whether {} may do this: {why}",
+                "cannot check the authorization of {} with the API server: {why}",
                 user.name
             );
             ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, why)

@@ -16,13 +16,14 @@ use super::websocket::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT};
 use crate::container::{self, AccessError, ContainerRef, Exit, Io, PodAccess, Session, TerminalSize};
 
 /// How long a client may take to open its streams.
-const OPEN_MAX: Duration = Duration::from_secs(30);
-/// A program that has ended may have left others behind that keep its output open. They are heard until they are silent for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A program that has exited may leave children that keep its output open. It is read until it has been idle
+/// for this long.
+const OUTPUT_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit on an incomplete message on the stream of terminal sizes, in bytes.
 const SIZE_MAX: usize = 1 << 10;
 
-/// What a client wants of a container.
+/// The client's request for a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Command {
     Exec(Vec<String>),
@@ -34,7 +35,7 @@ pub(super) enum Command {
 pub(super) struct Version(u8);
 
 impl Version {
-    /// The oldest one has no number.
+    /// Parses a protocol name. The oldest version has no number.
     pub(super) fn of(protocol: &str) -> Self {
         let number = protocol.strip_prefix('v').and_then(|rest| rest.split('.').next());
         Self(number.and_then(|number| number.parse().ok()).unwrap_or(1))
@@ -44,7 +45,7 @@ impl Version {
         self.0 >= 3
     }
 
-    /// Whether the client learns the exit code.
+    /// Whether this version reports the exit code.
     fn has_status(self) -> bool {
         self.0 >= 4
     }
@@ -57,7 +58,7 @@ pub(super) struct ClientStreams {
     stdout: Option<Output>,
     stderr: Option<Output>,
     sizes: Option<Input>,
-    /// Tells how it ended.
+    /// Reports the exit status.
     error: Output,
 }
 
@@ -98,7 +99,7 @@ impl ClientStreams {
             }
             Some(())
         };
-        timeout(OPEN_MAX, all).await.ok()??;
+        timeout(OPEN_TIMEOUT, all).await.ok()??;
         let mut take = |name: &str| streams.remove(name);
         Some(Self {
             error: take("error")?.output,
@@ -110,7 +111,7 @@ impl ClientStreams {
     }
 }
 
-/// Runs a command to its end, and tells the client how it has ended.
+/// Runs a command to completion, and reports its exit status to the client.
 pub(super) async fn run(
     pods: &dyn PodAccess,
     of: &ContainerRef,
@@ -137,7 +138,7 @@ pub(super) async fn run(
     for output in [&stdout, &stderr].into_iter().flatten() {
         output.end().await;
     }
-    // How a container ends is not the concern of those who are attached to it.
+    // Attached clients do not receive the container's exit code.
     let ended = ended.map(|exit| if *command == Command::Attach { 0 } else { exit.code });
     if let Some(status) = status(ended, version) {
         _ = error.send(status).await;
@@ -145,7 +146,7 @@ pub(super) async fn run(
     error.end().await;
 }
 
-/// Passes everything on in both directions until the program has ended and its output is complete.
+/// Copies data in both directions until the program has exited and its output is complete.
 async fn connect(
     session: Session,
     input: Option<Input>,
@@ -193,7 +194,7 @@ async fn connect(
 async fn copy_program(from: Option<container::Output>, to: &Option<Output>, has_ended: &CancellationToken) {
     let silence = || async {
         has_ended.cancelled().await;
-        sleep(SILENCE_MAX).await;
+        sleep(OUTPUT_IDLE_TIMEOUT).await;
     };
     if let (Some(from), Some(to)) = (from, to) {
         copy_out(from, to, silence).await;
@@ -208,7 +209,7 @@ struct Size {
     height: u16,
 }
 
-/// Passes the sizes of the client's terminal on. They come as JSON, one after another.
+/// Forwards the client's terminal sizes, which arrive as a sequence of JSON objects.
 async fn copy_sizes(mut sizes: Input, to: mpsc::Sender<TerminalSize>) {
     let mut text = Vec::new();
     while let Some(bytes) = sizes.recv().await {
@@ -231,7 +232,7 @@ async fn copy_sizes(mut sizes: Input, to: mpsc::Sender<TerminalSize>) {
     }
 }
 
-/// What the stream `error` says, given the exit code.
+/// The content of the `error` stream for an exit code.
 fn status(ended: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>> {
     let (message, status) = match ended {
         Ok(0) => {
@@ -240,7 +241,7 @@ fn status(ended: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>> 
         }
         Ok(code) => {
             let message = format!("command terminated with non-zero exit code: {code}");
-            // Clients take exit codes as bytes, as the system does.
+            // Clients treat exit codes as bytes, as the kernel does.
             let cause = json!({"reason": "ExitCode", "message": (code & 0xff).to_string()});
             let details = json!({"causes": [cause]});
             let status = json!({"metadata": {}, "status": "Failure", "reason": "NonZeroExitCode", "message": message, "details": details});

@@ -1,4 +1,4 @@
-//! Answers requests. Most clients then change to another protocol, which carries several streams.
+//! Handles requests. Most clients then upgrade to a protocol that multiplexes several streams.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,7 +25,7 @@ use super::{port_forward, spdy, websocket};
 use crate::container::{AccessError, PodAccess};
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
-/// Counts a connection until it has ended.
+/// Counts a connection until it is closed.
 pub(super) type Permit = Arc<connections::Permit>;
 
 /// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is that of clients that name none.
@@ -50,7 +50,7 @@ pub(super) struct Handler {
     pub(super) shutdown: CancellationToken,
 }
 
-/// The protocol that both sides speak from then on.
+/// The protocol that both sides use after the upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NegotiatedProtocol {
     headers: HeaderMap,
@@ -81,7 +81,7 @@ impl Handler {
     ) -> Result<Response<Body>, ErrorResponse> {
         let uri = request.uri();
         let asked = Request::parse(uri.path(), uri.query().unwrap_or_default(), Timestamp::now());
-        // Who may do nothing learns nothing about paths.
+        // Authorize before returning 404.
         let verb = asked.as_ref().map_or("get", Request::verb);
         self.authorizer.check(user, verb).await?;
         match asked? {
@@ -103,7 +103,7 @@ impl Handler {
         }
     }
 
-    /// Agrees to the client's protocol, and serves the session in it.
+    /// Accepts the upgrade, and serves the session.
     fn upgrade(
         &self,
         mut request: http::Request<Incoming>,
@@ -114,7 +114,7 @@ impl Handler {
             headers,
             is_websocket,
             version,
-        } = agree(&request, matches!(session, Session::PortForward { .. }))?;
+        } = negotiate(&request, matches!(session, Session::PortForward { .. }))?;
         let (pods, shutdown) = (self.pods.clone(), self.shutdown.clone());
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -163,8 +163,11 @@ impl Session {
     }
 }
 
-/// Chooses a protocol that both sides speak. kubectl tries another one after any refusal.
-fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<NegotiatedProtocol, ErrorResponse> {
+/// Negotiates a protocol that both sides support. kubectl tries another one after any error.
+fn negotiate<B>(
+    request: &http::Request<B>,
+    is_port_forward: bool,
+) -> Result<NegotiatedProtocol, ErrorResponse> {
     let headers = request.headers();
     let handshake = svcnet_websocket::handshake(request.method(), headers);
     if let Some(handshake) = handshake.map_err(|error| ErrorResponse::bad_request(error.to_string()))? {
@@ -183,7 +186,7 @@ fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Negotia
     }
     let upgrade = headers.get(UPGRADE).and_then(|value| value.to_str().ok());
     if !upgrade.is_some_and(|protocol| protocol.eq_ignore_ascii_case(SPDY)) {
-        let why = "this needs an upgrade of the connection to a WebSocket or to SPDY/3.1";
+        let why = "this request requires a connection upgrade to WebSocket or SPDY/3.1";
         return Err(ErrorResponse::bad_request(why));
     }
     let offered = headers.get_all(SPDY_PROTOCOL).into_iter();
@@ -210,7 +213,7 @@ fn agree<B>(request: &http::Request<B>, is_port_forward: bool) -> Result<Negotia
     })
 }
 
-/// The client's first protocol that this side speaks. `None` for a client that names none.
+/// The client's first protocol that the server supports. `None` if the client offers none.
 fn choose(offered: &[&str], ours: &[&'static str]) -> Result<Option<&'static str>, ErrorResponse> {
     let mut common = offered
         .iter()
@@ -258,7 +261,7 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let agreed = agree(&request.body(()).unwrap(), is_port_forward).map_err(|refusal| refusal.why)?;
+        let agreed = negotiate(&request.body(()).unwrap(), is_port_forward).map_err(|refusal| refusal.why)?;
         let name = if agreed.is_websocket {
             "sec-websocket-protocol"
         } else {
@@ -318,6 +321,6 @@ mod tests {
     fn other_requests_are_refused_with_the_reason() {
         let refused = websocket("base64.channel.k8s.io", false).unwrap_err();
         assert!(refused.contains("server accepts v5.channel.k8s.io"), "{refused}");
-        assert!(agreed(&[], false).unwrap_err().contains("needs an upgrade"));
+        assert!(agreed(&[], false).unwrap_err().contains("requires a connection upgrade"));
     }
 }

@@ -1,4 +1,5 @@
-//! The certificates of both sides. This node shows the one with which it joined the cluster, whose CA has signed those of clients too.
+//! TLS for the kubelet port. The node presents the certificate with which it joined the cluster, and the same
+//! CA verifies clients.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,7 +36,8 @@ impl Identity {
         })
     }
 
-    /// For the next connection. Connections are rare, so the file is read for each: a renewed certificate needs no restart.
+    /// Returns the acceptor for the next connection. Connections are rare, so the file is read for each: a
+    /// renewed certificate needs no restart.
     pub(super) async fn acceptor(&self) -> TlsAcceptor {
         let config = server_config(&self.kubeconfig).await;
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,12 +48,12 @@ impl Identity {
     }
 }
 
-/// Asks for a client certificate without requiring one, so that a client without one gets a response.
+/// Requests a client certificate without requiring one, so that a client without one gets a response.
 async fn server_config(path: &Path) -> anyhow::Result<Arc<ServerConfig>> {
     let kubeconfig = kubeconfig::read(path)?;
     let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     let mut roots = RootCertStore::empty();
-    for authority in config.root_cert.context("it names no CA")? {
+    for authority in config.root_cert.context("it contains no CA certificate")? {
         roots.add(authority.into())?;
     }
     let (certificates, key) = pair(&config.auth_info)?;
@@ -63,7 +65,7 @@ async fn server_config(path: &Path) -> anyhow::Result<Arc<ServerConfig>> {
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(Lenient::new(clients)))
         .with_single_cert(certificates, key)?;
-    // Each connection has a configuration of its own: no session could be resumed.
+    // Each connection has its own configuration, so no session could be resumed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))

@@ -1,13 +1,13 @@
 //! The kubelet's port, 10250: `exec`, `attach`, `port-forward` and logs for the API server.
 //!
-//! | module | what |
+//! | module | content |
 //! |---|---|
 //! | [`request`] | the kubelet's paths and parameters |
-//! | [`handler`] | answers requests, and changes to another protocol |
-//! | [`identity`], [`authorization`] | the certificates of both sides, and what a client may do |
+//! | [`handler`] | handles requests and protocol upgrades |
+//! | [`identity`], [`authorization`] | TLS, authentication and authorization |
 //! | [`command`], [`port_forward`] | connect a client with a program or with a port |
 //! | [`websocket`], [`spdy`] | the protocols in which kubectl sends several streams over one connection |
-//! | [`streams`] | what these have in common |
+//! | [`streams`] | code that both protocols share |
 //! | [`logs`] | the output in log files |
 
 mod authorization;
@@ -44,19 +44,19 @@ use crate::container::PodAccess;
 
 const PORT: u16 = 10250;
 /// How long a client may take for the TLS handshake, and again for its request.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may leave output unread, as `streamingConnectionIdleTimeout` of a kubelet.
-const UNREAD_MAX: Duration = Duration::from_secs(4 * 60 * 60);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15));
-/// The pause after a failure to accept, for example without free file descriptors.
+/// Delay after a failed `accept`, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on the kubelet's port until shutdown. `kubeconfig` is that of the node.
 pub async fn serve(context: &Context, kubeconfig: &Path, pods: Arc<dyn PodAccess>) -> anyhow::Result<()> {
     let listener = svcnet_netlink::tcp::listen_dual_stack((Ipv4Addr::UNSPECIFIED, PORT).into());
-    let listener = listener.with_context(|| format!("cannot listen on port {PORT}, as a kubelet does"))?;
+    let listener = listener.with_context(|| format!("cannot listen on the kubelet port {PORT}"))?;
     serve_on(listener, context, kubeconfig, pods).await
 }
 
@@ -76,7 +76,7 @@ pub async fn serve_on(
         },
         shutdown: context.shutdown.clone(),
     };
-    // The pods' own connections and files need the others.
+    // Leave the other descriptors for the pods' own connections and files.
     let connections = Connections::new(files_max() / 4);
     loop {
         let accepted = tokio::select! {
@@ -86,7 +86,7 @@ pub async fn serve_on(
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "cannot accept a connection for a pod");
+                tracing::debug!(%error, "cannot accept a connection on the kubelet port");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -99,13 +99,13 @@ pub async fn serve_on(
             let shutdown = handler.shutdown.clone();
             let served = serve_connection(stream, &identity, handler, Arc::new(permit));
             if let Some(Err(error)) = shutdown.run_until_cancelled(served).await {
-                tracing::debug!(src.addr = %from, reason = %error, "a connection for a pod failed");
+                tracing::debug!(src.addr = %from, reason = %error, "a connection on the kubelet port failed");
             }
         });
     }
 }
 
-/// Answers the requests of a connection, until one changes to another protocol.
+/// Serves the requests of a connection, until one upgrades to another protocol.
 async fn serve_connection(
     stream: TcpStream,
     identity: &Identity,
@@ -115,19 +115,19 @@ async fn serve_connection(
     stream.set_nodelay(true)?;
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&KEEPALIVE)?;
-    socket.set_tcp_user_timeout(Some(UNREAD_MAX))?;
+    socket.set_tcp_user_timeout(Some(STREAM_IDLE_TIMEOUT))?;
     let acceptor = identity.acceptor().await;
-    let mut stream = timeout(REQUEST_MAX, acceptor.accept(stream)).await??;
+    let mut stream = timeout(REQUEST_TIMEOUT, acceptor.accept(stream)).await??;
     let certificates = stream.get_ref().1.peer_certificates();
     let user = certificates.and_then(|all| all.first()).and_then(User::of);
-    // hyper's limit on the time for a request begins with its first byte.
-    timeout(REQUEST_MAX, stream.fill_buf()).await??;
+    // hyper's request timeout only starts with the first byte.
+    timeout(REQUEST_TIMEOUT, stream.fill_buf()).await??;
     let service = hyper::service::service_fn(move |request| {
         let (handler, user, permit) = (handler.clone(), user.clone(), permit.clone());
         async move { handler.answer(request, user.as_ref(), permit).await }
     });
     let mut http = hyper::server::conn::http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_MAX);
+    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
     http.serve_connection(TokioIo::new(stream), service)
         .with_upgrades()
         .await?;

@@ -1,7 +1,7 @@
-//! `port-forward`: connects clients with ports of a pod.
+//! `port-forward`: connects clients to the ports of a pod.
 //!
-//! The client opens two streams for each connection: `data`, and `error` for the reason of a failure. After a failure, kubectl gives up the
-//! whole port-forward.
+//! The client opens two streams for each connection: `data`, and `error` for the reason of a failure. After a
+//! failure, kubectl aborts the whole port-forward.
 
 use std::collections::HashMap;
 
@@ -13,14 +13,14 @@ use super::spdy::Stream;
 use super::streams::{copy_in, copy_out};
 use crate::container::PodAccess;
 
-/// Forwards connections to a pod until the client has gone.
+/// Forwards connections to a pod until the client disconnects.
 pub(super) async fn run(
     pods: &dyn PodAccess,
     namespace: &str,
     pod: &str,
     mut opened: mpsc::Receiver<Stream>,
 ) {
-    // The first stream of each connection, by the client's number for the connection.
+    // The first stream of each connection, by the client's request ID.
     let mut first: HashMap<String, Stream> = HashMap::new();
     let mut connections = FuturesUnordered::new();
     loop {
@@ -65,7 +65,7 @@ async fn forward(pods: &dyn PodAccess, namespace: &str, pod: &str, data: Stream,
                 copy_in(input, to).await;
                 std::future::pending().await
             };
-            // It has ended once the pod has said everything, as for a kubelet.
+            // As with a kubelet, the connection is done once the pod closes its side.
             tokio::select! {
                 () = copy_out(from, &output, std::future::pending::<()>) => {}
                 () = sending => {}

@@ -14,7 +14,7 @@ pub(super) enum Request {
     Session(Session),
 }
 
-/// What the client uses the connection for after the request.
+/// The purpose of the connection after the upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Session {
     Command {
@@ -28,7 +28,7 @@ pub(super) enum Session {
     },
 }
 
-/// A response without the expected content.
+/// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ErrorResponse {
     pub(super) status: StatusCode,
@@ -81,7 +81,7 @@ impl Request {
         }
     }
 
-    /// The verb for which the caller needs the right. A WebSocket is a GET request, but what it leads to is no reading.
+    /// The verb to authorize. A WebSocket upgrade is a GET request, but the session is not read-only.
     pub(super) fn verb(&self) -> &'static str {
         match self {
             Self::Health | Self::Pods | Self::Logs(..) => "get",
@@ -144,7 +144,7 @@ impl Query {
             value.map_err(|_| ErrorResponse::bad_request(format!("{name} must be a number")))
         };
         let time = self.get("sinceTime").map(str::parse::<Timestamp>).transpose();
-        let time = time.map_err(|_| ErrorResponse::bad_request("sinceTime must be a time as in RFC 3339"))?;
+        let time = time.map_err(|_| ErrorResponse::bad_request("sinceTime must be an RFC 3339 timestamp"))?;
         let ago = number("sinceSeconds")?.map(|seconds| {
             let ago = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
             now.checked_sub(ago).unwrap_or(Timestamp::MIN)

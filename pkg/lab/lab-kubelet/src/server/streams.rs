@@ -1,7 +1,7 @@
-//! Streams that share one connection of a client, over SPDY or a WebSocket.
+//! Streams that share one client connection, over SPDY or a WebSocket.
 //!
-//! Neither has flow control that clients honour. A stream whose reader falls behind therefore holds up the others of its connection, as
-//! in a kubelet, and none needs more memory than [`WAITING_MAX`] chunks.
+//! Neither has flow control that clients honour. A stream whose reader falls behind therefore blocks the
+//! others on its connection, as in a kubelet, and none buffers more than [`WAITING_MAX`] chunks.
 
 use std::io;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use tokio::time::{self, Instant, MissedTickBehavior, interval_at};
 
 /// Limit on a chunk, in bytes.
 pub(super) const CHUNK_MAX: usize = 32 << 10;
-/// Chunks of a stream that may wait for its reader, and frames that may wait for the client.
+/// The queue length for the chunks of a stream, and for frames to the client.
 pub(super) const WAITING_MAX: usize = 8;
-/// Interval of signs of life. They keep kubectl from giving up while it waits for a program to read its input, and show that a client
-/// has disappeared.
-const BEAT_EVERY: Duration = Duration::from_secs(10);
-/// How long a client may take to close the connection once it has everything.
-const CLOSE_MAX: Duration = Duration::from_secs(10);
+/// Heartbeat interval. Heartbeats keep kubectl from timing out while it waits for a program to read its
+/// input, and detect dead clients.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a client may take to close the connection after the last frame.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a client sends on a stream. Ends when the client ends the stream.
+/// The data that a client sends on a stream. Closed when the client closes the stream.
 pub(super) type Input = mpsc::Receiver<Bytes>;
 
-/// What goes to the client.
+/// A frame to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Frame {
     Data(u32, Bytes),
@@ -32,22 +32,22 @@ pub(super) enum Frame {
     End(u32),
     /// A frame of the protocol itself.
     Raw(Bytes),
-    Beat,
-    /// The last one.
+    Heartbeat,
+    /// The last frame.
     Finish,
 }
 
 /// The client has closed the stream or the connection.
 #[derive(Debug, thiserror::Error)]
-#[error("the client has gone")]
+#[error("the client has disconnected")]
 pub(super) struct StreamClosed;
 
-/// What this server sends on a stream.
+/// The sending half of a stream.
 #[derive(Debug, Clone)]
 pub(super) struct Output {
     pub(super) stream: u32,
     pub(super) frames: mpsc::Sender<Frame>,
-    /// Whether the client wants no more.
+    /// Whether the client has reset the stream.
     pub(super) is_reset: watch::Receiver<bool>,
 }
 
@@ -64,13 +64,13 @@ impl Output {
         _ = self.frames.send(Frame::End(self.stream)).await;
     }
 
-    /// Waits until the client wants no more.
+    /// Waits until the client resets the stream.
     pub(super) async fn reset(&self) {
         _ = self.is_reset.clone().wait_for(|is_reset| *is_reset).await;
     }
 }
 
-/// Passes the client's input on, and its end.
+/// Forwards the client's input, including EOF.
 pub(super) async fn copy_in(mut input: Input, mut to: impl AsyncWrite + Unpin) {
     while let Some(bytes) = input.recv().await {
         if to.write_all(&bytes).await.is_err() || to.flush().await.is_err() {
@@ -80,7 +80,8 @@ pub(super) async fn copy_in(mut input: Input, mut to: impl AsyncWrite + Unpin) {
     _ = to.shutdown().await;
 }
 
-/// Passes everything on to the client, until the end, a failure of either side, or until nothing comes before `timeout` is over.
+/// Copies to the client until EOF, a failure of either side, or until no data arrives before `timeout`
+/// completes.
 pub(super) async fn copy_out<F: Future<Output = ()>>(
     mut from: impl AsyncRead + Unpin,
     output: &Output,
@@ -105,12 +106,12 @@ pub(super) async fn send_frames(
     mut frames: mpsc::Receiver<Frame>,
     mut encode: impl FnMut(Frame) -> Vec<u8>,
 ) -> io::Result<()> {
-    let mut beats = interval_at(Instant::now() + BEAT_EVERY, BEAT_EVERY);
+    let mut beats = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let frame = tokio::select! {
             frame = frames.recv() => frame.unwrap_or(Frame::Finish),
-            _ = beats.tick() => Frame::Beat,
+            _ = beats.tick() => Frame::Heartbeat,
         };
         let is_last = frame == Frame::Finish;
         client.write_all(&encode(frame)).await?;
@@ -121,7 +122,7 @@ pub(super) async fn send_frames(
     }
 }
 
-/// Serves a connection until the session has ended or the client has gone.
+/// Serves a connection until the session finishes or the client disconnects.
 pub(super) async fn serve(
     receiving: impl Future<Output = ()>,
     sending: impl Future<Output = io::Result<()>>,
@@ -140,6 +141,6 @@ pub(super) async fn serve(
             return;
         },
     }
-    // A connection that this side closes first may lose its last bytes on their way.
-    _ = time::timeout(CLOSE_MAX, receiving).await;
+    // If the server closes first, the last bytes may be lost in transit.
+    _ = time::timeout(CLOSE_TIMEOUT, receiving).await;
 }

@@ -19,7 +19,7 @@ pub(super) const STDERR: u32 = 2;
 pub(super) const ERROR: u32 = 3;
 pub(super) const RESIZE: u32 = 4;
 const STREAMS: usize = 5;
-/// In place of a stream: the client ends those whose numbers follow. Only `v5.channel.k8s.io` has it.
+/// A pseudo stream: the client closes the streams whose numbers follow. Only `v5.channel.k8s.io` supports it.
 const END: u8 = 255;
 
 /// The streams of a command.
@@ -30,7 +30,7 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// What the client sends on a stream.
+    /// Takes the client's input for a stream.
     pub(super) fn input(&mut self, stream: u32) -> Option<Input> {
         self.inputs.get_mut(stream as usize)?.take()
     }
@@ -45,7 +45,7 @@ impl Streams {
     }
 }
 
-/// Where messages go.
+/// The destination of incoming messages.
 enum Receiver {
     Streams {
         senders: [Option<mpsc::Sender<Bytes>>; STREAMS],
@@ -55,7 +55,7 @@ enum Receiver {
     Tunnel(mpsc::Sender<Bytes>),
 }
 
-/// Serves the streams of a command until the session has ended or the client has gone.
+/// Serves the streams of a command until the session finishes or the client disconnects.
 pub(super) async fn serve<S, F>(client: S, session: impl FnOnce(Streams) -> F)
 where
     S: AsyncRead + AsyncWrite,
@@ -109,7 +109,7 @@ where
     streams::serve(receiving, sending, tunnel, frames.clone()).await;
 }
 
-/// Passes on what the client sends, until it closes the connection.
+/// Dispatches the client's messages until it closes the connection.
 async fn receive<R: AsyncRead + Unpin>(client: R, mut receiver: Receiver, frames: mpsc::Sender<Frame>) {
     let mut client = Reader::new(client);
     loop {
@@ -177,11 +177,12 @@ fn encode(frame: Frame, has_streams: bool) -> Vec<u8> {
             let stream = has_streams.then(|| u8::try_from(stream).unwrap_or_default());
             message(Message::Binary, stream.as_slice(), &bytes)
         }
-        // All streams of this side end with the connection.
+        // The server's streams are closed with the connection.
         Frame::End(_) => Vec::new(),
         Frame::Raw(bytes) => bytes.into(),
-        // kubectl gives up 30 seconds after the last pong, even if its own ping is still behind input that no program reads.
-        Frame::Beat => message(Message::Pong, &[], &[]),
+        // kubectl times out 30 seconds after the last pong, even if its own ping is still queued behind input
+        // that no program reads.
+        Frame::Heartbeat => message(Message::Pong, &[], &[]),
         Frame::Finish => message(Message::Close, &[], &NORMAL),
     }
 }

@@ -97,7 +97,7 @@ fn exec_has_three_streams_and_an_exit_code() {
         container.signal(nix::sys::signal::Signal::SIGKILL).await.unwrap();
         container.wait().await;
         let error = container.exec(&["true".to_string()], ALL).await.err().unwrap();
-        assert_eq!(error.to_string(), "the container has ended");
+        assert_eq!(error.to_string(), "the container has exited");
     });
 }
 

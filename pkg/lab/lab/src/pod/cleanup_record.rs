@@ -16,13 +16,13 @@ use crate::state::{self, StateError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// The pod has no address yet, or its program does not listen yet.
+    /// The pod has no address yet, or its program is not listening yet.
     Starting,
     /// The pod is ready, and the API server knows it.
     Ready,
     /// The pod was ready before.
     NotReady,
-    /// The program exited and waits for its next start.
+    /// The program exited and is waiting for its restart.
     Waiting,
 }
 
@@ -58,7 +58,7 @@ impl CleanupRecord {
         state::write(&path, self)
     }
 
-    /// Its place in the network, for the CNI plugin.
+    /// The pod's network attachment, for the CNI plugin.
     pub(super) fn attachment(&self) -> Attachment {
         Attachment {
             netns: self.netns.clone(),

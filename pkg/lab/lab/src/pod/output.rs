@@ -92,7 +92,7 @@ impl PodLogs {
     }
 }
 
-/// Neither a full disk nor a closed output may stop the pod, so errors of writing are ignored.
+/// Neither a full disk nor a closed output may stop the pod, so write errors are ignored.
 fn copy(mut from: impl Read, mut to: impl Write, mut entries: Entries, log: &Mutex<Option<Log>>) {
     let append = |entries: Vec<u8>| {
         if let Some(log) = log.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {

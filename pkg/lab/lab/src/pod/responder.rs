@@ -1,4 +1,4 @@
-//! The default program of pods: answers with its own name or the caller's address.
+//! The default program of pods: responds with its own name or the client's address.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,13 +19,13 @@ use tokio::task::JoinSet;
 
 use super::spec::ContainerPort;
 
-/// Limit of the plain-text protocol.
+/// Maximum line length of the plain-text protocol, in bytes.
 const LINE_MAX: u64 = 512;
 
 #[derive(Debug, Clone)]
 pub struct Responder {
     pub name: String,
-    /// Text before the name in the answer to `/`, for example a version.
+    /// Text before the name in the response to `/`, for example a version.
     pub greeting: Option<String>,
     pub ports: Vec<ContainerPort>,
 }
@@ -33,7 +33,7 @@ pub struct Responder {
 #[derive(Debug)]
 struct Names {
     name: String,
-    /// The answer to `/`.
+    /// The response to `/`.
     greeting: String,
 }
 
@@ -64,7 +64,7 @@ impl Responder {
         });
         for port in &self.ports {
             let names = names.clone();
-            let failed = || format!("answer on port {port}");
+            let failed = || format!("listen on port {port}");
             match port.protocol {
                 Protocol::Tcp => {
                     let listener = listen_tcp(port.number).await.with_context(failed)?;
@@ -196,10 +196,10 @@ async fn serve_udp(socket: UdpSocket, names: Arc<Names>) {
             Ok((length, caller)) => {
                 let text = plain(&datagram[..length], caller, &names);
                 if let Err(error) = socket.send_to(text.as_bytes(), caller).await {
-                    tracing::debug!(%error, dst.addr = %caller, "cannot send an answer");
+                    tracing::debug!(%error, dst.addr = %caller, "cannot send a response");
                 }
             }
-            // For example an ICMP error for an earlier answer.
+            // For example, an ICMP error for an earlier response.
             Err(error) => tracing::debug!(%error, "cannot receive a datagram"),
         }
     }

@@ -26,7 +26,7 @@ pub struct PodSpec {
     pub namespace: String,
     pub labels: BTreeMap<String, String>,
     pub ports: Vec<ContainerPort>,
-    /// Name of its network namespace.
+    /// Name of the pod's network namespace.
     pub netns: String,
     /// Program and arguments; empty for the built-in responder.
     pub command: Vec<String>,

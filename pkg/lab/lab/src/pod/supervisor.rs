@@ -128,7 +128,8 @@ async fn create(client: &kube::Client, spec: &PodSpec) -> anyhow::Result<String>
         let node = there.spec.and_then(|spec| spec.node_name).unwrap_or_default();
         if node != spec.node {
             bail!(
-                "a Pod {namespace}/{name} exists already, on node {node}; delete it first: kubectl delete pod -n {namespace} {name}"
+                "Pod {namespace}/{name} already exists on node {node}; delete it first: kubectl delete \
+                 pod -n {namespace} {name}"
             );
         }
         tracing::info!(object.name = spec.name, reason = %conflict, "replacing a Pod whose supervisor has exited");

@@ -48,7 +48,7 @@ pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
     {
         Ok(Ok(())) => drain(client, record).await,
         Ok(Err(error)) => tracing::warn!(%error, "cannot delete the Pod object"),
-        Err(_) => tracing::warn!("the server does not respond: the Pod object remains"),
+        Err(_) => tracing::warn!("the API server is not responding: the Pod object was not deleted"),
     }
 }
 

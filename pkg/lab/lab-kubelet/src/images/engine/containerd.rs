@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 use super::{Engine, ImageConfig, Stored};
 use crate::images::reference::Reference;
 
-/// Mirrors and certificates of registries. Unlike containerd's service for kubelets, `ctr` reads them only when told to.
+/// Mirrors and certificates of registries. Unlike containerd's CRI service, `ctr` reads them only with a
+/// flag.
 const HOSTS: &str = "/etc/containerd/certs.d";
 /// An index may contain another one.
 const INDEXES_MAX: usize = 3;

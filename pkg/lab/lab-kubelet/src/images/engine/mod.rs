@@ -33,9 +33,9 @@ use self::real_image::ImageConfig;
 pub use self::real_image::RealImage;
 use super::reference::Reference;
 
-/// How long a failed pull is not repeated, by any node.
+/// How long all nodes wait before retrying a failed pull.
 const PULL_BACKOFF: Duration = Duration::from_secs(30);
-/// Beginnings of the variables by which users point an engine at its storage or socket.
+/// Prefixes of the environment variables that select an engine's storage or socket.
 const VARIABLES: [&str; 3] = ["CONTAINERD_", "CONTAINERS_", "REGISTRY_AUTH_FILE"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl fmt::Display for EngineKind {
     }
 }
 
-/// Why a container has no image. A kubelet reports each with a reason of its own.
+/// Why an image is unavailable. A kubelet reports a different reason for each case.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
     #[error("it is not present, and the pull policy is Never")]
@@ -75,7 +75,8 @@ struct Stored {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Record {
     kind: EngineKind,
-    /// Those of `lab up`: a node may be restarted, and the lab removed, from another shell.
+    /// The environment of `lab up`. It is stored because a node may be restarted, or the lab removed, from
+    /// another shell.
     variables: Vec<(String, String)>,
 }
 
@@ -86,7 +87,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Takes the first of these engines that works, for the lab that owns the directory.
+    /// Selects the first of these engines that works, for the lab that owns the directory.
     pub fn create(directory: &Path, kinds: &[EngineKind]) -> anyhow::Result<Self> {
         svcnet_files::private_directory(directory)?;
         for name in ["mounts", "pulls"] {
@@ -124,7 +125,7 @@ impl Engine {
         )
     }
 
-    /// None in a lab without real images.
+    /// Returns `None` in a lab without real images.
     pub fn open(directory: &Path) -> anyhow::Result<Option<Self>> {
         let path = directory.join("engine.json");
         let text = match fs::read(&path) {
@@ -141,10 +142,11 @@ impl Engine {
         self.record.kind
     }
 
-    /// Finds an image, or pulls it, and mounts it. A name is looked up each time, so that an image that was built again counts.
+    /// Finds or pulls an image, and mounts it. The name is resolved each time, so that a rebuilt image is
+    /// picked up.
     pub fn image(&self, name: &Reference, may_pull: bool) -> Result<RealImage, PullError> {
         let file = utf8_percent_encode(&name.qualified(), NON_ALPHANUMERIC).to_string();
-        // File names have at most 255 bytes, and the end of a name says most.
+        // File names have at most 255 bytes, and the end of an image name is its most specific part.
         let path = self
             .directory
             .join("pulls")
@@ -195,7 +197,7 @@ impl Engine {
     }
 
     fn mount(&self, name: &Reference, id: &str) -> anyhow::Result<PathBuf> {
-        // Several names may lead to one image.
+        // Several names may refer to one image.
         let _lock = lock(&self.directory.join("pulls").join(id))?;
         let at = self.directory.join("mounts").join(id);
         if fs::read_dir(&at).is_ok_and(|mut files| files.next().is_some()) {
@@ -208,7 +210,8 @@ impl Engine {
         Ok(at)
     }
 
-    /// Undoes all mounts below the directory, even if the engine has gone. The images stay in its storage.
+    /// Unmounts everything below the directory, even if the engine is no longer available. The images stay in
+    /// its storage.
     pub fn remove(directory: &Path) -> anyhow::Result<()> {
         let engine = Self::open(directory).ok().flatten();
         let mounts = fs::read_dir(directory.join("mounts")).into_iter().flatten();

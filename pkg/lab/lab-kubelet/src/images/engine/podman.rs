@@ -17,7 +17,7 @@ struct InspectedImage {
     config: ImageConfig,
 }
 
-/// By the short name, under which podman also finds what `podman build -t NAME` made.
+/// Looks up an image by its short name, under which podman also finds the result of `podman build -t NAME`.
 pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<Stored>> {
     let text = match engine.run(["image", "inspect", "--", &name.to_string()]) {
         Ok(text) => text,
@@ -26,7 +26,7 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
         Err(error) => return Err(error),
     };
     let found: Vec<InspectedImage> =
-        serde_json::from_str(&text).context("parse podman's description of it")?;
+        serde_json::from_str(&text).context("parse the output of podman image inspect")?;
     Ok(found.into_iter().next().map(|found| Stored {
         id: found.id,
         config: found.config,
@@ -34,7 +34,7 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
 }
 
 pub(super) fn pull(engine: &Engine, name: &Reference) -> anyhow::Result<()> {
-    // With the transport, no name can stand for a file of this machine.
+    // With an explicit transport, the name cannot refer to a local file.
     let source = format!("docker://{}", name.qualified());
     engine.run(["pull", "--quiet", &source]).map(drop)
 }

@@ -1,4 +1,4 @@
-//! What a real image says about its containers.
+//! The container defaults of a real image.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -69,7 +69,7 @@ impl RealImage {
     }
 }
 
-/// A plain file of an image. Its links do not lead to files of this machine.
+/// Reads a regular file of an image. Symbolic links cannot escape to the files of this machine.
 fn read(root: &Path, name: &str) -> Option<String> {
     let opened = ConfinedPath::open(root, Path::new(name), None).ok()?;
     let path = Some(opened.path()).filter(|path| path.is_file())?;

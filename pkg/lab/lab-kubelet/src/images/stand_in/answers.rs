@@ -1,4 +1,4 @@
-//! Texts about the request and the pod, as the small servers of tutorials answer them.
+//! Responses that describe the request and the pod, like those of the small servers in tutorials.
 
 use std::fmt::Write as _;
 
@@ -11,10 +11,10 @@ use super::http::{Handler, Request, Response};
 const NAME: &str = "svcnet stand-in";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// Answers every request with the same text, so that probes of any path succeed.
+/// Responds to every request with the same text, so that probes of any path succeed.
 pub(super) struct Answer {
     text: String,
-    /// Whether to fill in `{method}` and the like.
+    /// Whether to substitute `{method}` and similar placeholders.
     is_template: bool,
 }
 
@@ -33,7 +33,7 @@ impl Answer {
         }
     }
 
-    /// What traefik/whoami answers.
+    /// The response of traefik/whoami.
     pub(super) fn whoami(name: Option<&str>) -> Self {
         let mut text = name.map(|name| format!("Name: {name}\n")).unwrap_or_default();
         _ = writeln!(text, "Hostname: {}", hostname());
@@ -74,7 +74,7 @@ pub(super) fn hostname() -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Fills in one place after the other, so that a request cannot bring places of its own.
+/// Substitutes placeholders in a single pass, so that a request cannot inject its own.
 fn fill(template: &str, request: &Request<'_>) -> String {
     let mut text = String::new();
     let mut rest = template;
@@ -128,7 +128,7 @@ fn headers(request: &Request<'_>, line: impl Fn(&str, &str) -> String) -> String
     lines.collect()
 }
 
-/// `User-Agent`, as Go writes it, also for clients that send it in lower case.
+/// Canonicalizes a header name as Go does, as in `User-Agent`.
 fn capitalized(name: &str) -> String {
     let mut after_dash = true;
     let capital = |c: char| {
@@ -177,7 +177,8 @@ impl Handler for Agnhost {
             "/healthz" => String::new(),
             path => {
                 let text = format!(
-                    "{path}: the lab's agnhost knows /, /hostname, /clientip, /echo, /header and /healthz\n"
+                    "{path}: the lab's agnhost only supports /, /hostname, /clientip, /echo, /header and \
+                     /healthz\n"
                 );
                 return Response::text(StatusCode::NOT_FOUND, PLAIN, text);
             }

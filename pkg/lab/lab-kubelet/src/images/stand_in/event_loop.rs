@@ -16,14 +16,14 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use svcnet_netlink::memory;
 
 const CONNECTIONS_MAX: usize = 1000;
-/// As nginx closes idle connections.
-const IDLE_MAX: Duration = Duration::from_secs(75);
-/// An incomplete request may have this size.
+/// The keep-alive timeout of nginx.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// Maximum size of an incomplete request, in bytes.
 const INPUT_MAX: usize = 2 << 20;
 const CHUNK: usize = 64 << 10;
 const SIGNALS: Token = Token(0);
 
-/// What the connected sockets speak.
+/// The protocol of the connected sockets.
 pub(super) trait Protocol {
     /// Reads the request at the start of `input`, which may also contain the beginning of the next one.
     fn next(&mut self, input: &[u8], peer: &Peer) -> Next;
@@ -35,7 +35,7 @@ pub(super) trait Protocol {
     /// Takes a connection for which [`Self::next`] returned [`Next::Detach`], with the input so far.
     fn adopt(&mut self, _stream: std::net::TcpStream, _input: Vec<u8>, _peer: Peer) {}
 
-    /// SIGHUP.
+    /// Called on SIGHUP.
     fn reload(&mut self) {}
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Peer {
 #[derive(Debug)]
 pub(super) enum Next {
     Incomplete,
-    /// Incomplete; the client waits for this before it sends the rest.
+    /// The request is incomplete, and the client waits for this interim response before it sends the rest.
     Interim(&'static [u8]),
     Reply(Reply),
     /// The connection leaves the event loop: see [`Protocol::adopt`].
@@ -60,7 +60,7 @@ pub(super) struct Reply {
     /// Length of the request.
     pub(super) read: usize,
     pub(super) data: Vec<u8>,
-    /// Follows the data.
+    /// A file to send after the data.
     pub(super) file: Option<io::Take<File>>,
     pub(super) close: bool,
 }
@@ -95,7 +95,7 @@ impl Sockets {
     }
 }
 
-/// Both address families, or IPv4 if the kernel has no IPv6.
+/// Binds both address families, or only IPv4 if the kernel has no IPv6.
 fn bind<T>(port: u16, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
     let of = |ip: IpAddr| bind(SocketAddr::new(ip, port));
     of(Ipv6Addr::UNSPECIFIED.into())
@@ -111,18 +111,18 @@ struct Connection {
     sent: usize,
     file: Option<io::Take<File>>,
     close: bool,
-    /// Whether the client got its interim answer.
-    is_told: bool,
+    /// Whether the interim response was sent.
+    is_interim_sent: bool,
     is_detached: bool,
-    /// When it last sent or received something.
+    /// The time of the last read or write.
     active: Instant,
 }
 
-/// Serves until a signal ends the program.
+/// Serves until a signal terminates the program.
 pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Result<()> {
     let mut poll = Poll::new()?;
     let registry = poll.registry().try_clone()?;
-    // The first process of a container gets only the signals that it asks for.
+    // PID 1 of a container only receives the signals that it handles.
     let handled = [
         Signal::SIGTERM,
         Signal::SIGINT,
@@ -149,7 +149,7 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
     // Starting takes more code than serving.
     memory::let_go_of_text();
     loop {
-        let timeout = (!connections.is_empty()).then_some(IDLE_MAX);
+        let timeout = (!connections.is_empty()).then_some(IDLE_TIMEOUT);
         match poll.poll(&mut events, timeout) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             _ => {}
@@ -160,7 +160,7 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
                 while let Some(signal) = signals.read_signal()? {
                     match i32::try_from(signal.ssi_signo).map(Signal::try_from) {
                         Ok(Ok(Signal::SIGHUP)) => protocol.reload(),
-                        // The first process of a container inherits orphans, for example of `kubectl exec`.
+                        // PID 1 of a container inherits orphans, for example from `kubectl exec`.
                         Ok(Ok(Signal::SIGCHLD)) => reap(),
                         _ => return Ok(()),
                     }
@@ -175,7 +175,7 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
             } else if token < first {
                 receive(&sockets.udp[token - udp_first], protocol);
             } else if let Some(connection) = connections.get_mut(&token)
-                // A broken connection ends like a closed one.
+                // Treat a broken connection like a closed one.
                 && !connection.serve(protocol).unwrap_or(false)
                 && let Some(mut connection) = connections.remove(&token)
                 && connection.is_detached
@@ -184,9 +184,9 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
                 protocol.adopt(connection.stream.into(), connection.input, connection.peer);
             }
         }
-        if swept.elapsed() > IDLE_MAX {
+        if swept.elapsed() > IDLE_TIMEOUT {
             swept = Instant::now();
-            connections.retain(|_, connection| connection.active.elapsed() < IDLE_MAX);
+            connections.retain(|_, connection| connection.active.elapsed() < IDLE_TIMEOUT);
         }
     }
 }
@@ -197,12 +197,12 @@ fn reap() {
     {}
 }
 
-/// The next client. Closes the connection that was idle for longest if there are too many.
+/// Accepts the next client. If there are too many connections, closes the one that has been idle longest.
 fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) -> Option<Connection> {
     loop {
         let accepted = listener.accept();
         let is_full = connections.len() >= CONNECTIONS_MAX;
-        let failed = matches!(&accepted, Err(error) if !passes(error));
+        let failed = matches!(&accepted, Err(error) if !is_transient(error));
         if is_full || failed {
             let idle = connections.iter().min_by_key(|(_, connection)| connection.active);
             let idle = *idle?.0;
@@ -223,7 +223,7 @@ fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) 
                     sent: 0,
                     file: None,
                     close: false,
-                    is_told: false,
+                    is_interim_sent: false,
                     is_detached: false,
                     active: Instant::now(),
                 });
@@ -235,8 +235,9 @@ fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) 
     }
 }
 
-/// Whether an error of `accept` concerns no resource that closing a connection would free.
-fn passes(error: &io::Error) -> bool {
+/// Whether an error of `accept` is transient, and not caused by a resource that closing a connection would
+/// free.
+fn is_transient(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, Interrupted, WouldBlock};
     matches!(error.kind(), WouldBlock | Interrupted | ConnectionAborted)
 }
@@ -255,18 +256,18 @@ fn receive(socket: &UdpSocket, protocol: &mut dyn Protocol) {
                     client: canonical(client),
                     server,
                 };
-                // A lost answer is what UDP clients expect.
+                // UDP clients tolerate lost responses.
                 _ = socket.send_to(&protocol.datagram(&datagram[..length], &peer), client);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            // An ICMP error for an earlier answer.
+            // An ICMP error for an earlier response.
             Err(_) => {}
         }
     }
 }
 
 impl Connection {
-    /// Does what is possible without waiting. Returns false when the connection has ended or is detached.
+    /// Makes progress without blocking. Returns false once the connection is closed or detached.
     fn serve(&mut self, protocol: &mut dyn Protocol) -> io::Result<bool> {
         self.active = Instant::now();
         loop {
@@ -289,16 +290,16 @@ impl Connection {
                     self.sent = 0;
                     self.file = reply.file;
                     self.close = reply.close;
-                    self.is_told = false;
+                    self.is_interim_sent = false;
                 }
                 Next::Detach => {
                     self.is_detached = true;
                     return Ok(false);
                 }
-                Next::Interim(text) if !self.is_told => {
+                Next::Interim(text) if !self.is_interim_sent => {
                     self.output = text.to_vec();
                     self.sent = 0;
-                    self.is_told = true;
+                    self.is_interim_sent = true;
                 }
                 Next::Incomplete | Next::Interim(_) => {
                     if self.input.len() > INPUT_MAX {
@@ -322,7 +323,7 @@ impl Connection {
         Ok(length)
     }
 
-    /// Sends the answer. Returns false if the client has to read first.
+    /// Sends the response. Returns false if the socket would block.
     fn send(&mut self) -> io::Result<bool> {
         loop {
             while self.sent < self.output.len() {
@@ -340,7 +341,7 @@ impl Connection {
             let left = file.limit();
             if file.take(CHUNK as u64).read_to_end(&mut self.output)? == 0 {
                 self.file = None;
-                // A file that became shorter: the client waits for the rest.
+                // If the file was truncated, close the connection: the client would wait for the rest.
                 self.close |= left > 0;
             }
         }

@@ -38,13 +38,13 @@ pub(super) enum Body {
 }
 
 pub(super) trait Handler {
-    /// The header `Server`.
+    /// The value of the `Server` header.
     fn name(&self) -> &str;
     fn answer(&mut self, request: &Request<'_>) -> Response;
     fn datagram(&mut self, _input: &[u8], _peer: &Peer) -> Vec<u8> {
         Vec::new()
     }
-    /// SIGHUP: reads its configuration again.
+    /// Reloads the configuration, on SIGHUP.
     fn reload(&mut self) {}
 }
 
@@ -96,14 +96,14 @@ pub(super) fn date(time: Timestamp) -> String {
     time.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }
 
-/// What an answer depends on besides its content.
+/// The properties of a request that affect how the response is sent.
 struct Exchange<'a> {
     /// The first line of the request.
     line: String,
     headers: &'a [Header<'a>],
     /// Length of the request.
     read: usize,
-    /// Whether the client only wants the header.
+    /// Whether this is a HEAD request.
     is_head: bool,
     close: bool,
 }
@@ -167,7 +167,7 @@ impl<H: Handler> Protocol for Http<H> {
 }
 
 impl<H: Handler> Http<H> {
-    /// Answers a request that cannot be read. What follows it cannot be read either.
+    /// Responds to a malformed request. The input after it cannot be parsed either.
     fn refuse(&self, status: StatusCode, peer: &Peer) -> Next {
         let exchange = Exchange {
             line: String::new(),
@@ -220,7 +220,7 @@ fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, p
         "" => "-".to_string(),
         value => escaped(value),
     };
-    // A closed log must not end the server.
+    // A closed log must not terminate the server.
     _ = writeln!(
         io::stdout(),
         "{} - - [{}] \"{}\" {} {sent} \"{}\" \"{}\" \"{}\"",
@@ -234,7 +234,7 @@ fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, p
     );
 }
 
-/// As nginx writes characters that could end a field or a line.
+/// Escapes characters that could end a field or a line, as nginx does.
 fn escaped(text: &str) -> String {
     let escape = |c: char| match c {
         '"' | '\\' => format!("\\x{:02X}", u32::from(c)),

@@ -1,8 +1,8 @@
 //! The servers that stand in for those of images: `svcnet stand-in KIND [ARGUMENT]...`, inside a container.
 //!
-//! Hundreds of them run in a lab, so one costs next to nothing at rest: a single thread that waits without a timer.
+//! Hundreds of them run in a lab, so an idle one must cost almost nothing: a single thread that waits without a timer.
 //!
-//! | module | what |
+//! | module | content |
 //! |---|---|
 //! | [`event_loop`] | sockets and connections |
 //! | [`http`] | requests, responses and the access log |
@@ -47,7 +47,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 fn run(arguments: &[String]) -> anyhow::Result<()> {
     let Some((kind, arguments)) = arguments.split_first() else {
-        bail!("no kind of server: this command runs inside the containers of labs");
+        bail!("the server kind is missing: this command is meant for the containers of a lab");
     };
     let flags = Flags(arguments);
     match kind.as_str() {
@@ -102,7 +102,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
             }
             redis::client(host, port, command)
         }
-        other => bail!("{other:?} is not a known kind of server"),
+        other => bail!("unknown server kind {other:?}"),
     }
 }
 
@@ -124,7 +124,7 @@ fn answer(arguments: &[String]) -> anyhow::Result<()> {
     Ok(event_loop::run(sockets, &mut protocol)?)
 }
 
-/// Waits for a signal.
+/// Sleeps until a signal arrives.
 fn wait() -> anyhow::Result<()> {
     serve(&[], &[], Answer::text(""))
 }
@@ -147,7 +147,7 @@ fn nginx(flags: &Flags<'_>) -> anyhow::Result<()> {
         let pid = std::fs::read_to_string(NGINX_PID)
             .ok()
             .and_then(|pid| pid.trim().parse().ok());
-        let pid = pid.with_context(|| format!("no server runs here: {NGINX_PID} names none"))?;
+        let pid = pid.with_context(|| format!("nginx is not running: no valid PID in {NGINX_PID}"))?;
         return Ok(kill(Pid::from_raw(pid), signal)?);
     }
     let site = Site::nginx(Path::new(config))?;
@@ -175,12 +175,12 @@ fn agnhost(flags: &Flags<'_>) -> anyhow::Result<()> {
         Some("test-webserver") => serve(&flags.ports("port", &[80])?, &[], Answer::text("")),
         Some("pause") | None => wait(),
         Some(other) => {
-            bail!("agnhost {other}: the lab knows netexec, serve-hostname, test-webserver and pause")
+            bail!("agnhost {other}: the lab only supports netexec, serve-hostname, test-webserver and pause")
         }
     }
 }
 
-/// Flags as Go's programs take them: `-name value`, `--name=value`.
+/// Flags in Go's syntax: `-name value`, `--name=value`.
 pub(super) struct Flags<'a>(pub(super) &'a [String]);
 
 impl<'a> Flags<'a> {

@@ -1,4 +1,4 @@
-//! The part of nginx's configuration that tutorials use. What the stand-in does not know, it names.
+//! Parses the subset of nginx's configuration that tutorials use, and reports unsupported directives.
 
 use std::path::{Path, PathBuf};
 use std::vec::IntoIter;
@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 
 use super::site::{Location, Rules, Server};
 
-/// Directives without effect on the content of answers in a lab, and beginnings of such names.
+/// Directives, and prefixes of directives, that do not affect responses in a lab.
 const HARMLESS: &[&str] = &[
     "absolute_redirect",
     "access_log",
@@ -36,7 +36,7 @@ const HARMLESS: &[&str] = &[
     "types",
 ];
 
-/// Of files that include others.
+/// Maximum nesting depth of `include`.
 const DEPTH_MAX: u8 = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
             ..Rules::default()
         };
         let outer = Rules {
-            // Such as `upstream`: the locations that need it say so.
+            // Locations that need such a directive, for example `upstream`, report it themselves.
             unsupported: None,
             ..rules(&directive.block, &outer)
         };
@@ -148,7 +148,7 @@ fn rules(block: &[Directive], outer: &Rules) -> Rules {
 /// The directives of a file and of those that it includes.
 fn directives(path: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
     if depth > DEPTH_MAX {
-        bail!("{} is included by itself", path.display());
+        bail!("{} includes itself", path.display());
     }
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     let mut words = words(&text)
@@ -176,7 +176,7 @@ fn words(text: &str) -> anyhow::Result<Vec<Word>> {
             '"' | '\'' => {
                 let mut word = String::new();
                 loop {
-                    match chars.next().context("a quotation mark is not closed")? {
+                    match chars.next().context("unterminated quoted string")? {
                         end if end == c => break,
                         '\\' => match chars.next() {
                             Some('n') => word.push('\n'),
@@ -327,7 +327,7 @@ mod tests {
             ("http { server { listen 80 }", "unexpected"),
             ("http {", "unexpected end of file"),
             ("http { server { root \"/srv; } }", "quotation mark"),
-            ("include nginx.conf;", "included by itself"),
+            ("include nginx.conf;", "includes itself"),
         ] {
             std::fs::write(&path, text).unwrap();
             let error = format!("{:#}", read(&path).unwrap_err());

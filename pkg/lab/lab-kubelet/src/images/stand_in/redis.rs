@@ -1,4 +1,5 @@
-//! The part of Redis that tutorials use: strings, counters, lists and expiry, in memory. `redis-cli` is part of it.
+//! The subset of Redis that tutorials use: strings, counters, lists and expiry, in memory. Includes
+//! `redis-cli`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
@@ -9,7 +10,7 @@ use anyhow::Context as _;
 
 use super::event_loop::{Next, Peer, Protocol, Reply};
 
-/// Of one command.
+/// Maximum number of words in a command.
 const WORDS_MAX: usize = 1 << 16;
 const WORD_MAX: usize = 1 << 20;
 
@@ -111,7 +112,7 @@ fn parse(input: &[u8]) -> Result<Option<Parsed>, &'static str> {
     Ok(Some((words, end)))
 }
 
-/// The line that starts there, and where the next one does.
+/// Returns the line at `start`, and the offset of the next one.
 fn line(input: &[u8], start: usize) -> Option<(&[u8], usize)> {
     let rest = &input[start..];
     let length = rest.iter().position(|b| *b == b'\n')?;
@@ -120,7 +121,7 @@ fn line(input: &[u8], start: usize) -> Option<(&[u8], usize)> {
 }
 
 struct Command {
-    /// In capitals.
+    /// The command name, in upper case.
     name: String,
     arguments: Vec<Vec<u8>>,
 }
@@ -213,7 +214,8 @@ impl Redis {
             }
             name => {
                 return Err(format!(
-                    "ERR unknown command '{name}': the lab's stand-in for Redis knows strings, counters, lists and expiry"
+                    "ERR unknown command '{name}': the lab's stand-in for Redis only supports strings, \
+                     counters, lists and expiry"
                 ));
             }
         })
@@ -330,7 +332,7 @@ fn integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// A moment from now, in units of so many milliseconds.
+/// The time `count` units from now. `unit` is in milliseconds.
 fn after(count: i64, unit: u64) -> Result<Instant, String> {
     let wait = u64::try_from(count)
         .ok()
@@ -339,7 +341,7 @@ fn after(count: i64, unit: u64) -> Result<Instant, String> {
     time.ok_or_else(|| "ERR invalid expire time".to_string())
 }
 
-/// `*` stands for any text, `?` for one character.
+/// Matches a glob: `*` matches any text, `?` one character.
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
     // The last star, and where its text ends so far.
@@ -411,7 +413,7 @@ impl Answer {
         })
     }
 
-    /// As redis-cli prints it: plain for scripts, with types for people.
+    /// Formats the reply as redis-cli does: raw for scripts, with types for terminals.
     fn shown(&self, is_plain: bool) -> String {
         let lossy = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         match self {

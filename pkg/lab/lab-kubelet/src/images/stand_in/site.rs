@@ -12,14 +12,14 @@ use super::answers::hostname;
 use super::http::{Body, Handler, Request, Response, date};
 use super::nginx_config;
 
-/// Says what answers. Tutorials look for `nginx`.
+/// The `Server` header. It must contain `nginx`, which tutorials look for.
 pub(super) const NGINX: &str = "nginx (svcnet stand-in)";
 
 #[derive(Debug)]
 pub(super) struct Site {
     name: &'static str,
     servers: Vec<Server>,
-    /// nginx's, to read it again.
+    /// The path of nginx's configuration, for reloading.
     config: Option<PathBuf>,
 }
 
@@ -38,17 +38,17 @@ pub(super) struct Location {
     pub(super) rules: Rules,
 }
 
-/// How requests are answered. A location takes over what it does not set itself.
+/// The rules for responses. A location inherits those that it does not set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Rules {
     pub(super) root: PathBuf,
-    /// In place of `root` and the location's path.
+    /// Replaces `root` and the location's path.
     pub(super) alias: Option<PathBuf>,
     pub(super) index: Vec<String>,
     pub(super) returns: Option<(StatusCode, String)>,
     pub(super) try_files: Vec<String>,
     pub(super) headers: Vec<(String, String)>,
-    /// A directive without which the answer would be wrong.
+    /// An unsupported directive without which the response would be wrong.
     pub(super) unsupported: Option<String>,
 }
 
@@ -121,7 +121,7 @@ impl Site {
 
     fn respond(&self, request: &Request<'_>, rules: &Rules, matched: &str) -> Response {
         if let Some(directive) = &rules.unsupported {
-            let text = format!("This stand-in for nginx does not know `{directive}`.\n");
+            let text = format!("This stand-in for nginx does not support `{directive}`.\n");
             return Response::text(StatusCode::NOT_IMPLEMENTED, "text/plain", text);
         }
         if let Some((status, text)) = &rules.returns {
@@ -251,7 +251,7 @@ impl Handler for Site {
         let Some(config) = &self.config else { return };
         match nginx_config::read(config) {
             Ok(servers) => self.servers = servers,
-            Err(error) => eprintln!("nginx: {error:#}; the previous configuration stays in force"),
+            Err(error) => eprintln!("nginx: {error:#}; keeping the previous configuration"),
         }
     }
 }
@@ -274,7 +274,7 @@ fn relative(path: &str) -> Option<PathBuf> {
     Some(relative)
 }
 
-/// Fills in nginx's usual variables.
+/// Expands nginx's common variables.
 fn expand(text: &str, request: &Request<'_>) -> String {
     let mut expanded = String::new();
     let mut rest = text;
@@ -426,7 +426,7 @@ mod tests {
             ("/any/page", "\r\n\r\napp"),
             ("/who", "\r\n\r\nGET /who from 10.244.1.2"),
             ("/old/x", "Location: /new\r\n"),
-            ("/api/x", "does not know `proxy_pass`"),
+            ("/api/x", "does not support `proxy_pass`"),
         ] {
             let answer = get(&mut site, path);
             assert!(answer.contains(found), "{path}: {answer}");

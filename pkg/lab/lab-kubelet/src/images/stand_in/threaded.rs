@@ -34,10 +34,10 @@ const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// An uncompressed `HealthCheckResponse` of 2 bytes, with the status `SERVING`.
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 0x08, 1];
 
-/// Answers HTTP and HTTPS with a template, and gRPC health checks with `SERVING`.
+/// Responds to HTTP and HTTPS with a template, and to gRPC health checks with `SERVING`.
 pub(super) struct AnyProtocol {
     plain: Http<Answer>,
-    /// Each thread holds a reference, which counts them.
+    /// Each thread holds a reference, so the reference count is the number of threads.
     shared: Arc<Shared>,
 }
 

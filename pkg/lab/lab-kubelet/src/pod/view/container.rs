@@ -6,12 +6,12 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// When a container runs.
+/// The role of a container in the pod's lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContainerKind {
-    /// One after another, before the others.
+    /// Init containers run sequentially, before the others.
     Init,
-    /// An init container that goes on beside the others.
+    /// An init container that keeps running alongside the others.
     Sidecar,
     Main,
     /// Added by `kubectl debug`.
@@ -38,7 +38,7 @@ pub(crate) struct Container {
     pub(crate) startup_probe: Option<Probe>,
     pub(crate) stdin: bool,
     pub(crate) stdin_once: bool,
-    /// Only of ephemeral containers.
+    /// Only set for ephemeral containers.
     pub(crate) target_container_name: String,
     pub(crate) termination_message_path: String,
     pub(crate) termination_message_policy: String,
@@ -109,7 +109,7 @@ pub(crate) struct Lifecycle {
     pub(crate) stop_signal: String,
 }
 
-/// What a hook or a probe does.
+/// The action of a hook or a probe.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Handler {
@@ -187,7 +187,7 @@ pub(crate) enum ProbeKind {
     Readiness,
 }
 
-/// As the API server sets them.
+/// The defaults of the API server.
 impl Default for Probe {
     fn default() -> Self {
         Self {
@@ -221,7 +221,7 @@ pub(crate) struct Resources {
     pub(crate) requests: BTreeMap<String, Value>,
 }
 
-/// Of a pod or of a container, which takes precedence.
+/// The security context of a pod or a container. The container's takes precedence.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct SecurityContext {
@@ -252,7 +252,7 @@ impl Container {
         }
     }
 
-    /// The number of a port that may be given by its name.
+    /// Resolves a port that may be given by name.
     pub(crate) fn port(&self, port: &IntOrString) -> Option<u16> {
         match port {
             IntOrString::Int(number) => u16::try_from(*number).ok(),

@@ -1,4 +1,4 @@
-//! A pod as the API describes it, reduced to what a kubelet carries out.
+//! A Pod object, reduced to the fields that a kubelet implements.
 
 mod container;
 mod volume;
@@ -13,7 +13,7 @@ use svcnet_runtime::WholeObject;
 pub(crate) use self::container::*;
 pub(crate) use self::volume::*;
 
-/// What Kubernetes gives containers to end, in seconds.
+/// The default termination grace period of Kubernetes, in seconds.
 const GRACE_DEFAULT: u64 = 30;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -22,13 +22,13 @@ pub(crate) struct PodView {
     pub(crate) uid: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
-    /// How many seconds its containers have to end, once the pod is being deleted.
+    /// The grace period in seconds, once the pod is being deleted.
     pub(crate) deletion: Option<u64>,
     pub(crate) spec: PodSpec,
     pub(crate) observed: ObservedStatus,
 }
 
-/// What the status says that this node has not written, or wrote before it lost its own records.
+/// Status fields that another client wrote, or that this node wrote before it lost its stored state.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ObservedStatus {
@@ -152,7 +152,7 @@ impl PodView {
         }
     }
 
-    /// How many seconds containers have to end.
+    /// The termination grace period, in seconds.
     pub(crate) fn grace(&self) -> u64 {
         let own = self.spec.termination_grace_period_seconds;
         self.deletion

@@ -46,14 +46,14 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Chooses and formats the lines that a client wants.
+/// Selects and formats the lines that a client requested.
 #[derive(Debug)]
 pub(super) struct Selection {
-    /// Lines that precede the wanted ones.
+    /// The number of lines to skip.
     skip: u64,
     since: Option<Timestamp>,
     timestamps: bool,
-    /// Bytes that the client still wants.
+    /// The remaining bytes of the client's limit.
     left: Option<u64>,
     /// Whether a line of stdout or stderr has begun.
     has_begun: [bool; 2],
@@ -71,12 +71,12 @@ impl Selection {
         }
     }
 
-    /// Whether the client has got all that it wants.
+    /// Whether the client's limit is reached.
     pub(super) fn is_complete(&self) -> bool {
         self.left == Some(0)
     }
 
-    /// Appends what the client gets of an entry.
+    /// Appends the selected part of an entry.
     pub(super) fn add(&mut self, entry: &Entry<'_>, output: &mut Vec<u8>) {
         if self.skip > 0 {
             self.skip -= u64::from(entry.ends_line());

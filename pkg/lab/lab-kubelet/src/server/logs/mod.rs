@@ -21,15 +21,15 @@ use tokio::time::sleep;
 use self::lines::{Entry, Selection};
 use crate::container::LogOptions;
 
-/// How much is read at once, in bytes.
+/// Size of one read, in bytes.
 const READ_MAX: usize = 64 << 10;
-/// Interval between looks for new output.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval between checks for new output.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub type LogStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// The lines of a log file and its predecessor that a client wants. If it follows them, those to come too: until `ended` is ready, and all
-/// is read. A missing file is an empty one.
+/// Streams the requested lines of a log file and its rotated predecessor. With `follow`, continues until
+/// `ended` completes and everything is read. A missing file counts as empty.
 pub fn read(log: PathBuf, options: LogOptions, ended: BoxFuture<'static, ()>) -> LogStream {
     let reader = once(async move { Reader::open(log, &options, ended).await });
     let chunks = |reader| {
@@ -46,7 +46,7 @@ pub fn options(query: &str) -> anyhow::Result<LogOptions> {
     super::request::log_options(query, Timestamp::now()).map_err(|error| anyhow::Error::msg(error.why))
 }
 
-/// Formats batches of lines that come from elsewhere than a file. The source applies `tail_lines` and `follow`.
+/// Formats batches of lines from a source other than a file. The source applies `tail_lines` and `follow`.
 pub fn format(
     batches: impl Stream<Item = Vec<(Timestamp, String)>> + Send + 'static,
     options: &LogOptions,
@@ -66,11 +66,11 @@ pub fn format(
 
 struct Reader {
     log: PathBuf,
-    /// The oldest one is being read.
+    /// The open files. The oldest one is being read.
     files: VecDeque<File>,
     entries: Entries,
     selection: Selection,
-    /// Until when to wait for more.
+    /// Completes when no more output will be written.
     ended: Option<BoxFuture<'static, ()>>,
 }
 
@@ -123,9 +123,9 @@ impl Reader {
         Ok(None)
     }
 
-    /// Waits for more output, or for the end of the container. Then everything has been written, but perhaps not read yet.
+    /// Waits for more output, or for the container to exit. After the exit, some output may still be unread.
     async fn has_more(&mut self) -> io::Result<bool> {
-        // The former file is read to its end before its successor.
+        // The rotated file is read to its end before its successor.
         if let Some(newer) = open(&self.log).await?
             && !is_same(self.files.back(), &newer).await?
         {
@@ -137,7 +137,7 @@ impl Reader {
         };
         tokio::select! {
             () = ended => self.ended = None,
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
         Ok(true)
     }
@@ -180,10 +180,10 @@ async fn count_lines(file: &mut File) -> io::Result<u64> {
     }
 }
 
-/// Cuts the bytes of log files into entries.
+/// Splits the bytes of log files into entries.
 #[derive(Debug, Default)]
 struct Entries {
-    /// The beginning of one whose end is not read yet.
+    /// The beginning of an incomplete entry.
     rest: Vec<u8>,
 }
 

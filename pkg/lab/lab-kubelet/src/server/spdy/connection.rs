@@ -21,7 +21,8 @@ pub(in crate::server) struct Stream {
     pub(in crate::server) output: Output,
 }
 
-/// Gives the streams that the client opens to a session, until that has ended or the client has gone.
+/// Passes the streams that the client opens to a session, until the session finishes or the client
+/// disconnects.
 pub(in crate::server) async fn serve<S, F>(client: S, session: impl FnOnce(mpsc::Receiver<Stream>) -> F)
 where
     S: AsyncRead + AsyncWrite,
@@ -43,21 +44,21 @@ where
 
 struct OpenStreams {
     streams: HashMap<u32, OpenStream>,
-    /// The latest one that the client has opened.
+    /// The ID of the last stream that the client opened.
     last: u32,
     frames: mpsc::Sender<Frame>,
     opened: mpsc::Sender<Stream>,
 }
 
 struct OpenStream {
-    /// `None` once the client has ended its side.
+    /// `None` once the client has closed its side.
     input: Option<mpsc::Sender<Bytes>>,
     /// Closed once this side has finished.
     reset: watch::Sender<bool>,
 }
 
 impl OpenStreams {
-    /// Passes on what the client sends, until it leaves.
+    /// Dispatches the client's frames until it disconnects.
     async fn receive<R: AsyncRead + Unpin>(mut self, mut client: Reader<R>) {
         loop {
             match client.next().await {
@@ -76,7 +77,7 @@ impl OpenStreams {
                         open.reset.send_replace(true);
                     }
                 }
-                // Even ids are those of this side's own pings.
+                // Even IDs belong to the server's own pings.
                 Ok(Event::Ping(id)) if id & 1 == 1 => self.send(ping(id)).await,
                 Ok(Event::Ping(_) | Event::Other) => {}
                 Ok(Event::Leave) => return,

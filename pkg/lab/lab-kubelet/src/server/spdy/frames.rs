@@ -14,7 +14,7 @@ const CONTROL_MAX: usize = 16 << 10;
 const CONTROL: u32 = 0x8003_0000;
 const IS_CONTROL: u32 = 0x8000_0000;
 const LENGTH: u32 = 0x00ff_ffff;
-/// The sender ends the stream with this frame.
+/// The FIN flag: the sender closes the stream with this frame.
 const LAST: u8 = 1;
 
 const OPEN: u32 = 1;
@@ -24,14 +24,14 @@ const PING: u32 = 6;
 const LEAVE: u32 = 7;
 const HEADERS: u32 = 8;
 
-/// Reason of a reset: the stream was refused before anything was done for it.
+/// The reset status `REFUSED_STREAM`: the stream was not processed.
 const REFUSED: u32 = 3;
 /// A header block without headers: an uncompressed block of four bytes, and an empty one that makes the reader deliver it.
 const NO_HEADERS: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 /// The beginning of a zlib stream.
 const ZLIB: [u8; 2] = [0x78, 1];
 
-/// What a client has sent.
+/// An event from the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::server) enum Event {
     /// `SYN_STREAM`
@@ -48,7 +48,7 @@ pub(in crate::server) enum Event {
     },
     /// `RST_STREAM`
     Reset(u32),
-    /// Expects the same frame back.
+    /// `PING`, which must be echoed.
     Ping(u32),
     /// `GOAWAY`
     Leave,
@@ -99,7 +99,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         control(first, is_last, &content, &mut self.headers)
     }
 
-    /// What has arrived of the current data frame.
+    /// Returns the available part of the current data frame.
     async fn data(&mut self) -> io::Result<Event> {
         let most = self.left.min(CHUNK_MAX);
         self.buffer.resize(most, 0);
@@ -146,7 +146,7 @@ fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader
                 is_last,
             })
         }
-        // Their headers mean nothing here, but later ones refer to them.
+        // Their headers are unused, but later blocks depend on the decompressor's state.
         REPLY | HEADERS => headers.read(rest).map(|_| Event::Other),
         RESET => Ok(Event::Reset(number)),
         PING => Ok(Event::Ping(number)),
@@ -188,8 +188,8 @@ pub(in crate::server) fn encode(frame: Frame) -> Vec<u8> {
         Frame::Data(stream, bytes) => data(stream, 0, &bytes),
         Frame::End(stream) => data(stream, LAST, &[]),
         Frame::Raw(bytes) => bytes.into(),
-        // The ids of a server are even.
-        Frame::Beat => ping(2),
+        // Servers use even IDs.
+        Frame::Heartbeat => ping(2),
         // The client closes the connection once all its streams have ended.
         Frame::Finish => Vec::new(),
     }
@@ -216,7 +216,7 @@ pub(super) mod tests {
         )
     }
 
-    /// All that a client has sent, and why the reader stopped.
+    /// Returns all events in the input, and why the reader stopped.
     fn read(bytes: &[u8]) -> (Vec<Event>, io::ErrorKind) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
@@ -240,7 +240,7 @@ pub(super) mod tests {
         let data = Frame::Data(3, Bytes::from_static(b"ab"));
         assert_eq!(encode(data), b"\0\0\0\x03\0\0\0\x02ab");
         assert_eq!(encode(Frame::End(3)), b"\0\0\0\x03\x01\0\0\0");
-        assert_eq!(encode(Frame::Beat), b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x02");
+        assert_eq!(encode(Frame::Heartbeat), b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x02");
     }
 
     #[test]

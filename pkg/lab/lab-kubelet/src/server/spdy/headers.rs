@@ -4,7 +4,7 @@ use std::io;
 
 use flate2::{Decompress, FlushDecompress, Status};
 
-/// Limit on the headers of a frame, in bytes. Those of kubectl have less than 100.
+/// Limit on the headers of a frame, in bytes. kubectl sends fewer than 100.
 const HEADERS_MAX: usize = 16 << 10;
 
 /// The dictionary with which clients compress (SPDY/3, section 2.6.10.1): these names, each after its length, then the text.
@@ -19,7 +19,7 @@ const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410
     Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, \
     GMTchunked,text/html,image/png,image/jpg,image/gif,application/xml,application/xhtml+xml,text/plain,text/javascript,\
     publicprivatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
-/// Its checksum, which a client that uses it sends.
+/// The dictionary's checksum, which a client sends if it uses the dictionary.
 const DICTIONARY_ID: [u8; 4] = 0xe3c6_a7c2_u32.to_be_bytes();
 /// In the second byte of a zlib stream: whether such a checksum follows.
 const HAS_DICTIONARY: u8 = 0x20;
@@ -35,7 +35,7 @@ fn dictionary() -> Vec<u8> {
     dictionary
 }
 
-/// Names are in lower case.
+/// Headers, with names in lower case.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::server) struct Headers(Vec<(String, String)>);
 
@@ -111,13 +111,13 @@ fn decompress(inflate: &mut Decompress, mut compressed: &[u8]) -> io::Result<Vec
             || text.len() > HEADERS_MAX
             || read == 0 && text.len() == written && !is_full
         {
-            return Err(invalid("too many headers, or damaged ones"));
+            return Err(invalid("too many or malformed headers"));
         }
         text.reserve(text.capacity());
     }
 }
 
-/// A number of pairs, each a name and a value after their lengths.
+/// Parses a count, followed by that many length-prefixed names and values.
 fn parse(mut text: &[u8]) -> Option<Headers> {
     let count = number(&mut text)?;
     let mut headers = Headers::default();
