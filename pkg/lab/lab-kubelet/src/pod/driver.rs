@@ -39,6 +39,11 @@ pub(crate) trait Driver: Send + Sync + 'static {
     /// The addresses of the node, the primary one first.
     fn node_ips(&self) -> &[IpAddr];
 
+    /// The clock of the pod's deadlines and status.
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
     /// Watches the ConfigMaps and Secrets that the pod uses.
     fn watch_sources(&self, _view: &PodView) -> PodSources {
         PodSources::default()

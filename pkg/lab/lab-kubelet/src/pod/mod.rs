@@ -19,6 +19,7 @@
 
 mod access;
 mod api;
+mod clock;
 mod driver;
 mod entry;
 mod environment;

@@ -9,7 +9,7 @@
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
@@ -23,6 +23,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::api;
+use super::clock::SteadyClock;
 use super::driver::{Driver, Launched, Snapshot};
 use super::handler::Target;
 use super::state::PodState;
@@ -96,7 +97,7 @@ impl StandalonePod {
             facts: Mutex::default(),
         });
         let (views, receiver) = watch::channel(view.clone());
-        let state = PodState::new(Timestamp::now());
+        let state = PodState::new(driver.now());
         let worker = Worker::new(driver.clone(), receiver, state, Survivors::new());
 
         let terminate = async {
@@ -154,6 +155,7 @@ struct StandaloneDriver {
 
 #[derive(Default)]
 struct Facts {
+    clock: SteadyClock,
     /// The first fatal error.
     failure: Option<anyhow::Error>,
     /// The last readiness check of the current run.
@@ -224,6 +226,10 @@ impl StandaloneDriver {
 impl Driver for StandaloneDriver {
     fn node_ips(&self) -> &[IpAddr] {
         &self.pod.node_ips
+    }
+
+    fn now(&self) -> Timestamp {
+        self.facts().clock.read(Timestamp::now(), Instant::now())
     }
 
     fn record_event(&self, _: &PodView, notice: Notice) {

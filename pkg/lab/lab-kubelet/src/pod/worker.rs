@@ -89,7 +89,7 @@ impl Worker {
     /// Runs until the pod is gone.
     pub(crate) async fn run(mut self) {
         loop {
-            let now = Timestamp::now();
+            let now = self.driver.now();
             let plan = plan(&self.view, &self.state, now);
             for operation in &plan.operations {
                 tracing::debug!(object.ns = %self.view.key.namespace, object.name = %self.view.key.name, ?operation, "pod");
@@ -114,7 +114,7 @@ impl Worker {
 
     async fn wait(&mut self, again: Option<Timestamp>) {
         let pause = again.map(|again| {
-            let pause = again.duration_since(Timestamp::now());
+            let pause = again.duration_since(self.driver.now());
             Instant::now() + Duration::try_from(pause).unwrap_or_default()
         });
         let pause = [pause, self.report.again].into_iter().flatten().min();
@@ -145,7 +145,7 @@ impl Worker {
     }
 
     fn observe(&mut self, observation: Observation) {
-        let notice = self.state.take(&self.view, observation, Timestamp::now());
+        let notice = self.state.take(&self.view, observation, self.driver.now());
         self.record_events(notice);
     }
 
@@ -217,7 +217,7 @@ impl Worker {
             }
             Operation::Remove => {
                 // The Job controller needs the pod's final status, and keeps its object until then.
-                let last = self.status(Timestamp::now());
+                let last = self.status(self.driver.now());
                 let last = last.filter(|last| self.report.accepted.as_ref() != Some(last));
                 Box::pin(async move { observed(Observation::Removed(driver.remove(pod, last).await)) })
             }

@@ -1,0 +1,46 @@
+//! A wall clock that never runs backwards.
+//!
+//! A pod's deadlines are timestamps. If NTP steps a host's clock back, as after a boot with the RTC in local time, probes and
+//! restarts would stall for the length of the step.
+
+use std::time::Instant;
+
+use jiff::Timestamp;
+
+#[derive(Debug, Default)]
+pub(super) struct SteadyClock {
+    /// The last reading.
+    last: Option<(Timestamp, Instant)>,
+}
+
+impl SteadyClock {
+    /// Follows `wall` when it steps forward, and the monotonic clock otherwise.
+    pub(super) fn read(&mut self, wall: Timestamp, monotonic: Instant) -> Timestamp {
+        let steady = self
+            .last
+            .and_then(|(time, at)| time.checked_add(monotonic.duration_since(at)).ok());
+        let now = steady.map_or(wall, |steady| steady.max(wall));
+        self.last = Some((now, monotonic));
+        now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_forward_steps_are_followed() {
+        let (mut clock, start) = (SteadyClock::default(), Instant::now());
+        let mut read = |wall, elapsed| {
+            let wall = Timestamp::from_second(wall).unwrap();
+            clock.read(wall, start + Duration::from_secs(elapsed)).as_second()
+        };
+        assert_eq!(read(10_000, 0), 10_000);
+        assert_eq!(read(2_801, 1), 10_001);
+        assert_eq!(read(2_803, 3), 10_003);
+        assert_eq!(read(50_000, 4), 50_000);
+    }
+}
