@@ -326,7 +326,7 @@ mod tests {
         for (text, problem) in [
             ("http { server { listen 80 }", "unexpected"),
             ("http {", "unexpected end of file"),
-            ("http { server { root \"/srv; } }", "quotation mark"),
+            ("http { server { root \"/srv; } }", "unterminated quoted string"),
             ("include nginx.conf;", "includes itself"),
         ] {
             std::fs::write(&path, text).unwrap();
