@@ -1,10 +1,13 @@
-//! Pod networks: a network namespace for each pod, connected by the CNI plugin, which is called as a container runtime calls it.
+//! Pod networking: one network namespace per pod, connected by calling the CNI plugin as a container runtime
+//! does.
 
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_netlink::link::Change;
@@ -13,6 +16,8 @@ use svcnet_netlink::{Rtnl, rt, sysctl};
 
 /// The first port that any user may listen on. Container runtimes set it to 0 in the namespaces of pods.
 const UNPRIVILEGED_PORTS: &str = "net/ipv4/ip_unprivileged_port_start";
+/// Delay between calls of ADD while the agent is starting.
+const AGENT_RETRY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CniError {
@@ -21,7 +26,7 @@ pub enum CniError {
     #[error("CNI {command}: {message} (code {code})")]
     Refused {
         command: &'static str,
-        /// As in the CNI specification.
+        /// The error code, as in the CNI specification.
         code: u32,
         message: String,
     },
@@ -30,8 +35,13 @@ pub enum CniError {
 }
 
 impl CniError {
-    /// Whether the agent may still be starting: codes 5 (I/O), 11 (try again), 50 and 51 (not available).
+    #[deprecated(note = "renamed to `is_transient`")]
     pub fn is_passing(&self) -> bool {
+        self.is_transient()
+    }
+
+    /// Whether the agent may still be starting: codes 5 (I/O), 11 (try again), 50 and 51 (not available).
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::Refused {
@@ -42,7 +52,7 @@ impl CniError {
     }
 }
 
-/// A pod's place in the network.
+/// A pod's network attachment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
     /// Name of the pod's network namespace.
@@ -67,7 +77,7 @@ pub struct Added {
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 struct AddedIp {
-    /// With its prefix length, as in 10.244.1.2/32.
+    /// The address with its prefix length, as in 10.244.1.2/32.
     address: String,
 }
 
@@ -113,16 +123,50 @@ impl Added {
     }
 }
 
+/// Prepares the new network namespace of a pod and calls ADD. Retries transient errors while `keep_waiting` returns true.
+pub fn connect(
+    netns: &NetNs,
+    attachment: &Attachment,
+    run_dir: &Path,
+    keep_waiting: impl Fn() -> bool,
+) -> anyhow::Result<Added> {
+    prepare(netns).with_context(|| format!("prepare {}", attachment.netns))?;
+
+    let mut is_first = true;
+    loop {
+        match add(attachment, run_dir) {
+            Ok(added) => return Ok(added),
+            Err(error) if error.is_transient() && keep_waiting() => {
+                tracing::debug!(%error, "waiting for the agent");
+                std::thread::sleep(AGENT_RETRY);
+            }
+            // The pod may still hold a lease for a namespace that is gone, as after a reboot.
+            Err(CniError::Refused { .. }) if is_first => del(attachment, run_dir)?,
+            Err(error) => return Err(error.into()),
+        }
+        is_first = false;
+    }
+}
+
+/// Calls DEL and deletes the pod's network namespace. Idempotent.
+pub fn disconnect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<()> {
+    del(attachment, run_dir)?;
+    match netns::delete(&attachment.netns) {
+        Err(error) if !error.is_gone() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Prepares the new namespace of a pod.
 pub fn prepare(netns: &NetNs) -> anyhow::Result<()> {
-    raise_loopback(netns)?;
+    set_loopback_up(netns)?;
     match netns.run(|| sysctl::set(UNPRIVILEGED_PORTS, "0"))? {
         Err(error) if !error.is_gone() => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-fn raise_loopback(netns: &NetNs) -> Result<(), rt::Error> {
+fn set_loopback_up(netns: &NetNs) -> Result<(), rt::Error> {
     let mut rtnl = Rtnl::open_in(netns)?;
     match rtnl.link("lo")? {
         Some(found) => rtnl.change_link(found.index, &Change::up()),
@@ -130,7 +174,7 @@ fn raise_loopback(netns: &NetNs) -> Result<(), rt::Error> {
     }
 }
 
-/// Connects a pod through the agent whose run directory this is.
+/// Calls ADD through the agent that uses this run directory.
 pub fn add(attachment: &Attachment, run_dir: &Path) -> Result<Added, CniError> {
     let answer = call("ADD", attachment, run_dir)?;
     serde_json::from_str(&answer).map_err(|_| CniError::Answer {
@@ -139,7 +183,7 @@ pub fn add(attachment: &Attachment, run_dir: &Path) -> Result<Added, CniError> {
     })
 }
 
-/// Succeeds if the pod is not connected, as the CNI specification requires.
+/// Calls DEL. Succeeds if the pod is not connected, as the CNI specification requires.
 pub fn del(attachment: &Attachment, run_dir: &Path) -> Result<(), CniError> {
     call("DEL", attachment, run_dir).map(drop)
 }
@@ -170,7 +214,7 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
         .spawn()
         .map_err(CniError::Run)?;
     if let Some(mut stdin) = plugin.stdin.take() {
-        // The plugin may exit without reading; its answer says why.
+        // The plugin may exit without reading its input; its output then contains the reason.
         _ = stdin.write_all(config.to_string().as_bytes());
     }
     let output = plugin.wait_with_output().map_err(CniError::Run)?;

@@ -2,21 +2,21 @@
 
 use futures::TryStreamExt as _;
 
+use super::executor::Executor;
 use super::files::read_tail;
-use super::job::Job;
 use super::view::Container;
 use crate::container::LogOptions;
 use crate::server::logs;
 
-/// In bytes.
+/// Maximum length of a termination message, in bytes.
 const MESSAGE_MAX: usize = 4096;
-/// How much of its output may take the place of a message (kubelet, `MaxContainerTerminationMessageLogLength`).
+/// How much log output may substitute for a message (kubelet, `MaxContainerTerminationMessageLogLength`).
 const LOG_MAX: usize = 2048;
 const LOG_LINES: u64 = 80;
-/// As shells report that a program does not exist.
+/// The exit code of a shell for a command that is not found.
 const CODE_NO_PROGRAM: i32 = 127;
 
-impl Job {
+impl Executor {
     pub(crate) async fn termination_message(&self, name: &str, code: i32) -> String {
         let Some((_, container)) = self.view.spec.container(name) else {
             return String::new();

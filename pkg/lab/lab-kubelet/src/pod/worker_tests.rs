@@ -19,13 +19,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::entry::{LatestPod, PodEntry};
+use super::executor::Executor;
 use super::files::PodFiles;
 use super::first_list::by_uid;
-use super::job::Job;
 use super::shared::{Config, Lab, Shared};
 use super::view::PodView;
-use super::worker::{Survivors, Worker};
-use super::{Capacity, ClusterDns, PodTasks};
+use super::worker::Survivors;
+use super::{Capacity, ClusterDns, PodTasks, node_driver};
 use crate::container::{Container, ContainerRuntime, ContainerSpec, Exit, Io, Session};
 
 #[derive(Default)]
@@ -227,7 +227,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     let entry = Arc::new(PodEntry::new(files.clone(), None, latest));
     let (views, receiver) = watch::channel(view.clone());
     shared.take_services(Change::Reset(Vec::new()));
-    let worker = Worker::new(Arc::new(shared), entry, receiver, Survivors::new());
+    let worker = node_driver::worker(Arc::new(shared), entry, receiver, Survivors::new());
     let work = tokio::spawn(worker.run());
 
     let ready = || {
@@ -290,7 +290,7 @@ async fn a_worker_sleeps_while_its_removal_fails() {
     };
     let (views, receiver) = watch::channel(view.clone());
     let entry = Arc::new(PodEntry::new(files, None, latest));
-    let mut work = Box::pin(Worker::new(Arc::new(shared), entry, receiver, Survivors::new()).run());
+    let mut work = Box::pin(node_driver::worker(Arc::new(shared), entry, receiver, Survivors::new()).run());
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = polls.clone();
     tokio::spawn(std::future::poll_fn(move |context| {
@@ -346,22 +346,28 @@ async fn after_restart(
 
 #[tokio::test(start_paused = true)]
 async fn the_journal_neither_revives_nor_ends_a_pod() {
-    let is_ending = |view: Option<Arc<PodView>>| view.map(|view| view.deletion.is_some());
+    let is_terminating = |view: Option<Arc<PodView>>| view.map(|view| view.deletion.is_some());
     let (none, one) = (|| Some(json!([])), || Some(json!([pod()])));
 
-    assert_eq!(is_ending(after_restart(vec![pod()], none(), false).await), None);
     assert_eq!(
-        is_ending(after_restart(vec![pod()], none(), true).await),
+        is_terminating(after_restart(vec![pod()], none(), false).await),
+        None
+    );
+    assert_eq!(
+        is_terminating(after_restart(vec![pod()], none(), true).await),
         Some(true)
     );
-    assert_eq!(is_ending(after_restart(vec![], one(), true).await), Some(false));
+    assert_eq!(
+        is_terminating(after_restart(vec![], one(), true).await),
+        Some(false)
+    );
 
     // Without a server, the journal starts pods, but its gaps prove nothing.
     assert_eq!(
-        is_ending(after_restart(vec![pod()], None, false).await),
+        is_terminating(after_restart(vec![pod()], None, false).await),
         Some(false)
     );
-    assert_eq!(is_ending(after_restart(vec![], None, true).await), None);
+    assert_eq!(is_terminating(after_restart(vec![], None, true).await), None);
 }
 
 #[tokio::test]
@@ -392,7 +398,7 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     let directory = shared.node_dir.join("mnt/disk");
     let mut object = pod();
     object.fields["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let job = Job {
+    let executor = Executor {
         shared: Arc::new(shared),
         view: Arc::new(PodView::of(&object).unwrap()),
         files: PodFiles::new(&context.run_dir, "u-1"),
@@ -401,17 +407,17 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     };
 
     move_to("b");
-    let refusal = job.clone().write_volumes().await.unwrap_err();
+    let refusal = executor.clone().write_volumes().await.unwrap_err();
     assert!(
         refusal.contains("NodeAffinity check failed") && !directory.exists(),
         "{refusal}"
     );
 
     move_to("a");
-    job.clone().write_volumes().await.unwrap();
+    executor.clone().write_volumes().await.unwrap();
     assert!(directory.is_dir());
 
     // A running pod keeps its volume.
     move_to("b");
-    job.write_volumes().await.unwrap();
+    executor.write_volumes().await.unwrap();
 }

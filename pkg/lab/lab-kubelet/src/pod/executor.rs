@@ -1,14 +1,14 @@
-//! Carries out what the plan of a pod says. Decides nothing about the pod's life.
+//! Executes the planned operations of a pod on a lab's node. It makes no lifecycle decisions.
 
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
-use kube::api::{DeleteParams, GetParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{GetParams, PostParams};
 use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,32 +16,31 @@ use svcnet_api::read::volume;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_runtime::WholeObject;
 
+use super::api;
 use super::environment::PodContext;
 use super::files::PodFiles;
 use super::payload;
 use super::shared::Shared;
 use super::sources::{PodSources, Sources};
 use super::state::later;
-use super::status::CONDITION_ORDER;
 use super::view::{PodView, TokenFile, Volume};
 use super::volumes::{self, Tokens};
-use crate::cni::{self, Attachment, CniError};
+use crate::cni::{self, Attachment};
 use crate::confined_path::ConfinedPath;
 
 /// Any user may write to a volume.
 const VOLUME_MODE: u32 = 0o777;
-/// What a kubelet gives the directories that it creates for `hostPath`.
+/// The mode of the directories that a kubelet creates for `hostPath`.
 const HOST_PATH_MODE: u32 = 0o755;
 /// How long to wait until a PersistentVolumeClaim is bound, which happens once its pod has a node.
-const BINDING_MAX: Duration = Duration::from_secs(10);
+const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 const BINDING_POLL: Duration = Duration::from_millis(100);
 /// How long to wait for an agent that is starting.
-const AGENT_TRIES: u32 = 200;
-const AGENT_RETRY: Duration = Duration::from_millis(20);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the operations of a pod need.
+/// The inputs of one operation.
 #[derive(Clone)]
-pub(crate) struct Job {
+pub(crate) struct Executor {
     pub(crate) shared: Arc<Shared>,
     pub(crate) view: Arc<PodView>,
     pub(crate) files: PodFiles,
@@ -62,7 +61,7 @@ struct TokenStatus {
     expiration_timestamp: Timestamp,
 }
 
-impl Job {
+impl Executor {
     pub(crate) fn context<'a>(&'a self, sources: &'a Sources) -> PodContext<'a> {
         PodContext {
             view: &self.view,
@@ -117,10 +116,11 @@ impl Job {
             return super::files::write_shared(&self.files.claim(&volume.name), &path.display().to_string())
                 .map_err(text);
         }
-        Err("lab nodes have no volumes of this type".to_string())
+        Err("lab nodes do not support this volume type".to_string())
     }
 
-    /// A path of `hostPath`. It is below a directory of the lab's node: pods must not reach the files of the machine.
+    /// Opens a `hostPath`. It is confined to a directory of the lab's node, because pods must not reach the
+    /// files of the machine.
     pub(crate) fn open_node_path(&self, path: &str, type_: &str) -> Result<ConfinedPath, String> {
         let create = match type_ {
             "" | "DirectoryOrCreate" => Some(HOST_PATH_MODE),
@@ -137,7 +137,7 @@ impl Job {
             }
             other => {
                 return Err(format!(
-                    "hostPath {path}: a lab node has no files of type {other}"
+                    "hostPath {path}: lab nodes do not support the type {other}"
                 ));
             }
         };
@@ -149,7 +149,7 @@ impl Job {
     async fn claimed_path(&self, claim: &str) -> Result<PathBuf, String> {
         let namespace = &self.view.key.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
-        let deadline = tokio::time::Instant::now() + BINDING_MAX;
+        let deadline = tokio::time::Instant::now() + BINDING_TIMEOUT;
         let bound = loop {
             let object = self.get(&path, claim).await?;
             let found = volume::Claim::of(&object.metadata, &object.fields);
@@ -190,7 +190,7 @@ impl Job {
         found.map_err(|error| svcnet_runtime::reason(&error))
     }
 
-    /// Asks for a token of the pod's ServiceAccount. Returns when to renew it.
+    /// Requests a token for the pod's ServiceAccount. Also returns when to renew it.
     async fn token(&self, of: &TokenFile) -> anyhow::Result<(String, Timestamp)> {
         let PodView { key, uid, spec, .. } = &*self.view;
         let account = match spec.service_account_name.as_str() {
@@ -215,7 +215,7 @@ impl Job {
             .request(request)
             .await
             .with_context(|| format!("get a token of the ServiceAccount {account}"))?;
-        // The kubelet renews a token after 80 % of its time, or a day.
+        // The kubelet renews a token after 80 % of its lifetime, or after a day.
         let (now, end) = (Timestamp::now(), issued.status.expiration_timestamp);
         let lasts = end.duration_since(now).as_secs() * 4 / 5;
         let renewal = later(now, SignedDuration::from_secs(lasts.clamp(60, 24 * 3600)));
@@ -260,48 +260,24 @@ impl Job {
             return Ok(());
         }
         let (attachment, run_dir) = (self.attachment(), self.shared.run_dir.clone());
-        let disconnected = blocking(move || disconnect(&attachment, &run_dir)).await;
+        let disconnected = blocking(move || cni::disconnect(&attachment, &run_dir)).await;
         disconnected.map_err(|error| format!("error killing pod: {error:#}"))
     }
 
-    /// The uid makes sure that no later pod of the same name gets the status.
-    pub(crate) async fn write_status(&self, status: &Value) -> Result<(), kube::Error> {
-        let PodView { key, uid, .. } = &*self.view;
-        let mut status = status.clone();
-        status["$setElementOrder/conditions"] = CONDITION_ORDER.map(|type_| json!({"type": type_})).into();
-        let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": status}));
-        let request = Request::new(format!("/api/v1/namespaces/{}/pods", key.namespace));
-        let request = request.patch_subresource("status", &key.name, &PatchParams::default(), &patch);
-        let request = request.map_err(kube::Error::BuildRequest)?;
-        self.shared.client.request_text(request).await.map(drop)
-    }
-
-    /// Deletes the pod's files, and its object, which waits for that. `last` is a status that the API server does not have yet.
+    /// Deletes the pod's files and its terminating object. `last` is a status that the API server does not
+    /// have yet.
     pub(crate) async fn remove(self, last: Option<Value>) -> Result<(), String> {
         if let Some(status) = last
-            && let Err(error) = self.write_status(&status).await
+            && let Err(error) = api::write_status(&self.shared.client, &self.view, &status).await
         {
             tracing::debug!(%error, "cannot write the last status of a pod");
         }
         let removed = self.shared.runtime.remove_pod(&self.view.uid).await;
         removed.map_err(|error| format!("error killing pod: {error:#}"))?;
         let PodView { key, uid, .. } = &*self.view;
-        let params = DeleteParams {
-            preconditions: Some(Preconditions {
-                uid: Some(uid.clone()),
-                resource_version: None,
-            }),
-            ..DeleteParams::default().grace_period(0)
-        };
-        let path = format!("/api/v1/namespaces/{}/pods", key.namespace);
-        let request = Request::new(path).delete(&key.name, &params);
-        let request = request.map_err(|error| error.to_string())?;
-        match self.shared.client.request_text(request).await {
-            Ok(_) => {}
-            // It is gone, or was replaced.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
-            Err(error) => return Err(svcnet_runtime::reason(&error)),
-        }
+        let deleted = api::delete_pod(&self.shared.client, &key.namespace, &key.name, uid).await;
+        deleted.map_err(|error| svcnet_runtime::reason(&error))?;
+
         let files = self.files.clone();
         let removed = blocking(move || files.remove()).await;
         removed.map_err(|error| format!("delete the files of the pod: {error}"))
@@ -318,30 +294,13 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 fn connect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<Vec<IpAddr>> {
     let netns = match NetNs::create(&attachment.netns) {
         Err(netns::Error::Exists(_)) => {
-            // Left by an agent that was killed, or by an earlier try.
-            disconnect(attachment, run_dir)?;
+            // Left behind by a killed agent or an earlier attempt.
+            cni::disconnect(attachment, run_dir)?;
             NetNs::create(&attachment.netns)?
         }
         created => created?,
     };
-    cni::prepare(&netns)?;
-    let mut tries = 0;
-    loop {
-        match cni::add(attachment, run_dir) {
-            Ok(added) => return Ok(added.addresses()),
-            Err(error) if error.is_passing() && tries < AGENT_TRIES => std::thread::sleep(AGENT_RETRY),
-            // The lease of a pod whose namespace is lost, as after a reboot.
-            Err(CniError::Refused { .. }) if tries == 0 => cni::del(attachment, run_dir)?,
-            Err(error) => return Err(error.into()),
-        }
-        tries += 1;
-    }
-}
 
-fn disconnect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<()> {
-    cni::del(attachment, run_dir)?;
-    match netns::delete(&attachment.netns) {
-        Err(error) if !error.is_gone() => Err(error.into()),
-        _ => Ok(()),
-    }
+    let deadline = Instant::now() + AGENT_TIMEOUT;
+    Ok(cni::connect(&netns, attachment, run_dir, || Instant::now() < deadline)?.addresses())
 }
