@@ -116,7 +116,7 @@ fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Res
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     // Caught and ignored: closing a terminal must not stop a node's network.
     let mut hangup = signal(SignalKind::hangup()).context("listen for SIGHUP")?;
-    tokio::spawn(async move {
+    svcnet_runtime::task::spawn(async move {
         loop {
             tokio::select! {
                 _ = terminate.recv() => break,
@@ -158,7 +158,7 @@ impl Process {
         if let Err(error) = running_processes::announce() {
             tracing::warn!(%error, "`svcnet cleanup` will not detect this process");
         }
-        tokio::spawn(memory::give_back(process.shutdown.clone()));
+        svcnet_runtime::task::spawn(memory::give_back(process.shutdown.clone()));
         Ok(process)
     }
 
@@ -187,7 +187,7 @@ impl Process {
     /// started.
     pub(crate) fn release_unused_parts(&self) {
         let keeper = self.restart.keeper.clone();
-        tokio::task::spawn_blocking(move || keeper.release_unused_parts());
+        svcnet_runtime::task::spawn_blocking(move || keeper.release_unused_parts());
     }
 
     /// Renders the metrics of the process.
@@ -217,7 +217,7 @@ impl Process {
             }
         };
         let (health, metrics, shutdown) = (self.health.clone(), self.metrics.clone(), self.shutdown.clone());
-        tokio::spawn(server.run(health, metrics, shutdown));
+        svcnet_runtime::task::spawn(server.run(health, metrics, shutdown));
         Ok(())
     }
 
@@ -269,7 +269,7 @@ impl Process {
     /// Restarts the process when `event` completes. The data plane keeps forwarding meanwhile.
     pub(crate) fn restart_after(&self, event: impl Future<Output = ()> + Send + 'static) {
         let (restart, stopping) = (self.start_again.clone(), self.stopping.clone());
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             if stopping.run_until_cancelled(event).await.is_some() {
                 tracing::info!("starting again");
                 restart.cancel();

@@ -79,7 +79,7 @@ impl Restart {
 
         let listener = Listener::open(&self.config.run_dir).context("listen for a takeover (--take-over)")?;
         let this = self.clone();
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             if let Some(successor) = stopping.run_until_cancelled(listener.accept()).await {
                 tracing::info!("another process is taking over");
                 this.peers().successor = Some(successor);

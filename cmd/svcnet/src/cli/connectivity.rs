@@ -104,7 +104,7 @@ fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
             _ = terminate.recv() => {}
             _ = hangup.recv() => {}
         }
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             tokio::select! {
                 _ = interrupt.recv() => std::process::exit(1),
                 _ = terminate.recv() => std::process::exit(1),

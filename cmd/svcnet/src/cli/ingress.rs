@@ -20,6 +20,7 @@ use svcnet_ingress::wire::Entry;
 use svcnet_ingress::{IngressRole, Publisher};
 use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::{Context, connect, ops};
+use svcnet_sort::CompactSort as _;
 use svcnet_why::gather::ask;
 
 use super::ingress_flags::IngressFlags;
@@ -190,7 +191,7 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<Vec<_>, _>>()?;
-    paths.sort();
+    paths.compact_sort();
     for entry in paths {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let extension = entry.extension().and_then(|extension| extension.to_str());

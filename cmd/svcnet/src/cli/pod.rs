@@ -190,7 +190,7 @@ fn stop_on_signals(shutdown: CancellationToken) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    tokio::spawn(async move {
+    svcnet_runtime::task::spawn(async move {
         // Further signals are ignored, so that the pod is removed completely.
         loop {
             tokio::select! {

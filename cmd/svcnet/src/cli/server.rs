@@ -159,7 +159,7 @@ async fn start(
     }
     let (health, url) = (process.health.clone(), args.api.url(address));
     let overlay = args.agent.network.overlay;
-    tokio::spawn(async move {
+    svcnet_runtime::task::spawn(async move {
         until_ready(&health).await;
         print_next_steps(&url, &admin_config, overlay);
     });

@@ -18,6 +18,7 @@ use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, bridge_filter};
 use svcnet_overlay::wireguard;
 use svcnet_proxy::{ipvs, uplinks};
+use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
 use crate::kubelet;
@@ -230,7 +231,7 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
 /// Forwarding stays on for other programs' bridges: Docker turns it on only at its start, and not if svcnet had done so already.
 pub(crate) fn restore(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
     let mut former = record.former_in_order();
-    former.sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
+    former.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
     let restore = |(name, value): (String, String)| {
         let record = record.clone();
         match bridges.first() {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use svcnet_sort::CompactSort as _;
 
 /// The kernel lists abstract names with `@` in front.
 const PREFIX: &str = "svcnet/process/";
@@ -79,7 +80,7 @@ pub fn running_processes(run_dirs: &[PathBuf]) -> Vec<RunningProcess> {
         .chain(answering)
         .filter_map(|stream| listener_of(&stream))
         .collect();
-    all.sort();
+    all.compact_sort();
     all.dedup();
     all
 }

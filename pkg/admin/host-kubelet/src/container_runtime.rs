@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use prost::Message;
 use serde_json::Value;
 use svcnet_cni::cri::{Error, Runtime};
+use svcnet_sort::CompactSort as _;
 use tokio::task::JoinSet;
 
 /// The gRPC status of a call that the runtime does not implement.
@@ -235,7 +236,7 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
             }
         })
         .collect();
-    pods.sort();
+    pods.compact_sort();
     Ok(pods)
 }
 

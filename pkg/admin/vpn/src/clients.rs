@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
 use svcnet_api::read::node;
 use svcnet_api::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, ClusterNetwork, PublicKey, VpnClient};
+use svcnet_sort::CompactSort as _;
 
 use crate::NewClient;
 
@@ -61,7 +62,7 @@ pub(crate) fn list(nodes: &[Node]) -> anyhow::Result<Vec<Listed>> {
             node: name_of(node).to_string(),
         }));
     }
-    all.sort_by(|a, b| a.client.name.cmp(&b.client.name));
+    all.compact_sort_by(|a, b| a.client.name.cmp(&b.client.name));
     Ok(all)
 }
 

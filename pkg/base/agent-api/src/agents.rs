@@ -19,6 +19,7 @@ use svcnet_api::read::pod;
 use svcnet_api::types::Pod;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::reason;
+use svcnet_sort::CompactSort as _;
 use svcnet_websocket::port_forward::{self, Side};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -175,7 +176,7 @@ impl Agents {
             let listed = api.list_leniently(&ListParams::default().labels(SELECTOR)).await;
             let mut pods = listed.map(|list| list.items).unwrap_or_default();
             // During a rollout, a node's last Pod in this order is used.
-            pods.sort_by_key(|pod| {
+            pods.compact_sort_by_key(|pod| {
                 (
                     pod::phase(pod) == "Running",
                     pod.metadata.deletion_timestamp.is_none(),

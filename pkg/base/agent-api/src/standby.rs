@@ -74,7 +74,7 @@ async fn keep(client: &kube::Client, router: impl Fn(Access) -> Router) {
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     loop {
         match next_client(client, &mut backoff).await {
-            Ok(Some((stream, access))) => drop(tokio::spawn(serve(stream, router(access)))),
+            Ok(Some((stream, access))) => drop(svcnet_runtime::task::spawn(serve(stream, router(access)))),
             Ok(None) => sleep(UNSUPPORTED_INTERVAL).await,
             Err(error) => {
                 // The watches already report an unreachable server.

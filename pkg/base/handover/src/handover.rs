@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use socket2::{SockRef, Type};
+use svcnet_sort::CompactSort as _;
 use tokio::runtime::Handle;
 
 use crate::address::{self, Address};
@@ -192,7 +193,7 @@ impl Inherited {
             Some((view.r#type().ok()?, view.local_addr().ok()?.as_socket()?, socket))
         });
         let mut sockets: Vec<_> = described.collect();
-        sockets.sort_by_key(|(_, address, _)| *address);
+        sockets.compact_sort_by_key(|(_, address, _)| *address);
         Self {
             sockets,
             predecessor: Some(predecessor),

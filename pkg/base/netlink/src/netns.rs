@@ -17,6 +17,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
+use svcnet_sort::CompactSort as _;
 
 /// The directory of named namespaces, shared with `ip netns`.
 pub const DIRECTORY: &str = "/run/netns";
@@ -244,7 +245,7 @@ pub fn list() -> Result<Vec<String>, Error> {
         let entry = entry.map_err(failed("list", DIRECTORY))?;
         names.extend(entry.file_name().into_string());
     }
-    names.sort();
+    names.compact_sort();
     Ok(names)
 }
 

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use svcnet_files::READABLE;
+use svcnet_sort::CompactSort as _;
 
 use crate::sysctl;
 
@@ -77,7 +78,7 @@ impl Sysctls {
         let entries = fs::read_dir(run_dir).into_iter().flatten().flatten();
         let is_ours = |path: &PathBuf| path.to_string_lossy().ends_with(FILE_SUFFIX);
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_ours).collect();
-        paths.sort();
+        paths.compact_sort();
         paths.into_iter().map(|path| Self { path }).collect()
     }
 
@@ -94,7 +95,7 @@ impl Sysctls {
     /// The previous values in restore order: a parameter that sets others comes before them.
     pub fn former_in_order(&self) -> Vec<(String, String)> {
         let mut former: Vec<_> = self.former().into_iter().collect();
-        former.sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
+        former.compact_sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
         former
     }
 

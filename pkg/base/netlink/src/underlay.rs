@@ -9,6 +9,7 @@ use regex_automata::dfa::Automaton;
 use regex_automata::dfa::dense::{self, DFA};
 use regex_automata::nfa::thompson;
 use regex_automata::util::syntax;
+use svcnet_sort::CompactSort as _;
 
 use crate::addr::Address;
 pub use crate::compat::underlay::*;
@@ -203,7 +204,7 @@ pub fn find<'a, S: Socket>(
             None => None,
         };
         if let Some(source) = reaching.and_then(|route| route.source) {
-            addresses.sort_by_key(|address| address.net.addr() != source);
+            addresses.compact_sort_by_key(|address| address.net.addr() != source);
         }
         let candidates = Candidates {
             links: &links,
@@ -333,7 +334,7 @@ impl Candidates<'_> {
             .map(|a| a.net.addr())
             .filter(|a| is_reachable(*a))
             .collect();
-        usable.sort_by_key(IpAddr::is_ipv6);
+        usable.compact_sort_by_key(IpAddr::is_ipv6);
         usable
     }
 

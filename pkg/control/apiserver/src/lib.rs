@@ -179,21 +179,23 @@ impl ApiServer {
     /// None at present: failures at run time are logged and shown at `/readyz`.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let server = self.server.clone();
-        let bootstrap = tokio::spawn(bootstrap::run(server.clone(), self.kubeconfigs.port()));
-        let renewer = tokio::spawn(self.kubeconfigs.clone().run(server.clone()));
+        let bootstrap = svcnet_runtime::task::spawn(bootstrap::run(server.clone(), self.kubeconfigs.port()));
+        let renewer = svcnet_runtime::task::spawn(self.kubeconfigs.clone().run(server.clone()));
         let collector = garbage_collector::run(server.registry.clone(), server.shutdown.clone());
-        let collector = tokio::spawn(collector);
-        let publisher = tokio::spawn(namespace_objects::run(server.clone()));
-        let tokens = tokio::spawn(account_secrets::run(server.clone()));
-        let quotas = tokio::spawn(quota::run(server.registry.clone(), server.shutdown.clone()));
-        let compactor = tokio::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
-        let roles = tokio::spawn(default_roles::run(
+        let collector = svcnet_runtime::task::spawn(collector);
+        let publisher = svcnet_runtime::task::spawn(namespace_objects::run(server.clone()));
+        let tokens = svcnet_runtime::task::spawn(account_secrets::run(server.clone()));
+        let quotas =
+            svcnet_runtime::task::spawn(quota::run(server.registry.clone(), server.shutdown.clone()));
+        let compactor =
+            svcnet_runtime::task::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
+        let roles = svcnet_runtime::task::spawn(default_roles::run(
             server.registry.clone(),
             server.shutdown.clone(),
         ));
         let registry = server.registry.clone();
         let indexing = async move { registry.authorizer.follow_pods().await };
-        let indexer = tokio::spawn(
+        let indexer = svcnet_runtime::task::spawn(
             server
                 .shutdown
                 .clone()
@@ -201,7 +203,7 @@ impl ApiServer {
                 .map(drop),
         );
         let (stopping, port) = (server.clone(), self.kubeconfigs.port());
-        let stopper = tokio::spawn(async move {
+        let stopper = svcnet_runtime::task::spawn(async move {
             shutdown.cancelled().await;
             bootstrap::leave(&stopping, port).await;
             stopping.shutdown.cancel();

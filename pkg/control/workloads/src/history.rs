@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use crate::kind::Kind;
 use crate::object::Controller;
@@ -82,7 +83,8 @@ impl<'a> History<'a> {
         let (mut revisions, operations) = controller.claim(Kind::ControllerRevision.resource(), objects);
         outcome.operations.extend(operations);
         revisions.retain(|revision| revision.meta.undecodable.is_none());
-        revisions.sort_by_key(|revision| (revision.number, revision.meta.created, &revision.meta.name));
+        revisions
+            .compact_sort_by_key(|revision| (revision.number, revision.meta.created, &revision.meta.name));
         Self { revisions }
     }
 

@@ -136,7 +136,7 @@ fn start(pod: &TestPod, flags: &[OsString], pods: &Arc<Semaphore>) -> anyhow::Re
     let mut child = tokio::process::Command::from(command)
         .spawn()
         .context("start svcnet pod run")?;
-    tokio::spawn(async move {
+    svcnet_runtime::task::spawn(async move {
         let _permit = permit;
         if timeout(LIFETIME, child.wait()).await.is_err() {
             if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
@@ -153,7 +153,7 @@ fn listen(pod: &TestPod, data_dir: &Path) -> anyhow::Result<()> {
     let netns = pod.netns(data_dir)?;
     let server = netns.run(Server::bind)?.context("listen in the pod")?;
     let (pod, data_dir) = (pod.clone(), data_dir.to_path_buf());
-    tokio::spawn(timeout(LIFETIME, async move {
+    svcnet_runtime::task::spawn(timeout(LIFETIME, async move {
         let gone = async {
             while pod.netns(&data_dir).is_ok() {
                 sleep(POD_INTERVAL).await;

@@ -5,6 +5,7 @@ use std::fmt;
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
 use svcnet_api::read::node;
+use svcnet_sort::CompactSort as _;
 use svcnet_text::table;
 
 use crate::catalogue::{FindingId, Section, Severity};
@@ -113,7 +114,7 @@ impl ClusterFindings {
             reason: text.strip_prefix(&object.name).unwrap_or(text).trim_start(),
         });
         let mut problems: Vec<_> = problems.collect();
-        problems.sort_by_key(|problem| problem.service);
+        problems.compact_sort_by_key(|problem| problem.service);
         problems.dedup_by_key(|problem| problem.service);
         problems
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::Serialize;
+use svcnet_sort::CompactSort as _;
 
 use crate::catalogue::{FindingId, Severity};
 
@@ -143,8 +144,9 @@ impl Finding {
 
 /// Errors first, and causes before their effects.
 pub(crate) fn sort(findings: &mut Vec<Finding>) {
-    findings
-        .sort_by(|a, b| (a.severity, a.id, &a.object, &a.text).cmp(&(b.severity, b.id, &b.object, &b.text)));
+    findings.compact_sort_by(|a, b| {
+        (a.severity, a.id, &a.object, &a.text).cmp(&(b.severity, b.id, &b.object, &b.text))
+    });
     findings.dedup();
 }
 

@@ -119,7 +119,7 @@ impl FindingsGauge {
 
         let (sender, done) = watch::channel(());
         let (inner, findings) = (self.0.clone(), source());
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             let text = render(&findings.await, Timestamp::now());
             *inner.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), text));
             drop(sender);
@@ -149,7 +149,7 @@ async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     view.add(query_all(&agents, inquiries, AGENT_TIMEOUT).await);
 
     // The roles share two worker threads.
-    let findings = tokio::task::spawn_blocking(move || ClusterFindings::of(&view).findings).await;
+    let findings = svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings).await;
     findings.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 

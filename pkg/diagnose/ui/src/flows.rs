@@ -8,6 +8,7 @@ use serde::Serialize;
 use svcnet_api::types::Protocol;
 use svcnet_policy::drops::DroppedFlow;
 use svcnet_proxy::inspect::RECENT;
+use svcnet_sort::CompactSort as _;
 
 use crate::address_book::{AddressBook, Peer, PeerKind};
 use crate::conntrack_flows::{Flow, FlowCounts};
@@ -179,9 +180,9 @@ impl<'a> Flows<'a> {
             row.counts.total() > row.counts.unanswered.into() || !denied.contains(&(&row.from, &row.to))
         });
 
-        flows.sort_by_key(|(_, row)| Reverse(row.counts.total()));
+        flows.compact_sort_by_key(|(_, row)| Reverse(row.counts.total()));
         // Internet scanners must not displace workloads.
-        drops.sort_by_key(|(_, row)| {
+        drops.compact_sort_by_key(|(_, row)| {
             let age = row.denied.as_ref().map(|denied| denied.age_seconds);
             (row.from.kind == PeerKind::External, age)
         });

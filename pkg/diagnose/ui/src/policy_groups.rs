@@ -9,6 +9,7 @@ use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Block, Direction, Peer, PodSelector, PortMatch, Rule};
 use svcnet_policy::view::{NamedPort, PodFacts, View};
+use svcnet_sort::CompactSort as _;
 
 /// Represents the addresses that are in no `ipBlock` (TEST-NET-3, RFC 5737).
 const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
@@ -157,8 +158,9 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
         }
     }
     let mut groups: Vec<Group> = groups.into_values().collect();
-    groups
-        .sort_by(|a, b| (a.is_ingress, &a.namespace, &a.names).cmp(&(b.is_ingress, &b.namespace, &b.names)));
+    groups.compact_sort_by(|a, b| {
+        (a.is_ingress, &a.namespace, &a.names).cmp(&(b.is_ingress, &b.namespace, &b.names))
+    });
     groups.extend(outside(&references.blocks));
     groups
 }

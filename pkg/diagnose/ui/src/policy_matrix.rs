@@ -8,6 +8,7 @@ use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_policy::model::{Direction, Peer, Policy, PortMatch, Rule};
 use svcnet_policy::verdict::{ConnectionEnd, Target, Verdict};
 use svcnet_policy::view::View;
+use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
 
 use crate::policy_groups::{Group, groups};
@@ -58,7 +59,7 @@ pub(crate) fn policy_matrix(cluster: &Cluster, last: Option<&PolicyMatrix>) -> O
     let mut groups = groups(&view, &cluster.pods);
     let omitted = groups.len().saturating_sub(GROUPS_MAX);
     if omitted > 0 {
-        groups.sort_by_key(|group| (group.pod.is_some(), !group.is_isolated()));
+        groups.compact_sort_by_key(|group| (group.pod.is_some(), !group.is_isolated()));
         groups.truncate(GROUPS_MAX);
     }
     let policies = view

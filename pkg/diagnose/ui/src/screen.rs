@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use svcnet_sort::CompactSort as _;
 use svcnet_status::Severity;
 
 use crate::node_paths::AgentRow;
@@ -166,7 +167,7 @@ fn nodes(picture: &Picture) -> Vec<Line> {
         )
     });
     let mut rows: Vec<_> = rows.collect();
-    rows.sort_by_key(|(style, _)| *style != Style::Fault);
+    rows.compact_sort_by_key(|(style, _)| *style != Style::Fault);
     table(["NODE", "STATE", "ADDRESS", "PODS", "PATHS TO OTHER NODES"], rows)
 }
 
@@ -176,7 +177,7 @@ fn services(picture: &Picture) -> Vec<Line> {
         .filter_map(|problem| problem.finding.service.as_ref())
         .collect();
     let mut services: Vec<(&String, &ServiceRow)> = picture.services.iter().collect();
-    services.sort_by_key(|(key, _)| (!faulty.contains(key), !picture.entrances.contains_key(*key)));
+    services.compact_sort_by_key(|(key, _)| (!faulty.contains(key), !picture.entrances.contains_key(*key)));
     let rows = services.into_iter().map(|(key, service)| {
         let entrances = picture.entrances.get(key).into_iter().flatten();
         let traffic = picture.traffic.get(key);

@@ -11,6 +11,7 @@ use svcnet_api::read::service::{self, ServicePort, TargetPort};
 use svcnet_api::read::{endpoint_slice, pod};
 use svcnet_api::selector::LabelSelector;
 use svcnet_api::types::{Family, Pod, Protocol};
+use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::missing_pods::missing_pods;
@@ -142,7 +143,7 @@ fn manual_endpoints(
         let protocol = protocol.as_str();
         let ports = filled.iter().flat_map(|slice| endpoint_slice::ports(slice));
         let mut ports: Vec<String> = ports.map(port_text).collect();
-        ports.sort();
+        ports.compact_sort();
         ports.dedup();
         let (called, hint) = if wanted.is_empty() {
             let hint = "remove the port name in the EndpointSlice or Endpoints".to_string();
@@ -249,7 +250,7 @@ fn near_matches(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, 
             near.push((far, format!("{} has {label}={value}", name(&pod.metadata))));
         }
     }
-    near.sort();
+    near.compact_sort();
     near.into_iter()
         .take(SUGGESTIONS_MAX)
         .map(|(_, text)| text)
@@ -276,7 +277,7 @@ fn wrong_target_port(service: &str, port: ServicePort<'_>, ready: &[&Pod]) -> Op
             names.push(shown);
         }
     }
-    names.sort();
+    names.compact_sort();
     let text = format!(
         "has no endpoints: its targetPort {target:?} is not a container port of its pods, whose ports are {}",
         list(&names)

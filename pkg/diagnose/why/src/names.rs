@@ -3,6 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 use svcnet_api::names;
+use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::Reason;
@@ -112,7 +113,7 @@ fn candidate(object: &ObjectMeta, of_namespace: &str, called: &str) -> (usize, u
 fn nearest(called: &str, candidates: impl Iterator<Item = (usize, usize, String)>) -> Vec<String> {
     let limit = 1 + called.chars().count() / 3;
     let mut near: Vec<_> = candidates.filter(|(far, _, _)| *far <= limit).collect();
-    near.sort();
+    near.compact_sort();
     near.into_iter()
         .take(SUGGESTIONS_MAX)
         .map(|(_, _, shown)| shown)

@@ -5,6 +5,7 @@ use nix::sys::signal::Signal;
 use svcnet_lab_kubelet::images::engine::Engine;
 use svcnet_lab_kubelet::sandbox::{self, SandboxRuntime};
 use svcnet_netlink::netns::{self, NetNs};
+use svcnet_sort::CompactSort as _;
 
 use crate::cluster_pods;
 pub use crate::compat::down::*;
@@ -80,7 +81,7 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
     let mut count = 0;
     for _ in 0..SWEEPS_MAX {
         found.extend(process::inside(&ids));
-        found.sort();
+        found.compact_sort();
         found.dedup();
         found.retain(|process| process.is_alive());
         if found.is_empty() {

@@ -153,7 +153,7 @@ impl ListeningRelay {
                 continue;
             };
             // After a failure, the client sees its connection close.
-            tokio::spawn(forward(client, netns.clone(), self.server));
+            svcnet_runtime::task::spawn(forward(client, netns.clone(), self.server));
         }
     }
 }

@@ -28,6 +28,7 @@ use ipnet::IpNet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
+use svcnet_sort::CompactSort as _;
 
 use crate::names::{LAN, LabName, Member, NodeId, PodName, Stack, ip_list};
 use crate::process::ProcessId;
@@ -407,6 +408,6 @@ fn children<T: std::str::FromStr + Ord>(path: &Path) -> Vec<T> {
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
-    names.sort();
+    names.compact_sort();
     names
 }

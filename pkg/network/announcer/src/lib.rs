@@ -192,13 +192,13 @@ impl Announcer {
         let thread = EngineThread::start(engine).context("announcer: cannot start a thread")?;
         // Use separate tasks, so that a slow server delays nothing else.
         let node = Some(context.node_name.clone());
-        let event_writer = tokio::spawn(notices.write(context.client.clone(), node));
-        let status_writer = tokio::spawn(statuses::follow(
+        let event_writer = svcnet_runtime::task::spawn(notices.write(context.client.clone(), node));
+        let status_writer = svcnet_runtime::task::spawn(statuses::follow(
             context.client.clone(),
             context.node_name.clone(),
             statuses_receiver,
         ));
-        let rules = tokio::spawn(rules::follow(rules_receiver, observed_rules));
+        let rules = svcnet_runtime::task::spawn(rules::follow(rules_receiver, observed_rules));
         let view = View::new(&context.node_name);
         let stopped = || anyhow!("announcer: stopped unexpectedly");
         let result = tokio::select! {

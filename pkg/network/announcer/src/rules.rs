@@ -93,8 +93,9 @@ pub(crate) async fn follow(
         }
 
         let (before, after) = (applied.take(), rules.clone());
-        let synced =
-            tokio::task::spawn_blocking(move || sync(before.as_ref(), &after).map_err(|e| e.to_string()));
+        let synced = svcnet_runtime::task::spawn_blocking(move || {
+            sync(before.as_ref(), &after).map_err(|e| e.to_string())
+        });
 
         let pause = match synced.await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(found) => {

@@ -66,7 +66,7 @@ pub(crate) async fn delete_released(client: kube::Client, node: String) {
             continue;
         }
         let shown = path.display().to_string();
-        match tokio::task::spawn_blocking(move || fs::remove_dir_all(path)).await {
+        match svcnet_runtime::task::spawn_blocking(move || fs::remove_dir_all(path)).await {
             Ok(Ok(())) => tracing::info!(path = shown, "deleted the directory of a deleted claim"),
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
             Ok(Err(error)) => {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde_json::{Map, Value, json};
 use svcnet_files::{READABLE, draft, remove, rename};
+use svcnet_sort::CompactSort as _;
 
 pub use crate::compat::conflist::*;
 use crate::loopback;
@@ -67,7 +68,7 @@ pub(crate) fn competing_configs(dir: &Path) -> Vec<PathBuf> {
         !types.any(|plugin| plugin.starts_with("multus") || plugin == PLUGIN)
     };
     let mut competing: Vec<PathBuf> = paths.filter(is_competing).collect();
-    competing.sort();
+    competing.compact_sort();
     competing
 }
 
@@ -80,7 +81,7 @@ pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
         Some((path, original))
     });
     let mut pairs: Vec<_> = pairs.collect();
-    pairs.sort();
+    pairs.compact_sort();
     pairs
 }
 

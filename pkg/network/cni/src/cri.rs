@@ -120,7 +120,7 @@ impl Runtime {
             .await
             .map_err(failed)?;
 
-        let driver = tokio::spawn(connection);
+        let driver = svcnet_runtime::task::spawn(connection);
         let response = async {
             let request = grpc::request(format!("http://localhost/runtime.v1.{method}"))
                 .body(Full::new(grpc::frame(request)))

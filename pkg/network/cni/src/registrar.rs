@@ -325,7 +325,7 @@ impl Reporter {
         let runtime = self.runtime.clone();
         let name = pod.name.clone().unwrap_or_default();
         let object_uid = pod.uid.clone();
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             let labels = match &runtime {
                 Some(runtime) => labels_of(runtime, &container).await,
                 None => BTreeMap::new(),

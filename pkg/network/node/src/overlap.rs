@@ -43,7 +43,7 @@ impl Overlap {
     pub(crate) fn end(&mut self) {
         if let Self::WithPredecessor { handover, .. } = self {
             let handover = handover.clone();
-            tokio::task::spawn_blocking(move || drop(handover.take()));
+            svcnet_runtime::task::spawn_blocking(move || drop(handover.take()));
             *self = Self::None;
         }
     }

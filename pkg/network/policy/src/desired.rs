@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use svcnet_netlink::nft::Family;
+use svcnet_sort::CompactSort as _;
 
 use crate::model::{Direction, Namespaces, ObjectKey, Peer, PodSelector, Policy, PortMatch, Protocol, Rule};
 use crate::ranges::{self, Range};
@@ -380,7 +381,7 @@ fn isolate(
         [] => return,
         [chain] => chain.clone(),
         _ => {
-            chains.sort();
+            chains.compact_sort();
             let name = hashed(&format!("{}-all", short(direction)), &chains.join(" "));
             let rules = chains.into_iter().map(RuleSpec::Jump).collect();
             entries.insert(Entry::Chain(Arc::new(ChainSpec {

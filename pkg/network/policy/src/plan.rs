@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use svcnet_netlink::nft::Family;
+use svcnet_sort::CompactSort as _;
 
 pub use crate::compat::plan::*;
 use crate::desired::{ChainSpec, Element, Entry, Name, SetSpec};
@@ -129,7 +130,7 @@ impl Plan {
         for family in families {
             ops.extend(common.iter().map(|op| (*family, op.clone())));
         }
-        ops.sort();
+        ops.compact_sort();
         Self { ops }
     }
 }

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use svcnet_netlink::nft::Family;
+use svcnet_sort::CompactSort as _;
 
 use crate::model::Block;
 
@@ -23,7 +24,7 @@ pub fn union(family: Family, blocks: &[&Block]) -> Vec<Range> {
 
 /// Sorts ranges and merges overlapping or adjacent ones.
 pub fn merge<T: Copy + Ord + Into<u128>>(ranges: &mut Vec<(T, T)>) {
-    ranges.sort_unstable();
+    ranges.compact_sort();
     ranges.dedup_by(|next, kept| {
         let joined = next.0.into() <= kept.1.into().saturating_add(1);
         if joined {

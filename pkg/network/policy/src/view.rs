@@ -8,6 +8,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use svcnet_api::read::pod;
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::ANNOTATION_RUNTIME_UID;
+use svcnet_sort::CompactSort as _;
 
 use crate::model::{Direction, Namespaces, ObjectKey, PodSelector, Policy, Protocol};
 
@@ -51,7 +52,7 @@ impl PodFacts {
                 })
             })
             .collect();
-        ports.sort();
+        ports.compact_sort();
         ports.dedup();
         let meta = &pod.metadata;
         let annotations = meta.annotations.iter();

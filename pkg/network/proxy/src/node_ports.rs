@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use svcnet_sort::CompactSort as _;
 
 /// All addresses, or those in some networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ impl NodePortAddresses {
         }
         let primary = node.iter().filter(|_| self.primary).map(|ip| IpNet::from(*ip));
         let mut networks: Vec<IpNet> = self.networks.iter().copied().chain(primary).collect();
-        networks.sort();
+        networks.compact_sort();
         networks.dedup();
         Some(networks)
     }

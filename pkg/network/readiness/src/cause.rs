@@ -166,7 +166,7 @@ impl ProbeContext {
 async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obstacle> {
     let trace = Trace::start(flows);
     probe.await;
-    let result = tokio::task::spawn_blocking(move || trace.and_then(Trace::finish)).await;
+    let result = svcnet_runtime::task::spawn_blocking(move || trace.and_then(Trace::finish)).await;
     result.ok()?.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot trace packets");
         None

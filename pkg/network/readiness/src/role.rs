@@ -220,7 +220,7 @@ impl State {
     /// Searches for leftovers of other software that probes do not detect.
     async fn find_leftovers(&mut self) {
         let settings = self.config.host.clone();
-        match tokio::task::spawn_blocking(move || leftovers(&settings)).await {
+        match svcnet_runtime::task::spawn_blocking(move || leftovers(&settings)).await {
             Ok(Ok(mut found)) => {
                 found.retain(|leftover| !leftover.breaks || leftover.what == "container network");
                 for leftover in found.iter().filter(|found| !self.leftovers.contains(found)) {

@@ -81,9 +81,7 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
         &[&["shop/api:1.2", "--"], own.as_slice()].concat(),
     );
     assert!(
-        added
-            .text()
-            .contains("replacing the pods that use it: api-"),
+        added.text().contains("replacing the pods that use it: api-"),
         "{added:?}"
     );
     answers(&lab, "api", "mine api-");

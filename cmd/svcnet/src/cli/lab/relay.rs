@@ -24,7 +24,7 @@ pub(super) fn run(lab: &LabName) -> anyhow::Result<()> {
             .await?
             .with_cluster_name(Some(format!("lab {lab}")));
         let url = page.url();
-        tokio::spawn(page.run(connect::client(&relay.kubeconfig).await?));
+        svcnet_runtime::task::spawn(page.run(connect::client(&relay.kubeconfig).await?));
         relay.run(url).await
     })
 }

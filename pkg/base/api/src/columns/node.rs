@@ -1,6 +1,7 @@
 //! Columns of Nodes.
 
 use serde_json::{Value, json};
+use svcnet_sort::CompactSort as _;
 
 use super::{AGE, NAME, NONE, column, or_none, wide};
 use crate::kind::Column;
@@ -68,7 +69,7 @@ fn roles(node: &Value) -> String {
         _ => None,
     };
     let mut roles: Vec<String> = node["metadata"].entries("labels").filter_map(role).collect();
-    roles.sort();
+    roles.compact_sort();
     roles.dedup();
     roles.join(",")
 }

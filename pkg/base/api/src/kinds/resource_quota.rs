@@ -2,6 +2,7 @@
 //! (pkg/apis/core/validation, ValidateResourceQuota).
 
 use serde_json::{Value, json};
+use svcnet_sort::CompactSort as _;
 
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
@@ -70,7 +71,7 @@ fn usage(quota: &Value, of_limits: bool) -> String {
     let status = &quota["status"];
     let mut hard: Vec<(&String, &str)> = status.entries("hard").collect();
     hard.retain(|(name, _)| name.starts_with("limits") == of_limits);
-    hard.sort();
+    hard.compact_sort();
     let texts = hard.iter().map(|(name, hard)| {
         let used = match status["used"].text(name) {
             "" => "0",

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde::Deserialize as _;
 use serde_json::Value;
+use svcnet_sort::CompactSort as _;
 
 use super::parse::parse;
 use crate::names;
@@ -133,7 +134,7 @@ impl Requirement {
             }
         }
         let mut values = values.to_vec();
-        values.sort();
+        values.compact_sort();
         values.dedup();
         Ok(Self {
             key: key.to_string(),
@@ -233,7 +234,7 @@ impl TryFrom<&meta::LabelSelector> for LabelSelector {
             requirements.push(Requirement::new(&expression.key, operator, values)?);
         }
         // In the order of kube-apiserver.
-        requirements.sort_by(|a, b| a.key.cmp(&b.key));
+        requirements.compact_sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Self { requirements })
     }
 }

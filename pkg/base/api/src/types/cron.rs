@@ -7,6 +7,7 @@ use std::str::FromStr;
 use jiff::civil::{Date, time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
+use svcnet_sort::CompactSort as _;
 
 use super::GoDuration;
 
@@ -242,7 +243,7 @@ impl Fields {
                 times.extend(offsets.filter_map(|offset| offset.to_timestamp(at).ok()));
             }
         }
-        times.sort();
+        times.compact_sort();
         times
     }
 }

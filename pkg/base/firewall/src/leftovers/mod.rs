@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_netlink::iptables::DropPolicy;
 use svcnet_netlink::listening_process::ListeningProcess;
 use svcnet_netlink::nft::{Family, NfFamily, Table};
+use svcnet_sort::CompactSort as _;
 
 use crate::{Error, Owner};
 
@@ -103,7 +104,7 @@ fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
     found.extend(dns_port(settings, observed));
     found.extend(firewalls::evaluate(settings, observed));
     found.extend(rules_of_networks(&observed.chains));
-    found.sort_by_key(|leftover| !leftover.breaks);
+    found.compact_sort_by_key(|leftover| !leftover.breaks);
     found
 }
 
@@ -114,7 +115,7 @@ fn cni_network(settings: &Settings, files: &[(String, String)]) -> Option<Leftov
     let mut before: Vec<_> = before
         .filter(|(_, plugin)| !plugin.starts_with("multus"))
         .collect();
-    before.sort();
+    before.compact_sort();
     let (first, plugin) = before.first()?;
     let dir = settings.cni_conf_dir.display();
     let paths: Vec<String> = before.iter().map(|(name, _)| format!("{dir}/{name}")).collect();
@@ -259,7 +260,7 @@ fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
     }
     let mut tables: Vec<&Table> = chains.iter().map(|chain| &chain.table).collect();
     tables.retain(|table| ["kube-proxy", "flannel-ipv4", "flannel-ipv6", "calico"].contains(&&*table.name));
-    tables.sort_by_key(ToString::to_string);
+    tables.compact_sort_by_key(ToString::to_string);
     tables.dedup();
     found.extend(tables.into_iter().map(|table| Leftover {
         what: format!("rules of {}", Owner::of(&table.name)),

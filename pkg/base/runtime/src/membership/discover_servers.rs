@@ -37,7 +37,7 @@ pub fn discover_servers(
             };
 
             let path = path.clone();
-            let written = tokio::task::spawn_blocking(move || servers::write_discovered(&path, &found));
+            let written = crate::task::spawn_blocking(move || servers::write_discovered(&path, &found));
             match written.await {
                 Ok(Err(error)) => {
                     failures.failed(

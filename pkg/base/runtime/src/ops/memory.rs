@@ -23,7 +23,7 @@ pub async fn give_back(shutdown: CancellationToken) {
         if !memory::held_kib().is_some_and(|held| memory_use.should_trim(held)) {
             continue;
         }
-        let given = tokio::task::spawn_blocking(|| {
+        let given = crate::task::spawn_blocking(|| {
             memory::trim_heap();
             memory::drop_code_pages();
         });

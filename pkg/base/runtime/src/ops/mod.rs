@@ -9,6 +9,7 @@ pub mod memory;
 pub mod output;
 pub mod serve;
 mod server;
+pub mod task;
 pub mod telemetry;
 
 pub use server::{ListenError, OpsServer, metrics, status};

@@ -49,7 +49,7 @@ pub async fn serve(listener: TcpListener, router: Router) {
             request
         };
         let service = TowerToHyperService::new(router.clone().map_request(with_peer));
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let _permit = permit;
             let mut connection = hyper::server::conn::http1::Builder::new();
             connection

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use svcnet_api::{ApiError, Reason, names};
+use svcnet_sort::CompactSort as _;
 use svcnet_store::CommitError;
 use tokio::time::sleep;
 
@@ -177,7 +178,7 @@ impl Tokens {
     /// All tokens without their secrets, oldest first.
     pub(crate) fn list(&self) -> Value {
         let mut all = self.all();
-        all.sort_by_key(|token| token.created);
+        all.compact_sort_by_key(|token| token.created);
         let server = json!({
             "id": SERVER_ID, "role": TokenRole::Join, "user": format!("system:bootstrap:{SERVER_TOKEN_HOLDER}"),
             "description": "in DATA-DIR/token of the server", "nodes": self.joined_with_server_token(),

@@ -179,7 +179,7 @@ impl Call {
         }
         let body = request_body::read(body).await?;
         // A write continues if its client disconnects: admission hooks and the audit log need its outcome.
-        let write = tokio::spawn(async move {
+        let write = svcnet_runtime::task::spawn(async move {
             let written = self.write(&body).await;
             let (code, refusal) = match &written {
                 Ok(response) => (response.status().as_u16(), None),

@@ -82,10 +82,10 @@ impl CallerAccess {
         let mut connection = Connection::new(user.clone(), *from);
         connection.until = *until;
         let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
-        tokio::spawn(serve_requests(self.frontend.clone(), server_end, connection));
+        svcnet_runtime::task::spawn(serve_requests(self.frontend.clone(), server_end, connection));
         let (mut sender, http) = hyper::client::conn::http1::handshake(TokioIo::new(client_end)).await?;
         // Agents are queried through port forwarding.
-        tokio::spawn(http.with_upgrades());
+        svcnet_runtime::task::spawn(http.with_upgrades());
         let headers = request.headers_mut();
         headers.extend(self.credentials.clone());
         headers.insert(HOST, HeaderValue::from_static("localhost"));

@@ -109,7 +109,7 @@ pub(crate) fn watch(
     };
     let (server, marks_end) = (server.clone(), query.flag("sendInitialEvents"));
     let deadline = Instant::now() + Duration::from_secs(seconds.min(24 * 60 * 60));
-    tokio::spawn(async move {
+    svcnet_runtime::task::spawn(async move {
         metrics::gauge!("svcnet_apiserver_watches", "resource" => watch.kind.plural).increment(1);
         let entries = snapshot.map(|s| s.entries).unwrap_or_default();
         let initial = entries.into_iter().map(|(_, entry)| entry.value);

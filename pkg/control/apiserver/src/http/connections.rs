@@ -122,7 +122,7 @@ pub(crate) async fn serve(
         .chain(plain.map(|listener| (listener, None)))
         .map(|(listener, acceptor)| {
             let (frontend, connections) = (frontend.clone(), connections.clone());
-            tokio::spawn(accept(
+            svcnet_runtime::task::spawn(accept(
                 frontend,
                 listener,
                 acceptor,

@@ -9,6 +9,7 @@ use serde_json::Value;
 use svcnet_api::metallb::{AddressRange, IPAddressPool, NamespaceEffect, Neighbours, Rank};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{FieldError, FieldPath};
+use svcnet_sort::CompactSort as _;
 
 use super::Registry;
 use crate::object;
@@ -62,7 +63,7 @@ struct Coverage(Vec<(IpAddr, IpAddr)>);
 impl Coverage {
     fn of<'a>(ranges: impl Iterator<Item = &'a AddressRange>) -> Self {
         let mut bounds: Vec<_> = ranges.map(|range| (range.first(), range.last())).collect();
-        bounds.sort_unstable();
+        bounds.compact_sort();
 
         let mut highest = IpAddr::from([0; 4]);
         for (_, last) in &mut bounds {

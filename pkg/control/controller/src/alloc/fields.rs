@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
 use svcnet_api::types::legacy;
+use svcnet_sort::CompactSort as _;
 
 use crate::family::Family;
 
@@ -210,7 +211,7 @@ impl ServiceFields {
         if self.needs_health_check() && self.health_check_node_port != 0 {
             held.push(self.health_check_node_port);
         }
-        held.sort_unstable();
+        held.compact_sort();
         held.dedup();
         held
     }

@@ -35,6 +35,7 @@ use desired::Desired;
 use index::LabelIndex;
 use model::{Distribution, Endpoints, Family, Labels, Pod, Service, Slice};
 use plan::{Observed, Plan};
+use svcnet_sort::CompactSort as _;
 use topology::{NoHints, NodeZone, ZoneCapacity};
 
 pub(crate) enum Event {
@@ -210,7 +211,7 @@ impl EndpointsController {
         let pods = names.filter_map(|name| self.pods.get(&ObjectKey::new(&key.namespace, name)));
         let pods = pods.map(|(_, pod)| pod);
         let mut pods: Vec<&Pod> = pods.filter(|pod| service.selects(&pod.labels)).collect();
-        pods.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        pods.compact_sort_by(|a, b| a.name.cmp(&b.name));
         let zone_of = |node: &str| self.places.get(&node_key(node))?.zone.as_deref();
         desired::selected(service, &pods, zone_of, |groups, family| {
             topology::hint(groups, family, &self.shares, &self.present_hints(key, family))

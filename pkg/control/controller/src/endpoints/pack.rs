@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use svcnet_sort::CompactSort as _;
+
 use super::model::{Endpoint, EndpointId};
 
 pub(super) const SLICE_MAX: usize = 100;
@@ -50,7 +52,7 @@ pub(super) fn pack<'a>(
     }
     packing
         .update
-        .sort_by_key(|(_, endpoints)| std::cmp::Reverse(endpoints.len()));
+        .compact_sort_by_key(|(_, endpoints)| std::cmp::Reverse(endpoints.len()));
     for (_, endpoints) in &mut packing.update {
         let count = SLICE_MAX.saturating_sub(endpoints.len()).min(left.len());
         endpoints.extend(left.drain(..count));

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use svcnet_sort::CompactSort as _;
+
 use super::model::{Address, Port, Subset};
 
 /// Maximum number of addresses in one Endpoints object. EndpointSlices list all of them.
@@ -51,7 +53,7 @@ pub(super) fn repack(serving: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subs
         }
     };
     let mut subsets: Vec<Subset> = by_addresses.into_iter().map(subset).collect();
-    subsets.sort_by(|a, b| a.ports.cmp(&b.ports));
+    subsets.compact_sort_by(|a, b| a.ports.cmp(&b.ports));
     subsets
 }
 

@@ -34,6 +34,7 @@ use pool::{Pool, Requester};
 pub use pool_warnings::{Note, notes};
 use pools::{INVALID, Member, PoolSet, ReportedObject, Warning};
 use service::{AddressRequest, LbService, Record, Request};
+use svcnet_sort::CompactSort as _;
 pub(crate) use usage::UsageController;
 
 pub(crate) enum Event {
@@ -171,7 +172,7 @@ impl LoadBalancerController {
             .map(|(key, service)| (key, service, before.of(key).unwrap_or(&service.record.addresses)))
             .filter(|(_, _, present)| !present.is_empty())
             .collect();
-        services.sort_unstable_by_key(|(key, service, _)| (service.created, *key));
+        services.compact_sort_by_key(|(key, service, _)| (service.created, *key));
         for (key, service, present) in services {
             if may_keep(service, &self.requester(key, service), present, &self.pools) {
                 // A Service that cannot keep its address is planned later.
@@ -443,7 +444,7 @@ impl Controller for LoadBalancerController {
         let mut waiting: Vec<(i64, &ObjectKey)> = waiting
             .filter_map(|key| Some((self.services.get(key)?.1.created, key)))
             .collect();
-        waiting.sort_unstable();
+        waiting.compact_sort();
         waiting.into_iter().for_each(|(_, key)| mark(key.clone()));
     }
 

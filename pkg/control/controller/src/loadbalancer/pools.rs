@@ -12,6 +12,7 @@ use svcnet_api::metallb::{Conflict, NamespaceEffect};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
+use svcnet_sort::CompactSort as _;
 
 use super::configuration::Configured;
 use super::pool::{Pool, Requester};
@@ -72,7 +73,7 @@ impl PoolSet {
             set.warn_of_error(object, ReportedObject::Pool(key.clone()));
             pools.extend(&object.valid);
         }
-        pools.sort_by(|a, b| a.rank.cmp(&b.rank));
+        pools.compact_sort_by(|a, b| a.rank.cmp(&b.rank));
         for pool in pools {
             let key = ObjectKey::new(pool.rank.namespace(), pool.rank.name());
             set.add(pool, ReportedObject::Pool(key));
@@ -84,7 +85,7 @@ impl PoolSet {
             }
         }
         // The first one is included in other messages, which must not depend on the order of the objects.
-        set.warnings.sort_by(|a, b| a.message.cmp(&b.message));
+        set.warnings.compact_sort_by(|a, b| a.message.cmp(&b.message));
         set
     }
 
@@ -227,7 +228,7 @@ impl PoolSet {
         let mut found: Vec<(u64, &Pool)> = active
             .filter_map(|member| Some((member.pool.priority(requester)?, &member.pool)))
             .collect();
-        found.sort_by_key(|(priority, pool)| (*priority, pool.name()));
+        found.compact_sort_by_key(|(priority, pool)| (*priority, pool.name()));
         let (certain, all): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, pool)| pool.is_restricted());
         [certain, all].map(|group| group.into_iter().map(|(_, pool)| pool).collect())
     }

@@ -10,6 +10,7 @@ use kube::core::{ApiResource, Status, discovery::verbs};
 use kube::discovery::{Discovery, Scope};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
+use svcnet_sort::CompactSort as _;
 
 use super::conditions::RemainingContent;
 use super::{FINALIZER, Plan};
@@ -72,7 +73,7 @@ async fn deletable(client: &Client) -> Result<Vec<ApiResource>, kube::Error> {
     });
     let mut kinds: Vec<ApiResource> = deletable.map(|(resource, _)| resource).collect();
     // Pods first. Events last, because deleting other objects may create some.
-    kinds.sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
+    kinds.compact_sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
     Ok(kinds)
 }
 

@@ -7,6 +7,7 @@ use std::fmt;
 use k8s_openapi::api::core::v1::Taint;
 use svcnet_api::selector::tolerates;
 use svcnet_runtime::Index;
+use svcnet_sort::CompactSort as _;
 
 use super::constraints::{Constraints, Labels, PodFacts, PodTerm, SpreadConstraint};
 use super::node::{Candidate, Usage};
@@ -293,7 +294,7 @@ impl fmt::Display for UnschedulableReason {
             Self::Claim(nodes, problem) => write!(f, "0/{nodes} nodes are available: {problem}."),
             Self::NoneFits(nodes, misfits) => {
                 let mut reasons: Vec<String> = misfits.iter().map(|(misfit, count)| format!("{count} {misfit}")).collect();
-                reasons.sort();
+                reasons.compact_sort();
                 write!(f, "0/{nodes} nodes are available: {}.", reasons.join(", "))
             }
         }

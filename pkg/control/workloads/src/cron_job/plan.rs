@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 use svcnet_api::types::{CronSchedule, ObjectKey};
+use svcnet_sort::CompactSort as _;
 
 use crate::kind::{Kind, api_version};
 use crate::object::cron_job::{CronJob, Reference, Status};
@@ -94,7 +95,7 @@ fn clean_up(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
             .iter()
             .filter(|job| job.result().is_some() && job.has_succeeded() == succeeded);
         let mut finished: Vec<_> = finished.filter(|job| !job.meta.is_terminating).collect();
-        finished.sort_by_key(|job| Reverse((job.started_at(), &job.meta.name)));
+        finished.compact_sort_by_key(|job| Reverse((job.started_at(), &job.meta.name)));
         for job in finished.into_iter().skip(limit) {
             delete(job, outcome);
         }

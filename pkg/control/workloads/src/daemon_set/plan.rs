@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde_json::json;
+use svcnet_sort::CompactSort as _;
 
 use super::nodes::{NodeConstraints, Placement, bind};
 use crate::hash::name_hash;
@@ -128,7 +129,7 @@ impl<'a> Rollout<'a> {
         for on_node in by_node.values_mut() {
             on_node
                 .pods
-                .sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.name));
+                .compact_sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.name));
         }
         by_node
     }

@@ -2,6 +2,8 @@
 //!
 //! Each number may be close to 2^31, so sums and differences have 64 bits.
 
+use svcnet_sort::CompactSort as _;
+
 use crate::object::count::{Rounding, saturated};
 use crate::object::deployment::Spec;
 
@@ -97,7 +99,7 @@ pub(super) fn proportional(spec: &Spec, sizes: &[Size], pods: i32) -> Vec<i32> {
     // Largest first. On a tie, the newest is scaled up first and the oldest is scaled down first.
     let mut scaled = replicas(sizes);
     let mut order: Vec<usize> = (0..sizes.len()).collect();
-    order.sort_by_key(|index| {
+    order.compact_sort_by_key(|index| {
         let age = if change > 0 { sizes.len() - index } else { *index };
         (-scaled[*index], age)
     });

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use jiff::Timestamp;
 use serde_json::json;
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use super::annotations::{self, REVISION, desired_replicas, max_replicas, revision};
 use super::desired::{self, Size};
@@ -26,7 +27,7 @@ pub(super) struct Sets<'a> {
 
 impl<'a> Sets<'a> {
     fn of(deployment: &Deployment, mut sets: Vec<&'a ReplicaSet>) -> Self {
-        sets.sort_by_key(|set| (set.meta.created, &set.meta.name));
+        sets.compact_sort_by_key(|set| (set.meta.created, &set.meta.name));
         let is_new = |set: &&ReplicaSet| {
             let template = &set.spec.template;
             match template.labels().get(LABEL_HASH) {
@@ -50,7 +51,7 @@ impl<'a> Sets<'a> {
     /// The ReplicaSets that should have pods, newest last.
     fn active(&self) -> Vec<&'a ReplicaSet> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
-        active.sort_by_key(|set| (set.meta.created, &set.meta.name));
+        active.compact_sort_by_key(|set| (set.meta.created, &set.meta.name));
         active
     }
 }
@@ -293,7 +294,7 @@ fn clean_up(deployment: &Deployment, sets: &Sets<'_>, outcome: &mut Outcome) {
         return;
     };
     let mut old: Vec<_> = sets.old.iter().filter(|set| !set.meta.is_terminating).collect();
-    old.sort_by_key(|set| Reverse((revision(set), set.meta.created)));
+    old.compact_sort_by_key(|set| Reverse((revision(set), set.meta.created)));
     for set in old.into_iter().skip(limit) {
         let is_empty = set.spec.replicas == 0 && set.status.replicas == 0;
         if is_empty && set.status.observed_generation >= set.meta.generation {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use super::pod_counts::PodCounts;
 use super::pods::{self, has_failed, has_finalizer, index_of, remove_finalizer};
@@ -246,7 +247,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
     active = rest;
     let surplus = usize::try_from((count - wanted).min(BURST)).unwrap_or_default();
     if surplus > 0 || !doubled.is_empty() {
-        active.sort_by_key(|pod| {
+        active.compact_sort_by_key(|pod| {
             (
                 !pod.node.is_empty(),
                 pod.phase,

@@ -5,6 +5,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::HashMap;
 
 use jiff::Timestamp;
+use svcnet_sort::CompactSort as _;
 
 use crate::object::pod::PodView;
 
@@ -21,7 +22,7 @@ pub(super) fn first_deleted<'a>(
     }
     let together = |pod: &PodView| on_node.get(pod.node.as_str()).copied().unwrap_or_default();
     if count < pods.len() {
-        pods.sort_by(|a, b| order(a, b, &together, now));
+        pods.compact_sort_by(|a, b| order(a, b, &together, now));
         pods.truncate(count);
     }
     pods

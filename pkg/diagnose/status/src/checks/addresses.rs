@@ -13,6 +13,7 @@ use svcnet_api::read::{node, service};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB};
 use svcnet_controller::MissingAddress;
+use svcnet_sort::CompactSort as _;
 use svcnet_why::gather::Objects;
 
 use super::ServiceIndex;
@@ -200,7 +201,7 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     }
 
     // The elected node's reason comes first.
-    reasons.sort_by_key(|(_, why)| ["LostElection", "NodeSelector"].contains(&why.name.as_str()));
+    reasons.compact_sort_by_key(|(_, why)| ["LostElection", "NodeSelector"].contains(&why.name.as_str()));
     let reasons = abbreviated_list(reasons.iter().map(|(node, why)| format!("{node} ({})", why.text)));
     let predicate = format!("has the address {address}, but no node announces it: {reasons}");
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))

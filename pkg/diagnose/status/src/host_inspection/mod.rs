@@ -17,6 +17,7 @@ use svcnet_netlink::{Rtnl, listeners};
 use svcnet_overlay::OverlayStatus;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{Context, reported};
+use svcnet_sort::CompactSort as _;
 
 /// Takes a [`HostQuestion`], and returns a [`HostInspection`].
 pub(crate) const HOST: &str = "/inspect/host";
@@ -165,7 +166,7 @@ fn pods(data_dir: &Path, wanted: &BTreeSet<String>) -> BTreeMap<String, PodState
 
     // A restarted sandbox may leave an older lease behind; the newest one replaces it here.
     let mut leases = svcnet_cni::ipam::leases_of(data_dir);
-    leases.sort_by_key(|lease| lease.serial);
+    leases.compact_sort_by_key(|lease| lease.serial);
     let named = leases.iter().filter_map(|lease| {
         let pod = lease.pod.as_ref()?;
         Some((format!("{}/{}", pod.namespace, pod.name), lease))

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::json;
 use svcnet_proxy::Protocol;
+use svcnet_sort::CompactSort as _;
 
 use super::{Confirmer, hop_of, not_programmed};
 use crate::check::{Check, Stage};
@@ -176,7 +177,7 @@ impl Confirmer<'_> {
                 ClientAddress::Itself => kept.push(ClientAddress::Itself),
             }
         }
-        replaced.sort();
+        replaced.compact_sort();
         replaced.dedup();
         let whose = if connection.endpoints.len() == 1 {
             first.to_string()

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use svcnet_sort::CompactSort as _;
+
 use super::Confirmer;
 use super::faults::port_closed;
 use crate::check::{Check, Evidence, Stage};
@@ -245,7 +247,7 @@ impl<'a> Confirmer<'a> {
             .filter_map(|endpoint| self.journey(endpoint));
         let sources: Vec<(IpAddr, IpAddr)> = journeys.filter_map(|journey| journey.sources).collect();
         let mut addresses: Vec<IpAddr> = sources.iter().map(|(_, seen)| *seen).collect();
-        addresses.sort();
+        addresses.compact_sort();
         addresses.dedup();
 
         let listed: Vec<String> = addresses.iter().map(ToString::to_string).collect();

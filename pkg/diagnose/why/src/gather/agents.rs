@@ -168,7 +168,8 @@ impl Inquiry<'_> {
         let mut seen = merge(question, nodes.into_iter().zip(answers).collect());
         if let Some(client) = self.client.clone().filter(|_| question.probe) {
             let (to, protocol) = (question.to, question.protocol);
-            let tried = tokio::task::spawn_blocking(move || probe::connect_in(&client.netns, to, protocol));
+            let tried =
+                svcnet_runtime::task::spawn_blocking(move || probe::connect_in(&client.netns, to, protocol));
             seen.probe = tried.await.ok();
             return seen;
         }

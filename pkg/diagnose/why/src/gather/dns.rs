@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
+use svcnet_sort::CompactSort as _;
 
 use crate::observations::DnsAnswer;
 use crate::trace::DnsExpected;
@@ -34,7 +35,7 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
         }
     }
     // Servers rotate addresses, so sort them in the expected order.
-    found.sort_by_key(|ip| expected.addresses.iter().position(|wanted| wanted == ip));
+    found.compact_sort_by_key(|ip| expected.addresses.iter().position(|wanted| wanted == ip));
     DnsAnswer::Answered(found)
 }
 

@@ -227,7 +227,7 @@ impl Follower<'_> {
                         .ok_or_else(silence)?;
                     let data_dir = here.data_dir.clone();
                     // Without its agent, this host may be unreadable for this user, or keep its leases elsewhere.
-                    match tokio::task::spawn_blocking(move || leg.walk(&data_dir)).await {
+                    match svcnet_runtime::task::spawn_blocking(move || leg.walk(&data_dir)).await {
                         Ok(Walked {
                             end: End::Unknown(_), ..
                         }) => return Err(silence()),
@@ -237,7 +237,7 @@ impl Follower<'_> {
             },
             (Place::Client, Some(client)) => {
                 let client = Arc::clone(client);
-                tokio::task::spawn_blocking(move || leg.walk_in(&client.netns))
+                svcnet_runtime::task::spawn_blocking(move || leg.walk_in(&client.netns))
                     .await
                     .ok()
             }

@@ -154,7 +154,7 @@ impl Inquiry<'_> {
 
         let response = match (self.client.clone(), node) {
             (Some(client), _) => {
-                let sent = tokio::task::spawn_blocking(move || fetch.send_in(&client.netns)).await;
+                let sent = svcnet_runtime::task::spawn_blocking(move || fetch.send_in(&client.netns)).await;
                 sent.map_err(anyhow::Error::from).and_then(|response| response)
             }
             (None, Some(node)) => self.post(node, FETCH, &fetch).await.map_err(Into::into),

@@ -11,6 +11,7 @@ use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{ResourceName, WholeObject};
+use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, namespace};
 use crate::workload::Workload;
@@ -75,7 +76,7 @@ pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
         claims.collect()
     });
     cluster.events = events.map(|list| list.items).unwrap_or_default();
-    cluster.events.sort_by_key(|event| {
+    cluster.events.compact_sort_by_key(|event| {
         let last = event.last_timestamp.as_ref().map(|time| time.0);
         std::cmp::Reverse(last.or(event.event_time.as_ref().map(|time| time.0)))
     });

@@ -10,6 +10,7 @@ use svcnet_api::read::endpoint_slice::{self, Target};
 use svcnet_api::read::pod;
 use svcnet_api::read::service::{self, ServicePort};
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
+use svcnet_sort::CompactSort as _;
 
 use super::service::{TargetAddress, port_of, requested_port};
 use super::{ConnectionPath, DnsExpected, Origin, Stopped, TraceResult, Tracer};
@@ -246,7 +247,7 @@ impl Tracer<'_> {
             Action::Drop => {
                 let nodes = targets.values().filter_map(|target| target.node);
                 let mut nodes: Vec<String> = nodes.map(str::to_string).collect();
-                nodes.sort();
+                nodes.compact_sort();
                 nodes.dedup();
                 let policy = if frontend.inside {
                     "internalTrafficPolicy"
@@ -355,7 +356,7 @@ impl Tracer<'_> {
         );
         let found = headless_endpoints(self.cluster, service);
         let mut addresses: Vec<IpAddr> = found.iter().map(|(ip, _)| *ip).collect();
-        addresses.sort();
+        addresses.compact_sort();
         addresses.dedup();
         self.ok(
             Stage::Name,
@@ -425,7 +426,7 @@ impl Tracer<'_> {
                     format!("{number}/{protocol} (the pods' own port, without translation)")
                 })
                 .collect();
-            ports.sort();
+            ports.compact_sort();
             ports.dedup();
             let reason = Reason::no_such_port(&key(&service.metadata), &requested_port(ask), &ports);
             return Err((Stage::Endpoint, reason));
@@ -467,7 +468,7 @@ fn by_name(
         }
     });
     let mut endpoints: Vec<Endpoint> = named.collect();
-    endpoints.sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
+    endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
     endpoints
 }
 

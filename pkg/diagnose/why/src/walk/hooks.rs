@@ -12,6 +12,7 @@ use svcnet_netlink::nft::{
     self, ActiveTable, BaseChain, Decision, NfFamily, ObservedRule, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Socket,
     Table,
 };
+use svcnet_sort::CompactSort as _;
 
 use super::host::Stop;
 use super::machine::{Machine, Outcome};
@@ -169,7 +170,7 @@ impl<'a> Netfilter<'a> {
         let mut chains: Vec<_> = all
             .filter(|(table, chain)| is_on_hook(table, chain, hook, skb))
             .collect();
-        chains.sort_by_key(|(_, chain)| chain.priority);
+        chains.compact_sort_by_key(|(_, chain)| chain.priority);
         let (nat, filters): (Vec<_>, Vec<_>) = chains.into_iter().partition(|(_, chain)| chain.kind == "nat");
 
         let filters = filters.into_iter();
@@ -186,7 +187,7 @@ impl<'a> Netfilter<'a> {
             Hook::Input | Hook::Postrouting => stages.push((PRIORITY_SRCNAT, Stage::Nat)),
             _ => {}
         }
-        stages.sort_by_key(|(priority, _)| *priority);
+        stages.compact_sort_by_key(|(priority, _)| *priority);
 
         for (_, stage) in stages {
             match stage {

@@ -8,6 +8,7 @@ use svcnet_netlink::fib::{Action, Decision, Flow, Kind, Lookup, NextHop};
 use svcnet_netlink::link::Link;
 use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET, RouteFilter};
 use svcnet_netlink::{Rtnl, rt, sysctl};
+use svcnet_sort::CompactSort as _;
 
 use super::hooks::Skb;
 use super::host::Stop;
@@ -72,7 +73,7 @@ impl Routing {
         }
         if announcing.is_empty() {
             // With reverse path filtering, the kernel answers ARP requests only on the link towards their sender.
-            found.sort_by_key(|link| Some(link.index) != back);
+            found.compact_sort_by_key(|link| Some(link.index) != back);
             found.truncate(1);
         } else if found.is_empty() {
             found = links.into_iter().cloned().collect();

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use svcnet_sort::CompactSort as _;
+
 use super::reference::Reference;
 use super::stand_in::Flags;
 use super::{ImageRequest, OtherPorts, PATH, SVCNET};
@@ -342,7 +344,7 @@ fn more_ports(known: &[u16], request: &ImageRequest, probed: &[u16], of_neighbou
         .flat_map(|name| flags.ports(name, &[]).unwrap_or_default());
     let mut ports: Vec<u16> = in_flags.chain(probed.iter().copied()).collect();
     ports.retain(|port| *port != 0 && !known.contains(port) && !of_neighbours.contains(port));
-    ports.sort_unstable();
+    ports.compact_sort();
     ports.dedup();
     ports
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
+use svcnet_sort::CompactSort as _;
 
 use super::reference::{InvalidReference, Reference};
 use super::{ImageProgram, ImageRequest, PATH};
@@ -146,7 +147,7 @@ impl OwnImage {
                 .filter(|path| path.is_file()),
         );
         let mut visible: Vec<PathBuf> = files.into_iter().filter_map(visible).collect();
-        visible.sort();
+        visible.compact_sort();
         visible.dedup();
         Ok(Self {
             image: image.to_string(),

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::Stream;
 use serde_json::{Value, json};
 use svcnet_netlink::netns::NetNs;
+use svcnet_sort::CompactSort as _;
 use tokio::net::TcpStream;
 
 use super::entry::PodEntry;
@@ -57,7 +58,7 @@ impl Pods {
                 is_named && uid.is_none_or(|uid| view.uid == uid)
             })
             .collect();
-        found.sort_by_key(|entry| entry.latest().view.deletion.is_some());
+        found.compact_sort_by_key(|entry| entry.latest().view.deletion.is_some());
         let gone =
             || AccessError::NotFound(format!("pod \"{name}_{namespace}\" does not exist on this node"));
         found.into_iter().next().ok_or_else(gone)
@@ -123,7 +124,7 @@ impl PodAccess for Pods {
     async fn connect(&self, namespace: &str, pod: &str, port: u16) -> Result<TcpStream, AccessError> {
         let entry = self.find(namespace, pod, None)?;
         let netns = entry.netns.clone();
-        let connected = tokio::task::spawn_blocking(move || connect(netns.as_deref(), port));
+        let connected = svcnet_runtime::task::spawn_blocking(move || connect(netns.as_deref(), port));
         let stream = connected.await.context("connect")?;
         let stream = stream.with_context(|| format!("connect to port {port} of pod {pod}"))?;
         Ok(TcpStream::from_std(stream).context("use the connection")?)

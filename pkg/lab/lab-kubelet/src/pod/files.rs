@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
+use svcnet_sort::CompactSort as _;
 
 const DIRECTORY: &str = "kubelet";
 /// The number of previous runs whose logs are kept.
@@ -85,7 +86,7 @@ impl PodFiles {
         let mut attempts: Vec<u32> = entries
             .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok())
             .collect();
-        attempts.sort_unstable_by(|one, other| other.cmp(one));
+        attempts.compact_sort_by(|one, other| other.cmp(one));
         attempts
     }
 

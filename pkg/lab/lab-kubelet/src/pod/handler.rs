@@ -151,7 +151,7 @@ pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(
     let text = |error: hyper::Error| error.to_string();
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
     let (mut sender, connection) = handshake.map_err(text)?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let _connection = AbortOnDropHandle::new(svcnet_runtime::task::spawn(connection));
 
     let service = service.to_string();
     let request = grpc::request(format!("http://{address}/grpc.health.v1.Health/Check"))
@@ -207,7 +207,7 @@ pub(crate) async fn request(
     let text = |error: hyper::Error| error.to_string();
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(io)).await;
     let (mut sender, connection) = handshake.map_err(text)?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let _connection = AbortOnDropHandle::new(svcnet_runtime::task::spawn(connection));
     let response = sender.send_request(request).await.map_err(text)?;
     let location = response.headers().get(LOCATION);
     let location = location.and_then(|location| location.to_str().ok());

@@ -98,7 +98,7 @@ impl SourceWatches {
                 let following = follow(self.client.clone(), key.clone(), sender);
                 let watch = Arc::new(SourceWatch {
                     found,
-                    _task: AbortOnDropHandle::new(tokio::spawn(following)),
+                    _task: AbortOnDropHandle::new(svcnet_runtime::task::spawn(following)),
                 });
                 watches.insert(key, Arc::downgrade(&watch));
                 watch

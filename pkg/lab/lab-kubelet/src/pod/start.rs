@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use svcnet_runtime::resolv_conf::ResolvConf;
+use svcnet_sort::CompactSort as _;
 
 use super::environment::{amount, expand, variables};
 use super::executor::{Executor, blocking};
@@ -299,7 +300,7 @@ impl Executor {
         let mut sources = Vec::new();
         let mut volumes: Vec<&VolumeMount> = container.volume_mounts.iter().collect();
         // Volumes may be nested.
-        volumes.sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
+        volumes.compact_sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
         for mount in volumes {
             let source = self.open_volume(mount, own)?;
             let to = PathBuf::from(&mount.mount_path);

@@ -54,7 +54,7 @@ impl PodTasks {
             services: context.informers.subscribe(Scope::default()),
             views: HashMap::new(),
             survivors: HashMap::new(),
-            events: tokio::spawn(events),
+            events: svcnet_runtime::task::spawn(events),
             shutdown: context.shutdown.clone(),
             ready: context.health.component("pods"),
         }
@@ -260,7 +260,7 @@ impl PodTasks {
         self.pods.insert(uid.clone(), entry.clone());
         let worker = node_driver::worker(self.shared.clone(), entry, views, survivors);
         let (pods, shutdown) = (self.pods.clone(), self.shutdown.clone());
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             if shutdown.run_until_cancelled(worker.run()).await.is_some() {
                 pods.remove(&uid);
             }

@@ -29,7 +29,7 @@ pub(super) fn output(from: OwnedFd) -> io::Result<Output> {
 /// Resizes a terminal until the sender is dropped.
 pub(super) fn resizes(terminal: OwnedFd) -> mpsc::Sender<TerminalSize> {
     let (sender, mut sizes) = mpsc::channel::<TerminalSize>(1);
-    tokio::spawn(async move {
+    svcnet_runtime::task::spawn(async move {
         while let Some(size) = sizes.recv().await {
             if let Err(error) = resize_terminal(&terminal, size.width, size.height) {
                 tracing::debug!(%error, "cannot resize a terminal");

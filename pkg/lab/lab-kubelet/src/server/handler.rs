@@ -117,7 +117,7 @@ impl Handler {
         } = negotiate(&request, matches!(session, Session::PortForward { .. }))?;
         let (pods, shutdown) = (self.pods.clone(), self.shutdown.clone());
         let upgrade = hyper::upgrade::on(&mut request);
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             let _permit = permit;
             // Fails if the client disconnects before it has the response.
             if let Ok(client) = upgrade.await {
@@ -321,6 +321,10 @@ mod tests {
     fn other_requests_are_refused_with_the_reason() {
         let refused = websocket("base64.channel.k8s.io", false).unwrap_err();
         assert!(refused.contains("server accepts v5.channel.k8s.io"), "{refused}");
-        assert!(agreed(&[], false).unwrap_err().contains("requires a connection upgrade"));
+        assert!(
+            agreed(&[], false)
+                .unwrap_err()
+                .contains("requires a connection upgrade")
+        );
     }
 }

@@ -98,7 +98,7 @@ pub async fn serve_on(
             continue;
         };
         let (identity, handler) = (identity.clone(), handler.clone());
-        tokio::spawn(async move {
+        svcnet_runtime::task::spawn(async move {
             let shutdown = handler.shutdown.clone();
             let served = serve_connection(stream, &identity, handler, Arc::new(permit));
             if let Some(Err(error)) = shutdown.run_until_cancelled(served).await {

@@ -57,8 +57,9 @@ impl PodHost for ProcessHost {
         let deadline = Instant::now() + AGENT_TIMEOUT;
         let keep_waiting = move || Instant::now() < deadline && !stopping.is_cancelled();
 
-        let added =
-            tokio::task::spawn_blocking(move || cni::connect(&netns, &attachment, &run_dir, keep_waiting));
+        let added = svcnet_runtime::task::spawn_blocking(move || {
+            cni::connect(&netns, &attachment, &run_dir, keep_waiting)
+        });
         let node = &self.spec.node;
         let added = added.await?.with_context(|| {
             format!("connect the pod to the network of node {node} (is `svcnet agent` running there?)")

@@ -52,7 +52,7 @@ impl Program {
 
         let pid = child.id();
         let (sender, code) = watch::channel(None);
-        tokio::task::spawn_blocking(move || {
+        svcnet_runtime::task::spawn_blocking(move || {
             if let Ok(status) = child.wait() {
                 sender.send_replace(status.code().or(status.signal().map(|signal| 128 + signal)));
             }

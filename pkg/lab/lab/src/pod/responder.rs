@@ -105,7 +105,7 @@ async fn serve_tcp(listener: TcpListener, names: Arc<Names>) {
         match listener.accept().await {
             Ok((stream, caller)) => {
                 let names = names.clone();
-                tokio::spawn(async move {
+                svcnet_runtime::task::spawn(async move {
                     if let Err(error) = serve_connection(stream, caller, names).await {
                         tracing::debug!(%error, src.addr = %caller, "connection failed");
                     }

@@ -86,8 +86,10 @@ pub async fn remove(
     let record =
         CleanupRecord::read(run_dir, netns)?.with_context(|| format!("no pod {pod} on this node"))?;
     let supervisor = [record.supervisor];
-    let ended =
-        tokio::task::spawn_blocking(move || process::stop(&supervisor, Signal::SIGTERM, STOP_TIMEOUT)).await;
+    let ended = svcnet_runtime::task::spawn_blocking(move || {
+        process::stop(&supervisor, Signal::SIGTERM, STOP_TIMEOUT)
+    })
+    .await;
     ended.unwrap_or(Ok(()))?;
     match CleanupRecord::read(run_dir, netns)? {
         None => Ok(()),

@@ -56,7 +56,7 @@ pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
 /// keeps the record in that case.
 pub(super) async fn release(record: &CleanupRecord, run_dir: &Path) -> anyhow::Result<()> {
     let (record, run_dir) = (record.clone(), run_dir.to_path_buf());
-    tokio::task::spawn_blocking(move || {
+    svcnet_runtime::task::spawn_blocking(move || {
         let stopped =
             processes(&record.netns).and_then(|all| process::stop(&all, Signal::SIGTERM, GRACE_PERIOD));
         let disconnected = cni::disconnect(&record.attachment(), &run_dir);

@@ -175,7 +175,7 @@ impl CniDaemon {
                     }
                 }
                 accepted = listener.accept() => match accepted {
-                    Ok(stream) => _ = tokio::spawn(serve(stream, Arc::clone(&self.server))),
+                    Ok(stream) => _ = svcnet_runtime::task::spawn(serve(stream, Arc::clone(&self.server))),
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection of the CNI plugin");
                         tokio::time::sleep(SETTLE).await; // Probably out of file descriptors.
@@ -196,14 +196,14 @@ impl CniDaemon {
             repairs.check_all();
         }
         let node = self.maintainer.node_name.clone();
-        tokio::spawn(claims::delete_released(self.server.client.clone(), node));
+        svcnet_runtime::task::spawn(claims::delete_released(self.server.client.clone(), node));
     }
 
     /// Reports the attached containers to the policy role and to the API.
     fn start_reporting(&self) {
         let server = Arc::clone(&self.server);
         // It may have to wait for a role that is still starting.
-        tokio::task::spawn_blocking(move || server.restore_isolation());
+        svcnet_runtime::task::spawn_blocking(move || server.restore_isolation());
         let config = &self.maintainer.config;
         let reporter = Reporter {
             client: self.server.client.clone(),
@@ -227,7 +227,7 @@ impl CniDaemon {
 
     /// Runs a task until shutdown.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(task));
+        svcnet_runtime::task::spawn(self.shutdown.clone().run_until_cancelled_owned(task));
     }
 }
 
@@ -251,7 +251,7 @@ async fn serve(mut stream: UnixStream, server: Arc<Server>) {
         )
         .await??;
         // Kernel and disk operations block briefly.
-        let answer = tokio::task::spawn_blocking(move || server.answer(&call)).await?;
+        let answer = svcnet_runtime::task::spawn_blocking(move || server.answer(&call)).await?;
         stream.write_all(&answer).await
     };
     if let Err(error) = exchange.await {

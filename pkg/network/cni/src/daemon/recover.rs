@@ -21,6 +21,7 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::reason;
+use svcnet_sort::CompactSort as _;
 
 use super::serve::Server;
 use crate::ipam::{Lease, RECOVERED};
@@ -150,7 +151,7 @@ impl Server {
             // The first address is the pod's primary one.
             let order = pod::addresses(owner);
             let mac = lease.runtime.mac.or(lease.addresses.first().copied().map(mac_of));
-            lease.addresses.sort_by_key(|address| {
+            lease.addresses.compact_sort_by_key(|address| {
                 order
                     .iter()
                     .position(|other| other == address)
@@ -190,7 +191,7 @@ pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
             Ok(pods) => {
                 let (server, pods): (_, Vec<Pod>) = (Arc::clone(server), pods.into_iter().collect());
                 // Fails only while the runtime shuts down.
-                _ = tokio::task::spawn_blocking(move || server.identify(&pods)).await;
+                _ = svcnet_runtime::task::spawn_blocking(move || server.identify(&pods)).await;
                 return;
             }
             Err(error) => {
@@ -226,7 +227,7 @@ fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -
             .peekable();
         of_family.peek().is_none() || of_family.any(|net| net.contains(address))
     });
-    addresses.sort_by_key(|address| (Some(mac_of(*address)) != mac, address.is_ipv6()));
+    addresses.compact_sort_by_key(|address| (Some(mac_of(*address)) != mac, address.is_ipv6()));
     addresses
 }
 

@@ -107,12 +107,8 @@ fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
     let salt = rest.split('$').next().unwrap_or_default();
     let salt = salt.get(..8).unwrap_or(salt);
     let (password, magic_and_salt) = (password.as_bytes(), format!("{magic}{salt}"));
-    let both = Md5::new()
-        .chain_update(password)
-        .chain_update(salt)
-        .chain_update(password)
-        .finalize();
-    let mut first = Md5::new().chain_update(password).chain_update(&magic_and_salt);
+    let both = Md5::new().chain(password).chain(salt).chain(password).finalize();
+    let mut first = Md5::new().chain(password).chain(&magic_and_salt);
     for chunk in (0..password.len()).step_by(16) {
         first.update(&both[..(password.len() - chunk).min(16)]);
     }

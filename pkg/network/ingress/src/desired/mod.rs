@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use crate::desired::problem::Problem;
 use crate::gateway;
@@ -71,7 +72,7 @@ fn served<'v>(view: &View, ingresses: impl Iterator<Item = Listed<'v>>) -> Vec<L
     let mut served: Vec<_> = ingresses
         .filter(|(_, ingress)| view.serves(&ingress.class))
         .collect();
-    served.sort_by_key(|(key, ingress)| (ingress.created, *key));
+    served.compact_sort_by_key(|(key, ingress)| (ingress.created, *key));
     served
 }
 
@@ -351,7 +352,8 @@ impl<'v> Builder<'v> {
     /// Completes the hosts, then adds their aliases.
     fn add_names(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
         for (name, mut host) in std::mem::take(&mut self.hosts) {
-            host.routes.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
+            host.routes
+                .compact_sort_by(|a, b| a.precedence().cmp(&b.precedence()));
             self.names.insert(name, Name::Serves(host));
         }
         for (key, ingress) in ingresses {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use svcnet_api::gateway::Reference;
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, Attempt, GatewayListener, attach};
 use super::claims::Claims;
@@ -72,7 +73,7 @@ pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
         }
     }
     let mut parents: Vec<&Attempt<'_>> = attached.parents.iter().collect();
-    parents.sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
+    parents.compact_sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
     let claims = Claims::of(view);
     for attempt in parents {
         for binding in attempt.outcome.iter().flatten() {
@@ -93,7 +94,7 @@ pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
     }
     for routes in ports.values_mut().flat_map(|port| port.routes.0.values_mut()) {
         // The sort is stable, so ties stay ordered by age and then by rule.
-        routes.sort_by_key(precedence);
+        routes.compact_sort_by_key(precedence);
     }
     let mut shared = ports.remove(&EntryPoint::Ingress).unwrap_or_default();
     table.gateway = Arc::new(std::mem::take(&mut shared.routes));

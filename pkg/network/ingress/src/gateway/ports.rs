@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::types::{ObjectKey, Protocol as Transport};
+use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, GatewayListener};
 use super::forwards::of_config_maps;
@@ -92,7 +93,7 @@ pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayP
         .own_gateways()
         .map(|(key, gateway)| (!shares_address(view, key, gateway), gateway.created, key))
         .collect();
-    gateways.sort();
+    gateways.compact_sort();
     let (mut found, mut targets) = (GatewayPorts::default(), HashSet::new());
     found.add_config_maps(view);
     for (has_own, _, key) in gateways {

@@ -13,6 +13,7 @@ use svcnet_api::wellknown::{
     ANNOTATION_PORT_WEIGHTS_PREFIX, ANNOTATION_WEIGHTS, LABEL_MANAGED_BY, LABEL_SERVICE_NAME,
 };
 use svcnet_runtime::Index;
+use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, GatewayListener, attach};
 use super::forwards;
@@ -80,7 +81,7 @@ pub fn objects(
     let attached = attach(view);
     let mut used: HashSet<u16> = HashSet::new();
     let mut gateways: Vec<_> = view.gateway.own_gateways().collect();
-    gateways.sort_by_key(|(key, gateway)| (gateway.created, *key));
+    gateways.compact_sort_by_key(|(key, gateway)| (gateway.created, *key));
     gateways.retain(|(key, gateway)| !keeps_shared_address(view, key, gateway, shared));
     let target = |key: &ObjectKey, port: i64| service(view, key)?.target(port);
     let ports = |key: &ObjectKey| -> Vec<i64> {

@@ -184,7 +184,7 @@ impl IngressRole {
     /// Takes the listeners of the previous process, if there is one. The routes must have been published.
     async fn take_over(&mut self) {
         let handover = self.restart.handover.clone();
-        let inherited = tokio::task::spawn_blocking(move || handover.take()).await;
+        let inherited = svcnet_runtime::task::spawn_blocking(move || handover.take()).await;
         let inherited = inherited.ok().flatten();
         match &self.sources {
             Some((sources, _)) if inherited.is_some() => sources.adopt(),

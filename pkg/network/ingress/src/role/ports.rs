@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_runtime::SyncError;
+use svcnet_sort::CompactSort as _;
 
 use crate::dataplane::{ListenError, Listener, Server};
 use crate::routing::entry_point::EntryPoint;
@@ -128,7 +129,7 @@ impl Ports {
     /// The open ports of Gateways.
     pub(crate) fn of_gateways(&self) -> Vec<u16> {
         let mut ports: Vec<u16> = self.gateways.keys().copied().collect();
-        ports.sort_unstable();
+        ports.compact_sort();
         ports
     }
 

@@ -2,6 +2,7 @@
 //! them.
 
 use jiff::Timestamp;
+use svcnet_sort::CompactSort as _;
 
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
@@ -24,7 +25,7 @@ pub(crate) fn all_expired(table: &Table, now: Timestamp) -> Vec<String> {
     let mut all: Vec<String> = certificates
         .filter_map(|certificate| expired(certificate, now))
         .collect();
-    all.sort();
+    all.compact_sort();
     all.dedup();
     all
 }

@@ -16,6 +16,7 @@ use svcnet_api::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
 use svcnet_runtime::events::{Notices, Recorder, reference};
 use svcnet_runtime::{Component, Context, Health, Scope, leader, lenient};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, if_any, reconcile};
+use svcnet_sort::CompactSort as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -79,7 +80,7 @@ impl Publisher {
             built_in.extend([BuiltIn::Namespace, BuiltIn::IngressClass, BuiltIn::ConfigMap]);
             built_in.extend(service.is_none().then_some(BuiltIn::Service));
         }
-        built_in.sort();
+        built_in.compact_sort();
 
         Self {
             feed: Feed::subscribe(context, false),

@@ -56,13 +56,13 @@ impl Registration {
         let (sender, news) = mpsc::channel(QUEUE_LENGTH);
         let (ports, desired) = watch::channel(None);
         let nodes = context.informers.subscribe(Scope::default());
-        tokio::spawn(keep_annotation(
+        svcnet_runtime::task::spawn(keep_annotation(
             context.client.clone(),
             context.node_name.clone(),
             nodes,
             desired,
         ));
-        tokio::spawn(follow(context.client.clone(), name(&context.node_name), sender));
+        svcnet_runtime::task::spawn(follow(context.client.clone(), name(&context.node_name), sender));
         let pod = Pod {
             node: context.node_name.clone(),
             addresses,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use crate::routing::blocked_addresses::blocked_literal;
 use crate::routing::table::{Backend, Endpoints, Unavailable};
@@ -103,7 +104,7 @@ impl<'v> Backends<'v> {
                     usable.map(move |endpoint| SocketAddr::new(endpoint.address, number))
                 })
                 .collect();
-            found.sort_unstable();
+            found.compact_sort();
             found.dedup();
             found
         };

@@ -138,7 +138,7 @@ impl Prober {
             from,
             targets,
             findings,
-            _task: AbortOnDropHandle::new(tokio::spawn(task.run(receiver))),
+            _task: AbortOnDropHandle::new(svcnet_runtime::task::spawn(task.run(receiver))),
         })
     }
 }

@@ -84,7 +84,11 @@ impl Control {
         };
 
         let limit = if self.is_stalled { STALLED_TIMEOUT } else { TIMEOUT };
-        let finished = timeout(limit, tokio::task::spawn_blocking(move || work(&mut devices))).await;
+        let finished = timeout(
+            limit,
+            svcnet_runtime::task::spawn_blocking(move || work(&mut devices)),
+        )
+        .await;
         self.is_stalled = finished.is_err();
         finished.map_err(|_| unresponsive())??
     }

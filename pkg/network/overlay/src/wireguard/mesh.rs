@@ -21,6 +21,7 @@ use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Device;
 use svcnet_runtime::{Change, Context, Index, Scope, resolve};
+use svcnet_sort::CompactSort as _;
 use svcnet_wireguard::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -338,7 +339,7 @@ impl Mesh {
                 watch::channel(hosts.iter().filter_map(|host| host.parse().ok()).collect());
             (
                 receiver,
-                AbortOnDropHandle::new(tokio::spawn(resolve_all(hosts.clone(), sender))),
+                AbortOnDropHandle::new(svcnet_runtime::task::spawn(resolve_all(hosts.clone(), sender))),
             )
         });
         addresses.borrow_and_update().clone()
@@ -517,7 +518,7 @@ async fn resolve_all(hosts: Vec<String>, addresses: watch::Sender<Vec<IpAddr>>) 
             }
         }
         let mut all: Vec<IpAddr> = known.values().flatten().copied().collect();
-        all.sort();
+        all.compact_sort();
         addresses.send_if_modified(|former| std::mem::replace(former, all.clone()) != all);
         tokio::time::sleep(RESOLVE_INTERVAL).await;
     }

@@ -11,6 +11,7 @@ use svcnet_api::read::node;
 use svcnet_api::types::{CidrList, PodCidr};
 use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
 use svcnet_api::wireguard::{ANNOTATION_REPLACE_KEY, Announcement, PublicKey, Relay, VpnClient, annotation};
+use svcnet_sort::CompactSort as _;
 
 use super::Settings;
 use super::addresses::AddressKind;
@@ -125,7 +126,7 @@ impl Cluster {
     /// Builds the view. The members must have only the pod CIDRs that this node routes to them.
     pub(super) fn new(host: Host, own: Member, peers: BTreeMap<String, Member>) -> Self {
         let mut all: Vec<(&String, &Member)> = peers.iter().chain([(&host.name, &own)]).collect();
-        all.sort_by_key(|(name, member)| (member.created, *name));
+        all.compact_sort_by_key(|(name, member)| (member.created, *name));
         let (mut key_holders, mut seen, mut shared) = (HashMap::new(), BTreeSet::new(), BTreeSet::new());
         for (name, member) in all {
             if let Some(key) = member.key() {

@@ -68,7 +68,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
                     let (checks, proxy_health) = (checks.clone(), proxy_health.clone());
                     let router = Router::new()
                         .fallback(async move || answer(at.port(), &checks.borrow(), &proxy_health));
-                    let task = tokio::spawn(serve(listener, router));
+                    let task = svcnet_runtime::task::spawn(serve(listener, router));
                     open.insert(at, Listener(task.abort_handle()));
                     failed.remove(&at);
                 }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use svcnet_sort::CompactSort as _;
 use tokio::sync::mpsc;
 
 use super::{Difference, Facts, Kernel};
@@ -77,7 +78,7 @@ impl Inspector {
             snapshot.context("the proxy has not received the Services from the API server yet")?;
         snapshot
             .frontends
-            .sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
+            .compact_sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
         Ok(snapshot)
     }
 

@@ -19,6 +19,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use svcnet_runtime::Change;
+use svcnet_sort::CompactSort as _;
 
 pub use crate::backend::Difference;
 pub use client::{affinity_of_client, connections_of_client};
@@ -78,7 +79,7 @@ pub fn frontends(
     // A sync resolves conflicts between Services that request the same frontend.
     let _settled = engine.sync();
     let mut frontends: Vec<Frontend> = engine.desired().collect();
-    frontends.sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
+    frontends.compact_sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
     frontends
 }
 

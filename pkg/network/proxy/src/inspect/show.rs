@@ -13,6 +13,7 @@ use svcnet_api::read::endpoint_slice::{self, Target};
 use svcnet_api::read::pod;
 use svcnet_api::types::Pod;
 use svcnet_netlink::nft::Family;
+use svcnet_sort::CompactSort as _;
 
 use super::Connections;
 use crate::model::{Action, Frontend, FrontendKey};
@@ -178,7 +179,7 @@ pub(super) fn show_with<'a>(
             }
         }
         let mut endpoints: Vec<EndpointShown> = endpoints.into_values().collect();
-        endpoints.sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
+        endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
         let all = endpoints.len();
         let frontend_shown = |frontend: &&Frontend| FrontendShown {
             address: address(frontend.key),

@@ -8,6 +8,7 @@ use svcnet_netlink::ipvs::{
     self as kernel, Connections, Destination, Identity, Info, Operation, Service, Virtual,
 };
 use svcnet_netlink::nft::{Family, Listing};
+use svcnet_sort::CompactSort as _;
 
 use super::desired::{self, Host};
 use super::plan::{Balancer, Plan};
@@ -141,10 +142,10 @@ pub fn listed() -> Result<Option<ServiceListing>, Error> {
     if services.is_empty() && bound.is_none() {
         return Ok(None);
     }
-    services.sort_by_key(|service| service.identity);
+    services.compact_sort_by_key(|service| service.identity);
     let with_destinations = services.into_iter().map(|service| {
         let mut destinations = socket.destinations(service.identity)?;
-        destinations.sort_by_key(|(destination, _)| destination.at);
+        destinations.compact_sort_by_key(|(destination, _)| destination.at);
         Ok((service, destinations))
     });
     let services = with_destinations.collect::<Result<Vec<_>, kernel::Error>>()?;

@@ -10,6 +10,7 @@ use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::route::{MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};
 use svcnet_netlink::routing_rule::RoutingRule;
+use svcnet_sort::CompactSort as _;
 
 /// The base routing table number, to which the link index is added.
 const ROUTING_TABLES: u32 = 115_000;
@@ -68,7 +69,7 @@ pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
         };
         let mut routes: Vec<(u32, Route)> = routes.iter().filter(is_of_host).copied().collect();
         // Sort the main table first, and the best route first within each table.
-        routes.sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
+        routes.compact_sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
 
         let uplinks = uplinks(family, &routes, links);
         if !uplinks.is_empty() {

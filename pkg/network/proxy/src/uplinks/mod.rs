@@ -120,7 +120,8 @@ async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<
             .flat_map(|keys| keys.iter().copied())
             .collect();
         let sysctls = sysctls.clone();
-        let converged = tokio::task::spawn_blocking(move || kernel::converge(&served, Some(&sysctls)));
+        let converged =
+            svcnet_runtime::task::spawn_blocking(move || kernel::converge(&served, Some(&sysctls)));
         let Ok(result) = converged.await else { return };
         report(&result, &mut reported);
 

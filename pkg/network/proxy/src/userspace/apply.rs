@@ -264,11 +264,16 @@ impl OpenSockets {
             listening.push(if key.protocol() == Protocol::Udp {
                 let socket = UdpSocket::from_std(socket.into())?;
                 let relay = Arc::new(UdpRelay::new(socket, choice.clone(), key.port()));
-                tokio::spawn(relay.clone().serve(closed.clone(), hold));
+                svcnet_runtime::task::spawn(relay.clone().serve(closed.clone(), hold));
                 Listening::Udp(relay)
             } else {
                 let listener = Arc::new(TcpListener::from_std(socket.into())?);
-                tokio::spawn(tcp::serve(listener.clone(), choice.clone(), closed.clone(), hold));
+                svcnet_runtime::task::spawn(tcp::serve(
+                    listener.clone(),
+                    choice.clone(),
+                    closed.clone(),
+                    hold,
+                ));
                 Listening::Tcp(listener)
             });
         }

@@ -227,7 +227,7 @@ impl UdpRelay {
         };
         // Hold the lock while spawning the task, so that it finds its entry when it exits.
         let mut clients = self.clients();
-        let task = tokio::spawn(self.clone().answer(peer, session.clone())).abort_handle();
+        let task = svcnet_runtime::task::spawn(self.clone().answer(peer, session.clone())).abort_handle();
         clients.insert(
             peer,
             Client {

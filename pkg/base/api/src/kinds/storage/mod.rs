@@ -6,6 +6,7 @@ pub(crate) mod class;
 pub(crate) mod volume;
 
 use serde_json::Value;
+use svcnet_sort::CompactSort as _;
 
 use crate::columns::{column, wide};
 use crate::field::FieldError;
@@ -46,7 +47,7 @@ fn short_access_modes(modes: &[Value]) -> String {
 
 fn validate_access_modes(modes: &Field<'_>) -> Vec<FieldError> {
     let mut known = ACCESS_MODES.map(|(mode, _)| mode);
-    known.sort_unstable();
+    known.compact_sort();
     // Errors are reported at the path of the list.
     let unknown = modes.items().filter(|mode| !known.contains(&mode.text()));
     let mut errors: Vec<FieldError> = unknown

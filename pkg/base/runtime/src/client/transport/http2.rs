@@ -157,7 +157,7 @@ impl Connection {
             streams: StreamPermit::default(),
             since: Instant::now(),
         };
-        tokio::spawn(poll_fn(move |context| {
+        crate::task::spawn(poll_fn(move |context| {
             let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
             Pin::new(&mut *driver).poll(context).map(drop)
         }));

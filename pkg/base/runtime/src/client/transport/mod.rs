@@ -77,7 +77,7 @@ impl Transport {
         let first = configured[0].clone();
         let failover = Arc::new(Failover::new(&first, configured, servers.discovered, tls));
         Self {
-            _checks: AbortOnDropHandle::new(tokio::spawn(failover.clone().run())),
+            _checks: AbortOnDropHandle::new(crate::task::spawn(failover.clone().run())),
             failover,
         }
     }

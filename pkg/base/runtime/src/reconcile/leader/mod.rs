@@ -132,7 +132,7 @@ impl Candidate {
     ) -> Self {
         let (recorder, notices) = Recorder::new(component);
         let writer = notices.write(context.client.clone(), None);
-        tokio::spawn(context.shutdown.clone().run_until_cancelled_owned(writer));
+        crate::task::spawn(context.shutdown.clone().run_until_cancelled_owned(writer));
         Self {
             leases: Api::namespaced(context.client.clone(), &key.namespace),
             key,
@@ -356,7 +356,7 @@ pub fn elect(
     let (leads, receiver) = watch::channel(false);
     let mut candidate = Candidate::new(context, key, named, Timing::RELAXED);
     let shutdown = context.shutdown.clone();
-    tokio::spawn(async move {
+    crate::task::spawn(async move {
         if candidate.is_forbidden().await {
             leads.send_replace(true);
             return shutdown.cancelled().await;

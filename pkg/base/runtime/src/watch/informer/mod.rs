@@ -237,7 +237,7 @@ impl Informers {
         };
         let shutdown = self.shutdown.clone();
         // Checks for shutdown first, because a server that stops with this process is not a failure.
-        tokio::spawn(async move { shutdown.run_until_cancelled(task.run(config)).await });
+        crate::task::spawn(async move { shutdown.run_until_cancelled(task.run(config)).await });
     }
 }
 
@@ -419,7 +419,7 @@ impl<K: Watched> Task<K> {
         next.reports.iter().for_each(|report| self.report(report));
         if self.failures.should_poll_recovery() {
             let (api, one, failures) = (self.api.clone(), self.one.clone(), self.failures.clone());
-            tokio::spawn(async move {
+            crate::task::spawn(async move {
                 if let Some(report) = until_recovered(api, &one, &failures).await {
                     log(&report);
                 }

@@ -103,7 +103,7 @@ pub(super) async fn request(
     let exchange = async {
         let (mut sender, connection) = http1::handshake(TokioIo::new(agent)).await?;
         // The task exits when the response body is complete, or when the client disconnects.
-        tokio::spawn(connection);
+        svcnet_runtime::task::spawn(connection);
         sender.send_request(request).await
     };
     let response = timeout(RESPONSE_TIMEOUT, exchange).await;

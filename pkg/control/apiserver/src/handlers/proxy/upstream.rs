@@ -83,7 +83,7 @@ impl Upstream {
             .await
             .map_err(|error| failed(&error))?;
         // The task exits when the response body is complete, or when the client disconnects.
-        tokio::spawn(connection.with_upgrades());
+        svcnet_runtime::task::spawn(connection.with_upgrades());
         let response = sender.send_request(request(address)?).await;
         Ok((address, response.map_err(|error| failed(&error))?))
     }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use svcnet_api::{Fields as _, Kind};
+use svcnet_sort::CompactSort as _;
 
 use self::pod::{Pod, Violation};
 use self::policy::Level;
@@ -139,7 +140,7 @@ impl Survey {
                 others => format!("{first} (and {others} other pods): {reasons}"),
             });
         }
-        lines.sort();
+        lines.compact_sort();
         warnings.extend(lines);
         warnings
     }

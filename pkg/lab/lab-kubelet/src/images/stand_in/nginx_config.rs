@@ -5,6 +5,7 @@ use std::vec::IntoIter;
 
 use ::http::StatusCode;
 use anyhow::{Context as _, bail};
+use svcnet_sort::CompactSort as _;
 
 use super::site::{Location, Rules, Server};
 
@@ -267,7 +268,7 @@ fn included(file: &Path, pattern: &str) -> Vec<PathBuf> {
         .map(|name| dir.join(name))
         .filter(|path| path.is_file())
         .collect();
-    found.sort();
+    found.compact_sort();
     found
 }
 

@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 use ::http::StatusCode;
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
+use svcnet_sort::CompactSort as _;
 
 use super::answers::hostname;
 use super::http::{Body, Handler, Request, Response, date};
@@ -101,7 +102,7 @@ impl Site {
             .iter()
             .flat_map(|server| server.ports.clone())
             .collect();
-        ports.sort_unstable();
+        ports.compact_sort();
         ports.dedup();
         ports
     }

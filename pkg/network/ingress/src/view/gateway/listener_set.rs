@@ -3,6 +3,7 @@
 use kube::api::DynamicObject;
 use svcnet_api::Fields;
 use svcnet_api::types::ObjectKey;
+use svcnet_sort::CompactSort as _;
 
 use super::{Gateway, Listener, Object, Parent, View};
 
@@ -43,7 +44,7 @@ impl View {
             set.spec.gateway.as_ref() == Some(key) && self.allows_set((key, gateway), name)
         };
         let mut sets: Vec<_> = self.listener_sets.iter().filter(is_attached).collect();
-        sets.sort_by_key(|(name, set)| (set.created, *name));
+        sets.compact_sort_by_key(|(name, set)| (set.created, *name));
         let added = sets.into_iter().flat_map(|(name, set)| {
             let listeners = set.spec.listeners.iter();
             listeners.map(move |listener| (Some(name), listener))

@@ -86,8 +86,10 @@ impl ReferencedObjects {
             if !self.watches.contains_key(name) {
                 let file = self.directory.as_ref().map(|directory| name.file(directory));
                 let watch = follow(self.client.clone(), name.clone(), file, self.sender.clone());
-                self.watches
-                    .insert(name.clone(), AbortOnDropHandle::new(tokio::spawn(watch)));
+                self.watches.insert(
+                    name.clone(),
+                    AbortOnDropHandle::new(svcnet_runtime::task::spawn(watch)),
+                );
                 self.unavailable.insert(name.clone(), Unavailable::Awaited);
             }
         }

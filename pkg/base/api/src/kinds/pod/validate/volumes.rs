@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use svcnet_sort::CompactSort as _;
+
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
@@ -57,7 +59,7 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
         .filter(|(name, source)| *name != "name" && !source.is_null())
         .map(|(name, _)| name.as_str())
         .collect();
-    sources.sort_by_key(|name| {
+    sources.compact_sort_by_key(|name| {
         SOURCES
             .iter()
             .position(|known| known == name)
