@@ -260,7 +260,8 @@ pub(crate) struct Cluster {
     #[arg(long, value_name = "DOMAIN", default_value = DEFAULT_CLUSTER_DOMAIN,
           value_parser = cluster_domain)]
     pub(crate) cluster_domain: String,
-    /// Whether `cluster_cidr` is what the cluster's own server uses. Under another Kubernetes it may be wrong.
+    /// Whether `cluster_cidr` is what the cluster's own server uses. Under another Kubernetes it may be
+    /// wrong.
     #[arg(skip)]
     pub(crate) range_known: bool,
 }

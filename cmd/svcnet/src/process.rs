@@ -199,7 +199,8 @@ impl Process {
         }
     }
 
-    /// Opens the port for health and metrics, before any role starts, so that a port in use is reported first.
+    /// Opens the port for health and metrics, before any role starts, so that a port in use is reported
+    /// first.
     pub(crate) async fn serve_ops(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         host_address::has_addresses(&self.start, &[address.ip()]).await;
         let mut failures = Backoff::default();

@@ -67,7 +67,8 @@ impl Restart {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// With `--take-over`, stops the roles of the running process, and cancels `stopping` when the next one requests the same.
+    /// With `--take-over`, stops the roles of the running process, and cancels `stopping` when the next one
+    /// requests the same.
     pub(crate) async fn replace_running(&self, stopping: CancellationToken) -> anyhow::Result<()> {
         if !self.config.takes_over {
             return Ok(());
@@ -105,7 +106,8 @@ impl Restart {
         self.keeper.expire(Part::Announcer);
     }
 
-    /// Called outside the runtime, after the roles have stopped. Returns in the process that was started, not in a keeper.
+    /// Called outside the runtime, after the roles have stopped. Returns in the process that was started, not
+    /// in a keeper.
     pub(crate) fn finish(&self) -> anyhow::Result<()> {
         let has_offers = self.keeper.has_offers();
         let successor = self.peers().successor.take();
@@ -137,7 +139,8 @@ impl Restart {
         }
     }
 
-    /// Drains after a takeover. Exiting before SIGTERM would make the kubelet start this container again, and replace its successor.
+    /// Drains after a takeover. Exiting before SIGTERM would make the kubelet start this container again, and
+    /// replace its successor.
     fn stand_by(&self, successor: Successor) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

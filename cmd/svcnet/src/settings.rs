@@ -1,8 +1,8 @@
 //! Where a setting comes from: flag, environment, configuration file or default, in this order.
 //!
-//! Every flag of a role is also an environment variable (`SVCNET_` and its name in capitals) and a key of the configuration
-//! file. [`GivenSettings::parse`] arranges that for all flags at once: it names the variables and makes the file's values the flags'
-//! defaults, so that clap parses all of them into the same types.
+//! Every flag of a role is also an environment variable (`SVCNET_` and its name in capitals) and a key of the
+//! configuration file. [`GivenSettings::parse`] arranges that for all flags at once: it names the variables
+//! and makes the file's values the flags' defaults, so that clap parses all of them into the same types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -185,7 +185,8 @@ enum Source<'a> {
 }
 
 impl GivenSettings {
-    /// Reads the configuration file only for commands with `--config`: a broken one does not stop `svcnet lab`.
+    /// Reads the configuration file only for commands with `--config`: a broken one does not stop `svcnet
+    /// lab`.
     pub(crate) fn read(
         args: &[OsString],
         command: &Command,
@@ -308,8 +309,8 @@ impl GivenSettings {
     }
 }
 
-/// Rewrites `--flag false` as `--flag=false`. Boolean flags require the equals sign, because an optional value would
-/// otherwise consume a subcommand that follows.
+/// Rewrites `--flag false` as `--flag=false`. Boolean flags require the equals sign, because an optional
+/// value would otherwise consume a subcommand that follows.
 fn join_booleans(command: &Command, args: &[OsString]) -> Vec<OsString> {
     let role = args.get(1).and_then(|role| command.find_subcommand(role));
     let booleans = role

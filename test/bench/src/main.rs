@@ -90,8 +90,8 @@ enum What {
         #[arg(long, default_value_t = 4)]
         seconds: u64,
     },
-    /// HTTP requests through the ingress, nginx and haproxy (Debian: nginx-light haproxy wrk) to one backend, one
-    /// worker each.
+    /// HTTP requests through the ingress, nginx and haproxy (Debian: nginx-light haproxy wrk) to one backend,
+    /// one worker each.
     Ingress {
         /// Rounds; each measures all, one after the other.
         #[arg(long, default_value_t = 5)]
@@ -200,8 +200,8 @@ enum What {
         #[arg(long, default_value_t = 2000)]
         connections: u32,
     },
-    /// Pod to pod over WireGuard, against devices made by hand (Debian: wireguard-tools, and wireguard-go for a kernel without
-    /// WireGuard).
+    /// Pod to pod over WireGuard, against devices made by hand (Debian: wireguard-tools, and wireguard-go for
+    /// a kernel without WireGuard).
     Wireguard {
         /// Rounds; each measures both, one after the other.
         #[arg(long, default_value_t = 5)]

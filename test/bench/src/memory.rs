@@ -13,7 +13,8 @@ pub(crate) fn resident_mb(pid: u32) -> Result<f64> {
     megabytes(pid, "status", "VmRSS:")
 }
 
-/// Resident memory, with each page divided among the processes that share it (PSS): these figures can be added up.
+/// Resident memory, with each page divided among the processes that share it (PSS): these figures can be
+/// added up.
 pub(crate) fn share_mb(pid: u32) -> Result<f64> {
     megabytes(pid, "smaps_rollup", "Pss:")
 }

@@ -3,10 +3,10 @@
 //! ```text
 //! pod 10.244.1.2 --- svcnet0 node 172.30.0.11 === 172.30.0.12 node svcnet0 --- 10.244.2.2 pod
 //! ```
-//! Pods, bridges and the link between the nodes are the same on all sides; only the connection between the bridges
-//! differs. The overlay's side includes its nftables table, and so connection tracking. A network made with `ip`
-//! alone has neither, but its pods cannot reach the outside. A third side therefore adds a masquerading rule, and
-//! with it connection tracking.
+//! Pods, bridges and the link between the nodes are the same on all sides; only the connection between the
+//! bridges differs. The overlay's side includes its nftables table, and so connection tracking. A network
+//! made with `ip` alone has neither, but its pods cannot reach the outside. A third side therefore adds a
+//! masquerading rule, and with it connection tracking.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Pod to pod across two nodes with `--overlay wireguard`, against WireGuard set up with `ip` and `wg`.
 //!
-//! Both sides are labs of two nodes, so pods, bridges and the other roles are the same. The second lab has direct routes, which a more
-//! specific route through the hand-made device overrides. That device is the kernel's where the kernel has WireGuard, as svcnet's is,
-//! and otherwise wireguard-go.
+//! Both sides are labs of two nodes, so pods, bridges and the other roles are the same. The second lab has
+//! direct routes, which a more specific route through the hand-made device overrides. That device is the
+//! kernel's where the kernel has WireGuard, as svcnet's is, and otherwise wireguard-go.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -90,8 +90,8 @@ fn without_host_settings(mut command: Command) -> Command {
     command
 }
 
-/// A shell command for a private mount namespace. A role that cannot see process 1 does not count as the host's own svcnet, and
-/// so does not record its directories in /var/lib/svcnet.
+/// A shell command for a private mount namespace. A role that cannot see process 1 does not count as the
+/// host's own svcnet, and so does not record its directories in /var/lib/svcnet.
 pub const HIDE_INIT: &str = "mount -t tmpfs tmpfs /proc/1";
 
 /// [`command`] for a role that runs in the host's network namespace.
@@ -250,8 +250,8 @@ impl Lab {
         self.exec("n1", &[&["kubectl", "--cache-dir", &cache], args].concat())
     }
 
-    /// The value at a JSONPath of an object, if it is set. It is `None` also if kubectl fails, which suits polling:
-    /// to assert that a field is absent, use [`Self::assert_unset`].
+    /// The value at a JSONPath of an object, if it is set. It is `None` also if kubectl fails, which suits
+    /// polling: to assert that a field is absent, use [`Self::assert_unset`].
     pub fn value(&self, object: &str, path: &str) -> Option<String> {
         let got = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
         (got.ok && !got.out.trim().is_empty()).then(|| got.out.trim().to_string())

@@ -252,7 +252,8 @@ pub(super) async fn start(
     Ok((super::build::extend_api(server), allocator))
 }
 
-/// Starts serving. With `detected`, the server advertises the address that this choice finds and follows its changes.
+/// Starts serving. With `detected`, the server advertises the address that this choice finds and follows its
+/// changes.
 pub(super) fn serve(
     process: &mut Process,
     server: ApiServer,

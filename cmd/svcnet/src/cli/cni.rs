@@ -8,11 +8,11 @@ use clap::Subcommand;
 
 /// Run as the CNI plugin of a container runtime
 ///
-/// Reads the CNI_* variables from the environment and the network configuration from standard input, and forwards the
-/// request to the local agent.
+/// Reads the CNI_* variables from the environment and the network configuration from standard input, and
+/// forwards the request to the local agent.
 ///
-/// `svcnet agent --cni-conf-dir /etc/cni/net.d --cni-bin-dir /opt/cni/bin` installs the plugin as svcnet-cni and writes
-/// its configuration, but the plugin can have any name.
+/// `svcnet agent --cni-conf-dir /etc/cni/net.d --cni-bin-dir /opt/cni/bin` installs the plugin as svcnet-cni
+/// and writes its configuration, but the plugin can have any name.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = r#"To install it manually, link the binary to /opt/cni/bin/svcnet and write
@@ -46,7 +46,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Whether a container runtime called this binary: without arguments, and with CNI_COMMAND in the environment.
+/// Whether a container runtime called this binary: without arguments, and with CNI_COMMAND in the
+/// environment.
 pub(crate) fn is_plugin_call(args: &[OsString]) -> bool {
     args.len() <= 1 && std::env::var_os("CNI_COMMAND").is_some_and(|command| !command.is_empty())
 }

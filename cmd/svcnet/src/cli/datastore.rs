@@ -89,8 +89,8 @@ impl DatastoreFlags {
     }
 }
 
-/// Whether `svcnet token create` made this token: `ID.SECRET`, 10 and 40 hexadecimal digits. A server must not use it: the
-/// token encrypts the cluster's keys, which every agent could then read.
+/// Whether `svcnet token create` made this token: `ID.SECRET`, 10 and 40 hexadecimal digits. A server must
+/// not use it: the token encrypts the cluster's keys, which every agent could then read.
 fn is_for_agents(token: &str) -> bool {
     let secret = token.split_once("::").map_or(token, |(_, secret)| secret);
     let is_hex = |text: &str, length| text.len() == length && text.bytes().all(|b| b.is_ascii_hexdigit());

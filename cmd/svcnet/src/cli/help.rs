@@ -146,7 +146,8 @@ fn with_settings_note(command: Command) -> Command {
     command.after_help(text)
 }
 
-/// Prints the description above the compact flag table. With a `long_about`, clap would use five lines per flag.
+/// Prints the description above the compact flag table. With a `long_about`, clap would use five lines per
+/// flag.
 fn compact(command: Command) -> Command {
     let command = command.mut_subcommands(compact);
     let Some(description) = command.get_long_about().cloned() else {

@@ -180,7 +180,8 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     Ok(exit_code(report.is_complete()))
 }
 
-/// Reads a file, standard input, or all YAML and JSON files below a directory. A bad file in a directory does not hide the others.
+/// Reads a file, standard input, or all YAML and JSON files below a directory. A bad file in a directory does
+/// not hide the others.
 fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
     if path == Path::new(input::STDIN) || !path.is_dir() {
         let text = input::read(path)?;

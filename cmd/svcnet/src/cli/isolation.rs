@@ -1,4 +1,5 @@
-//! Connects the policy role with the CNI daemon. Roles do not import each other, so the daemon declares a trait.
+//! Connects the policy role with the CNI daemon. Roles do not import each other, so the daemon declares a
+//! trait.
 
 use svcnet_cni::isolation::{IsolatedContainer, Isolation};
 use svcnet_cni::protocol::PodRef;

@@ -160,8 +160,8 @@ impl Command {
         .map(|()| ExitCode::SUCCESS)
     }
 
-    /// Whether SIGPIPE terminates the command, as it does other filters. Commands with long-lived connections must
-    /// survive a socket that its peer has closed.
+    /// Whether SIGPIPE terminates the command, as it does other filters. Commands with long-lived connections
+    /// must survive a socket that its peer has closed.
     fn exits_on_broken_pipe(&self) -> bool {
         match self {
             Self::Check(_)

@@ -122,7 +122,8 @@ async fn start(
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let detected = args.node.node_ip.is_none().then(|| underlay.clone());
     apiserver::serve(process, server, detected)?;
-    // Controllers and agent have credentials of their own. The controllers need no journal: the server is in this process.
+    // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
+    // this process.
     let ctx = process.context(&controller_config, &name, dirs, None).await?;
     let config = svcnet_controller::Config {
         cluster_cidr: args.cluster.cluster_cidr.clone(),

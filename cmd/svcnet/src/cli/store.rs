@@ -97,8 +97,8 @@ pub(crate) struct SalvageArgs {
 
 /// Create a new CA for a stopped server whose DATA-DIR/pki is lost
 ///
-/// All nodes must then join again with new tokens, and all kubeconfigs and ServiceAccount tokens become invalid. An intact CA is
-/// never replaced.
+/// All nodes must then join again with new tokens, and all kubeconfigs and ServiceAccount tokens become
+/// invalid. An intact CA is never replaced.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NewCaArgs {
     /// Data directory of the server

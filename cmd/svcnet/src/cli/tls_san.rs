@@ -1,7 +1,7 @@
 //! Validates `--tls-san`.
 //!
-//! This is not a parser of the flag: earlier releases accepted any text, and a useless name in the certificate must not keep an
-//! existing server from starting.
+//! This is not a parser of the flag: earlier releases accepted any text, and a useless name in the
+//! certificate must not keep an existing server from starting.
 
 use std::net::IpAddr;
 

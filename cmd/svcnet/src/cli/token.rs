@@ -194,7 +194,8 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Escapes characters in user-supplied text that would move the cursor, change colours or reverse the text direction.
+/// Escapes characters in user-supplied text that would move the cursor, change colours or reverse the text
+/// direction.
 fn printable(text: &str) -> String {
     let is_control = |c: char| {
         c.is_control()

@@ -56,7 +56,8 @@ pub(crate) struct Args {
     /// Also open a real TCP connection from the source, or send a GET request to a URL
     #[arg(long)]
     probe: bool,
-    /// For a URL: the node or address that the client connects to [default: the address of the ingress or Gateway]
+    /// For a URL: the node or address that the client connects to [default: the address of the ingress or
+    /// Gateway]
     #[arg(long, value_name = "NODE|ADDRESS")]
     via: Option<String>,
     /// Exit with status 3 if the verdict is "unverified"

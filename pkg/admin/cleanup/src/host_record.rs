@@ -1,6 +1,8 @@
-//! Records where svcnet keeps files and addresses on this host, so that `svcnet cleanup` also finds what earlier settings left.
+//! Records where svcnet keeps files and addresses on this host, so that `svcnet cleanup` also finds what
+//! earlier settings left.
 //!
-//! The record is in DATA-DIR, and for processes of the host itself also in the default data directory: DATA-DIR may change too.
+//! The record is in DATA-DIR, and for processes of the host itself also in the default data directory:
+//! DATA-DIR may change too.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

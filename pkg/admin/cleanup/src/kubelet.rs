@@ -1,5 +1,5 @@
-//! Removes what the kubelet that svcnet configured has set up on this host: pods, mounts, control groups, rules and files. The kubelet itself
-//! leaves all of that when it stops, because its pods keep running.
+//! Removes what the kubelet that svcnet configured has set up on this host: pods, mounts, control groups,
+//! rules and files. The kubelet itself leaves all of that when it stops, because its pods keep running.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -116,7 +116,8 @@ pub(crate) fn plan(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operatio
     Ok(operations)
 }
 
-/// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, logs, and the configuration.
+/// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, logs, and the
+/// configuration.
 pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
     let kubelets = Kubelet::all(data_dirs);
     if kubelets.is_empty() {
@@ -174,7 +175,8 @@ fn unescaped(text: &str) -> String {
 
 fn remove_group(group: &Path) -> anyhow::Result<()> {
     if group.ends_with(PODS_GROUPS[0]) && Path::new("/run/systemd/system").exists() {
-        // systemd would keep its unit for a group that disappears, and create no new group for the next kubelet.
+        // systemd would keep its unit for a group that disappears, and create no new group for the next
+        // kubelet.
         let stopped = Command::new("systemctl").args(["stop", PODS_GROUPS[0]]).status();
         if !stopped.context("run systemctl")?.success() {
             bail!("`systemctl stop {}` failed", PODS_GROUPS[0]);

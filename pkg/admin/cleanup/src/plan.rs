@@ -226,9 +226,11 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
     Ok(named.collect())
 }
 
-/// Restores the recorded kernel parameters. Bridges come last: they need their own setting until the host's is restored.
+/// Restores the recorded kernel parameters. Bridges come last: they need their own setting until the host's
+/// is restored.
 ///
-/// Forwarding stays on for other programs' bridges: Docker turns it on only at its start, and not if svcnet had done so already.
+/// Forwarding stays on for other programs' bridges: Docker turns it on only at its start, and not if svcnet
+/// had done so already.
 pub(crate) fn restore(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
     let mut former = record.former_in_order();
     former.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
@@ -353,7 +355,8 @@ pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
     Ok(found)
 }
 
-/// Lists the files of the ingress in a run directory. The core build also removes those that the full build left.
+/// Lists the files of the ingress in a run directory. The core build also removes those that the full build
+/// left.
 fn ingress_files(run_dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(run_dir).into_iter().flatten().flatten();
     let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX));

@@ -1,5 +1,5 @@
-//! This host's kubelet: Kubernetes' own program, which runs the containers of pods. svcnet configures it for the agent and the container
-//! runtime of the host.
+//! This host's kubelet: Kubernetes' own program, which runs the containers of pods. svcnet configures it for
+//! the agent and the container runtime of the host.
 //!
 //! | module | what |
 //! |---|---|

@@ -1,5 +1,6 @@
-//! The commands that install a kubelet and a container runtime: from Kubernetes' own repositories (kubernetes.io, "Installing kubeadm"),
-//! and on distributions with RPM from those of CRI-O (github.com/cri-o/packaging).
+//! The commands that install a kubelet and a container runtime: from Kubernetes' own repositories
+//! (kubernetes.io, "Installing kubeadm"), and on distributions with RPM from those of CRI-O
+//! (github.com/cri-o/packaging).
 
 use std::env::consts::ARCH;
 

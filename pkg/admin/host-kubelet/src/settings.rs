@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::container_runtime::CgroupDriver;
 use crate::files::Files;
 
-/// systemd-resolved serves this host on a loopback address, which pods cannot reach, and lists its own name servers here.
+/// systemd-resolved serves this host on a loopback address, which pods cannot reach, and lists its own name
+/// servers here.
 const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How long the kubelet accepts a revoked token or certificate. Its own defaults are 2 and 5 minutes.

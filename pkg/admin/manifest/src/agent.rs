@@ -19,7 +19,8 @@ pub(crate) const NAME: &str = "svcnet";
 const NETNS_DIRS: [&str; 2] = ["/run/netns", "/var/run/netns"];
 /// The termination grace period: the default `--drain-timeout`, plus time to stop.
 const TERMINATION_SECONDS: i64 = 330;
-/// Both pods of a node are probed at the same port, so the old one can answer for the new one until that has taken over.
+/// Both pods of a node are probed at the same port, so the old one can answer for the new one until that has
+/// taken over.
 const MIN_READY_SECONDS: i32 = 5;
 
 pub(crate) fn daemon_set(settings: &Settings) -> DaemonSet {

@@ -22,7 +22,8 @@ const KUBECONFIG: &str = "kubeconfig.yaml";
 /// Where a kubelet mounts the token and the CA certificate of a pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The kubeconfig of all pods. The address in their environment is a ClusterIP, which svcnet itself implements.
+/// The kubeconfig of all pods. The address in their environment is a ClusterIP, which svcnet itself
+/// implements.
 pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr::ser::Error> {
     let urls: Vec<String> = settings.servers.iter().map(ToString::to_string).collect();
     let mut cluster = servers::fields(&urls);

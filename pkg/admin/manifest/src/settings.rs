@@ -1,4 +1,5 @@
-//! Determines the settings of a manifest: those of the user, or else of the cluster, or else the distribution's defaults.
+//! Determines the settings of a manifest: those of the user, or else of the cluster, or else the
+//! distribution's defaults.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,7 +1,8 @@
 //! `svcnet vpn`: machines that reach the cluster's pods, Services and names through a relay's WireGuard.
 //!
-//! A client is an entry in an annotation of the relay's Node, which the overlay of every node reads. Its addresses come from the end of
-//! the cluster CIDR, where the last pod CIDRs would be, so the proxy does not masquerade them and NetworkPolicies see them.
+//! A client is an entry in an annotation of the relay's Node, which the overlay of every node reads. Its
+//! addresses come from the end of the cluster CIDR, where the last pod CIDRs would be, so the proxy does not
+//! masquerade them and NetworkPolicies see them.
 
 mod clients;
 mod config;

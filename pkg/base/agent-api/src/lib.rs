@@ -34,5 +34,6 @@ pub const POD_PORT: u16 = 10261;
 pub const AGENT_PREFIX: &str = "agent:";
 /// The path at which an agent opens its standby connection.
 pub const STANDBY_PATH: &str = "/svcnet/v1/standby";
-/// The protocol of a standby connection: the server sends one byte, which is the client's [`Access`]. The agent returns it, and then serves HTTP/1.1.
+/// The protocol of a standby connection: the server sends one byte, which is the client's [`Access`]. The
+/// agent returns it, and then serves HTTP/1.1.
 pub const STANDBY_PROTOCOL: &str = "svcnet-standby/1";

@@ -1,4 +1,5 @@
-//! How the API server gets the logs of Pods that no kubelet runs. The agent of their node responds with a stream of text.
+//! How the API server gets the logs of Pods that no kubelet runs. The agent of their node responds with a
+//! stream of text.
 
 use serde::{Deserialize, Serialize};
 

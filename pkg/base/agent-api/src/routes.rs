@@ -61,8 +61,8 @@ impl Routes {
         self.insert(path, Access::Inspect, handler);
     }
 
-    /// Like [`Self::add`], for a handler that starts processes or generates traffic. Through svcnet's own API server, only
-    /// administrators reach it.
+    /// Like [`Self::add`], for a handler that starts processes or generates traffic. Through svcnet's own API
+    /// server, only administrators reach it.
     pub fn add_for_administrators<P: DeserializeOwned, A: Serialize>(
         &self,
         path: &'static str,
@@ -83,8 +83,8 @@ impl Routes {
         });
     }
 
-    /// Like [`Self::add_for_administrators`], for a handler that responds with a stream of text. The API server calls it for
-    /// users whom it has authorized itself.
+    /// Like [`Self::add_for_administrators`], for a handler that responds with a stream of text. The API
+    /// server calls it for users whom it has authorized itself.
     pub fn add_stream<P: DeserializeOwned>(
         &self,
         path: &'static str,

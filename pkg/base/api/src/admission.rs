@@ -1,7 +1,8 @@
 //! Hooks that change or reject a write, or allocate an address or a port for it, before it is stored.
 //!
-//! The API server calls every [`Admission`] between defaulting and validation. A [`Reservation`] holds what an admission allocates. It
-//! is committed once the store has acknowledged the write, and released when it is dropped.
+//! The API server calls every [`Admission`] between defaulting and validation. A [`Reservation`] holds what
+//! an admission allocates. It is committed once the store has acknowledged the write, and released when it is
+//! dropped.
 
 use serde_json::Value;
 
@@ -35,10 +36,12 @@ pub struct Request<'a> {
 ///
 /// Dropping it without [`commit`](Reservation::commit) releases them and keeps those of the old object.
 pub trait Reservation: Send {
-    /// Keeps the allocations, and releases those that only the old object had. Called once the write is stored.
+    /// Keeps the allocations, and releases those that only the old object had. Called once the write is
+    /// stored.
     fn commit(self: Box<Self>);
 
-    /// Allocations that must be unique among all servers. They are stored in the shared datastore together with the object.
+    /// Allocations that must be unique among all servers. They are stored in the shared datastore together
+    /// with the object.
     fn claims(&self) -> Claims {
         Claims::default()
     }
@@ -61,7 +64,8 @@ pub trait Admission: Send + Sync {
         new: Option<&mut Value>,
     ) -> Result<Option<Box<dyn Reservation>>, ApiError>;
 
-    /// Restores the allocations of a stored object. Called for each object at start, before the first request.
+    /// Restores the allocations of a stored object. Called for each object at start, before the first
+    /// request.
     fn restore(&self, kind: &'static Kind, object: &Value);
 
     /// The shared allocations of a stored object.

@@ -13,7 +13,8 @@ use crate::types::{ObjectKey, Protocol};
 pub enum PolicyDecision {
     Denied,
     Allowed {
-        /// The source address that the endpoint's node requires, which must be made local. If unset, any address of this node.
+        /// The source address that the endpoint's node requires, which must be made local. If unset, any
+        /// address of this node.
         from: Option<IpAddr>,
     },
 }

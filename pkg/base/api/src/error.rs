@@ -1,4 +1,5 @@
-//! Errors for Kubernetes clients: `Status` objects with a code, a reason and causes (k8s.io/apimachinery, pkg/api/errors).
+//! Errors for Kubernetes clients: `Status` objects with a code, a reason and causes (k8s.io/apimachinery,
+//! pkg/api/errors).
 
 use serde_json::{Value, json};
 

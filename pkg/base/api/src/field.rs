@@ -42,7 +42,8 @@ impl fmt::Display for FieldPath {
     }
 }
 
-/// The type of an error, with the value as the client sent it. kube-apiserver prints structs in Go's syntax (`%#v`).
+/// The type of an error, with the value as the client sent it. kube-apiserver prints structs in Go's syntax
+/// (`%#v`).
 #[derive(Debug, Clone, PartialEq)]
 pub enum Problem {
     Invalid(Value),
@@ -184,7 +185,8 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// Formats a value like kube-apiserver: strings in quotes, lists of strings as `[]string{"a"}`, objects as JSON.
+/// Formats a value like kube-apiserver: strings in quotes, lists of strings as `[]string{"a"}`, objects as
+/// JSON.
 fn go_value(value: &Value) -> String {
     match value {
         Value::Array(items) if items.iter().all(Value::is_string) => {

@@ -12,8 +12,9 @@ use k8s_openapi::api::core::v1::Node;
 use crate::types::{ObjectKey, Protocol};
 use crate::wellknown::ANNOTATION_INGRESS_PORTS;
 
-/// `appProtocol` of the Service's ports for these routes, with or without a pool. Their endpoints are the pods themselves, not the nodes'
-/// ingresses, so `externalTrafficPolicy: Local` would give all connections to the pods of the node that announces the address.
+/// `appProtocol` of the Service's ports for these routes, with or without a pool. Their endpoints are the
+/// pods themselves, not the nodes' ingresses, so `externalTrafficPolicy: Local` would give all connections to
+/// the pods of the node that announces the address.
 pub const APP_PROTOCOL: &str = "svcnet.io/forwarded";
 
 /// A forwarded port, formatted as `5432/TCP=default/db`.

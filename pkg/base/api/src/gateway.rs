@@ -22,8 +22,8 @@ pub struct Reference<'a> {
 }
 
 impl Reference<'_> {
-    /// Whether the reference stays in its namespace, or one of these ReferenceGrants permits it. `grants` have a namespace and a
-    /// `spec`.
+    /// Whether the reference stays in its namespace, or one of these ReferenceGrants permits it. `grants`
+    /// have a namespace and a `spec`.
     pub fn is_permitted<'g>(&self, mut grants: impl Iterator<Item = (&'g str, &'g Value)>) -> bool {
         self.from_namespace == self.namespace
             || grants.any(|(namespace, spec)| namespace == self.namespace && self.is_granted(spec))
@@ -44,7 +44,8 @@ impl Reference<'_> {
     }
 }
 
-/// The Secrets with the certificates of a Gateway or ListenerSet, for its listeners and for backends, by namespace and name.
+/// The Secrets with the certificates of a Gateway or ListenerSet, for its listeners and for backends, by
+/// namespace and name.
 pub fn certificates(gateway: &Value) -> impl Iterator<Item = (&str, &str)> {
     let own = gateway["metadata"].text("namespace");
     let listeners = gateway["spec"].list("listeners").iter();

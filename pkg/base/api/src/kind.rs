@@ -1,5 +1,5 @@
-//! The properties of a kind. The API server implements no verb for a particular kind: everything that differs between kinds is a
-//! field of [`Kind`].
+//! The properties of a kind. The API server implements no verb for a particular kind: everything that differs
+//! between kinds is a field of [`Kind`].
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The object model: kinds, validation, selectors and columns, and the types that the other crates share. No I/O, no clock.
+//! The object model: kinds, validation, selectors and columns, and the types that the other crates share. No
+//! I/O, no clock.
 
 pub mod admission;
 pub mod columns;

@@ -1,5 +1,5 @@
-//! Manifests, as for `kubectl apply -f`: YAML or JSON, with several documents and lists. Objects are validated like in the API server,
-//! with the same messages.
+//! Manifests, as for `kubectl apply -f`: YAML or JSON, with several documents and lists. Objects are
+//! validated like in the API server, with the same messages.
 
 use serde_json::Value;
 
@@ -41,7 +41,8 @@ impl Object {
         self.value["kind"].as_str().unwrap_or_default()
     }
 
-    /// The object as the API server would store it, except for allocated values. Errors are those of `fieldValidation=Strict`.
+    /// The object as the API server would store it, except for allocated values. Errors are those of
+    /// `fieldValidation=Strict`.
     pub fn check(mut self, kind: &Kind, namespace: &str) -> Result<Value, ApiError> {
         let found = schema::check(kind, &self.value);
         let strict_error = found.strict_error(&self.duplicates);

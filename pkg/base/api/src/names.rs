@@ -1,4 +1,5 @@
-//! Rules for names, with the messages of k8s.io/apimachinery, pkg/util/validation. Each function returns a message per error.
+//! Rules for names, with the messages of k8s.io/apimachinery, pkg/util/validation. Each function returns a
+//! message per error.
 
 use std::net::IpAddr;
 

@@ -8,7 +8,8 @@ use crate::wellknown::CONDITION_PROXY_MODE;
 /// The suffix of the condition's message while connections from userspace mode are still relayed.
 pub const STILL_RELAYING: &str = "connections of userspace mode are still relayed";
 
-/// Whether the node's proxy relays connections in user space, so that pods see the node's address instead of the client's.
+/// Whether the node's proxy relays connections in user space, so that pods see the node's address instead of
+/// the client's.
 pub fn relays(node: &Node) -> bool {
     let condition = node::condition(node, CONDITION_PROXY_MODE);
     let message = condition.and_then(|condition| condition.message.as_deref());

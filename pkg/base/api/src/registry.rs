@@ -79,8 +79,8 @@ static KINDS: [Kind; 64] = [
 ];
 
 impl Kind {
-    /// All errors of an object. `old` is the stored object on update, for immutable fields. An update may keep the errors that
-    /// the stored object has outside its metadata.
+    /// All errors of an object. `old` is the stored object on update, for immutable fields. An update may
+    /// keep the errors that the stored object has outside its metadata.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         // The metadata of a view is validated with the stored kind.
         let mut errors = if self.is_view() {
@@ -109,8 +109,8 @@ impl Kind {
         self.validate(new, old).iter().map(ToString::to_string).collect()
     }
 
-    /// Whether the kind presents the objects of another one: `events.k8s.io/v1` those of the core group's Events, and older
-    /// versions those of the stored version.
+    /// Whether the kind presents the objects of another one: `events.k8s.io/v1` those of the core group's
+    /// Events, and older versions those of the stored version.
     pub fn is_view(&self) -> bool {
         self.is_event_view() || self.stored_version.is_some()
     }

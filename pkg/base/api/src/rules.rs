@@ -197,7 +197,8 @@ impl<'a> Field<'a> {
         (self.value != old).then(|| self.invalid("field is immutable"))
     }
 
-    /// An address that identifies one endpoint from any host: not loopback, link-local or similar (`ValidateNonSpecialIP`).
+    /// An address that identifies one endpoint from any host: not loopback, link-local or similar
+    /// (`ValidateNonSpecialIP`).
     pub(crate) fn check_endpoint_address(&self) -> Vec<FieldError> {
         let value = self.text();
         let Some(address) = legacy::address(value) else {
@@ -279,7 +280,8 @@ impl<'a> Field<'a> {
         (self.number() < 0).then(|| self.invalid("must be greater than or equal to 0"))
     }
 
-    /// A reference to an object of any kind: group, kind and name (`validateIngressTypedLocalObjectReference`).
+    /// A reference to an object of any kind: group, kind and name
+    /// (`validateIngressTypedLocalObjectReference`).
     pub(crate) fn check_reference(&self) -> Vec<FieldError> {
         let mut errors = self.get("apiGroup").check_if_set(names::dns_subdomain);
         for field in ["kind", "name"] {
@@ -306,7 +308,8 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Removes the errors that the stored object has too, so that an object that an earlier release accepted can still be updated.
+/// Removes the errors that the stored object has too, so that an object that an earlier release accepted can
+/// still be updated.
 pub(crate) fn without_known(
     mut errors: Vec<FieldError>,
     known: impl FnOnce() -> Vec<FieldError>,

@@ -6,18 +6,22 @@ pub const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub const LABEL_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// Label of a Service: another proxy implements it, and svcnet's ignores it.
 pub const LABEL_SERVICE_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
-/// Annotation of a Service: the algorithm that selects an endpoint for a new connection, as in `rr`, `sh` or `mh`.
+/// Annotation of a Service: the algorithm that selects an endpoint for a new connection, as in `rr`, `sh` or
+/// `mh`.
 pub const ANNOTATION_SCHEDULER: &str = "svcnet.io/scheduler";
 /// Annotation of a Service: the endpoints' shares of new connections, as in `web-0=3, node/n1=2, zone/a=0`.
 pub const ANNOTATION_WEIGHTS: &str = "svcnet.io/weights";
-/// Prefix of annotations of a Service, followed by the name of a port: replaces [`ANNOTATION_WEIGHTS`] for that port.
+/// Prefix of annotations of a Service, followed by the name of a port: replaces [`ANNOTATION_WEIGHTS`] for
+/// that port.
 pub const ANNOTATION_PORT_WEIGHTS_PREFIX: &str = "weights.svcnet.io/";
-/// Cause in a 403 response to a node that reads a Secret: the denial concerns this Secret only, and the node may read those
-/// of Ingresses and Gateways.
+/// Cause in a 403 response to a node that reads a Secret: the denial concerns this Secret only, and the node
+/// may read those of Ingresses and Gateways.
 pub const CAUSE_SECRET_NOT_REFERENCED: &str = "SecretNotReferenced";
-/// Annotation of a Pod: DNS aliases in its namespace, as in `db,postgres`. A Service of the same name takes precedence.
+/// Annotation of a Pod: DNS aliases in its namespace, as in `db,postgres`. A Service of the same name takes
+/// precedence.
 pub const ANNOTATION_ALIASES: &str = "svcnet.io/aliases";
-/// Annotation of a Pod that the CNI daemon created: the container runtime's uid. It appears together with the labels.
+/// Annotation of a Pod that the CNI daemon created: the container runtime's uid. It appears together with the
+/// labels.
 pub const ANNOTATION_RUNTIME_UID: &str = "svcnet.io/runtime-uid";
 /// Annotation of a Pod that a kubelet must not start, because it is already running: a process or container
 /// that svcnet has discovered or started. The API server hides these Pods from kubelets.
@@ -76,7 +80,8 @@ pub const LABEL_L2_STATUS_NODE: &str = "metallb.io/node";
 pub const NAMESPACE_METALLB: &str = "metallb-system";
 pub const GROUP_GATEWAY: &str = "gateway.networking.k8s.io";
 
-/// Suffix of the version of svcnet's API server, and of `kubeletVersion` on Nodes that its agent registers in place of a kubelet.
+/// Suffix of the version of svcnet's API server, and of `kubeletVersion` on Nodes that its agent registers in
+/// place of a kubelet.
 pub const VERSION_SUFFIX: &str = "+svcnet";
 
 /// The Kubernetes version that svcnet reports, is tested with, and tells users to install, as `MAJOR.MINOR`.
@@ -123,7 +128,8 @@ pub const DEFAULT_KUBECONFIG: &str = "/etc/svcnet/kubeconfig.yaml";
 /// The bridge of the pods.
 pub const BRIDGE_NAME: &str = "svcnet0";
 pub const VXLAN_NAME: &str = "svcnet.1";
-/// The WireGuard devices: for direct paths to other nodes, for relayed ones, and for the clients of `svcnet vpn`.
+/// The WireGuard devices: for direct paths to other nodes, for relayed ones, and for the clients of `svcnet
+/// vpn`.
 pub const WIREGUARD_NAME: &str = "svcnet-wg";
 pub const RELAYED_NAME: &str = "svcnet-relayed";
 pub const VPN_NAME: &str = "svcnet-vpn";

@@ -1,7 +1,8 @@
-//! Replaces files atomically and durably: after a crash or power failure, a file has its old or its new content.
+//! Replaces files atomically and durably: after a crash or power failure, a file has its old or its new
+//! content.
 //!
-//! Exceptions are files that are synced otherwise or never: leases of pods (`cni::ipam`) and the journal of watched objects
-//! (`runtime::watch::journal`).
+//! Exceptions are files that are synced otherwise or never: leases of pods (`cni::ipam`) and the journal of
+//! watched objects (`runtime::watch::journal`).
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -39,7 +40,8 @@ pub fn rewrite(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()>
     rename(&draft(&path), &path)
 }
 
-/// Renames a file or directory within its file system, and syncs the target's directory. The content must be synced already.
+/// Renames a file or directory within its file system, and syncs the target's directory. The content must be
+/// synced already.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     File::open(parent(to))?.sync_all()
@@ -77,8 +79,8 @@ fn parent(path: &Path) -> &Path {
     dir.unwrap_or(Path::new("."))
 }
 
-/// Creates a directory that only its owner may enter. If it exists, it and its files become private: earlier versions left them
-/// readable.
+/// Creates a directory that only its owner may enter. If it exists, it and its files become private: earlier
+/// versions left them readable.
 pub fn private_directory(dir: &Path) -> io::Result<()> {
     // Parent directories stay accessible.
     fs::create_dir_all(parent(dir))?;

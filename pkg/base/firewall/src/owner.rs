@@ -62,8 +62,8 @@ impl Owner {
         known.map_or(Self::Unknown, |(_, owner)| *owner)
     }
 
-    /// The owner of a chain's rules and policy. In tables that programs share (`ip filter`), the other chains show who has set a
-    /// policy: ufw sets all of them, Docker that of FORWARD.
+    /// The owner of a chain's rules and policy. In tables that programs share (`ip filter`), the other chains
+    /// show who has set a policy: ufw sets all of them, Docker that of FORWARD.
     pub(crate) fn of_chain<'a>(table: &str, chain: &str, chains: impl Iterator<Item = &'a str>) -> Self {
         let named = [table, chain].map(Self::of);
         if let Some(owner) = named.into_iter().find(|owner| *owner != Self::Unknown) {

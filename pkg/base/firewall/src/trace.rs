@@ -1,7 +1,8 @@
 //! Traces packets through nf_tables, and reports what drops them.
 //!
-//! A table of our own marks packets as they arrive at this host or leave it, and the kernel reports each rule and policy that
-//! decides about them. The table belongs to our socket: the kernel removes it with the process.
+//! A table of our own marks packets as they arrive at this host or leave it, and the kernel reports each rule
+//! and policy that decides about them. The table belongs to our socket: the kernel removes it with the
+//! process.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -98,7 +99,8 @@ impl Trace {
         }
     }
 
-    /// A policy of legacy iptables that has dropped packets since the start. iptables does not report which ones.
+    /// A policy of legacy iptables that has dropped packets since the start. iptables does not report which
+    /// ones.
     fn dropped_by_legacy(&self) -> Option<Obstacle> {
         let has_dropped = |(family, now): &(Family, DropPolicy)| {
             let mut before = self

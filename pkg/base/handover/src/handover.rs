@@ -54,7 +54,8 @@ impl Handover {
         Some(Address::of(self.keeper.run_dir.as_ref()?, self.state.part))
     }
 
-    /// Runs a future on a thread that continues in the keeper. Its sockets and tasks must belong to the returned runtime.
+    /// Runs a future on a thread that continues in the keeper. Its sockets and tasks must belong to the
+    /// returned runtime.
     pub fn spawn(
         &self,
         name: &'static str,
@@ -70,8 +71,8 @@ impl Handover {
         self.address().and_then(|address| address.connect()).is_some()
     }
 
-    /// Takes over from the previous process, if there is one. Blocks for a few seconds if that hangs, and then kills it, because
-    /// its ports would stay in use.
+    /// Takes over from the previous process, if there is one. Blocks for a few seconds if that hangs, and
+    /// then kills it, because its ports would stay in use.
     pub fn take(&self) -> Option<Inherited> {
         let stream = self.address()?.connect()?;
         let part = self.state.part.name();

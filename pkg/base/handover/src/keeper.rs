@@ -42,7 +42,8 @@ impl Keeper {
         Handover::new(self.0.clone(), part)
     }
 
-    /// Stops the parts of the previous process for which this one has no [`Handover`], because their roles are now disabled. Blocks.
+    /// Stops the parts of the previous process for which this one has no [`Handover`], because their roles
+    /// are now disabled. Blocks.
     pub fn release_unused_parts(&self) {
         let used: Vec<Part> = lock(&self.0.parts).iter().map(|state| state.part).collect();
         let other = Self(Shared::new(self.0.run_dir.clone(), self.0.timeouts));
@@ -77,8 +78,8 @@ impl Keeper {
 
     /// Moves the threads of all parts to a child process. After an error they continue in this one.
     ///
-    /// Other threads are lost in the child, so the roles and their runtime must have stopped. `around` must call its argument once,
-    /// and can hold locks meanwhile that the child needs.
+    /// Other threads are lost in the child, so the roles and their runtime must have stopped. `around` must
+    /// call its argument once, and can hold locks meanwhile that the child needs.
     pub fn fork(&self, around: impl FnOnce(Fork) -> io::Result<ForkResult>) -> io::Result<Forked> {
         let (mut is_ready, in_child) = io::pipe()?;
         let paused = threads::pause_all(std::mem::take(&mut *lock(&self.0.threads)));
@@ -115,7 +116,8 @@ impl Keeper {
         }
     }
 
-    /// Blocks until all parts have been released and drained. SIGTERM and [`terminate_keepers`](crate::terminate_keepers) shorten that.
+    /// Blocks until all parts have been released and drained. SIGTERM and
+    /// [`terminate_keepers`](crate::terminate_keepers) shorten that.
     pub fn serve(&self) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -159,7 +161,8 @@ impl Keeper {
     }
 }
 
-/// Replaces standard input, and output that goes to a pipe: its reader, such as a shell, waits for all writers to exit.
+/// Replaces standard input, and output that goes to a pipe: its reader, such as a shell, waits for all
+/// writers to exit.
 fn release_pipes() -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     let is_pipe = |output: BorrowedFd<'_>| -> io::Result<bool> {

@@ -17,7 +17,8 @@ use crate::address::Address;
 use crate::part::{Part, State};
 use crate::threads::{Paused, Running};
 
-/// How long pods are still served after the last renewal of the Lease: until it has expired and they have left their Services.
+/// How long pods are still served after the last renewal of the Lease: until it has expired and they have
+/// left their Services.
 pub(crate) const AFTER_LEASE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

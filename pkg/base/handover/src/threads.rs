@@ -1,7 +1,8 @@
 //! Threads that survive a fork.
 //!
-//! A child process only has the thread that forked. So each of these threads runs one future on a single-threaded runtime, and can
-//! return both between two polls. After the fork, a new thread resumes them: tasks, timers and sockets are unaffected.
+//! A child process only has the thread that forked. So each of these threads runs one future on a
+//! single-threaded runtime, and can return both between two polls. After the fork, a new thread resumes them:
+//! tasks, timers and sockets are unaffected.
 
 use std::io;
 use std::pin::Pin;
@@ -125,8 +126,9 @@ pub(crate) fn pause_all(threads: Vec<Running>) -> Vec<Paused> {
 
 /// Forks once all other threads have exited or are blocked.
 ///
-/// A running thread may hold a lock, which would never be released in the child. In particular, the standard library takes a global
-/// lock whenever a thread starts or exits (`stack_overflow::thread_info`), and the paused threads are exiting at this moment.
+/// A running thread may hold a lock, which would never be released in the child. In particular, the standard
+/// library takes a global lock whenever a thread starts or exits (`stack_overflow::thread_info`), and the
+/// paused threads are exiting at this moment.
 pub(crate) fn fork_when_idle() -> io::Result<ForkResult> {
     let deadline = Instant::now() + IDLE_TIMEOUT;
     while is_another_thread_running() && Instant::now() < deadline {

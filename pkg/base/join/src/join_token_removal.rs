@@ -33,8 +33,8 @@ pub struct TokenSettings<'a> {
     pub is_in_file: bool,
 }
 
-/// Removes the token from the configuration file of an agent that has joined. Returns the token if another setting still holds
-/// it and it admits other nodes.
+/// Removes the token from the configuration file of an agent that has joined. Returns the token if another
+/// setting still holds it and it admits other nodes.
 pub fn remove_token(
     settings: TokenSettings<'_>,
     id: &str,

@@ -1,7 +1,8 @@
 //! How an agent joins a cluster: with a token once, and with its own certificate from then on.
 //!
-//! [`establish`] finds out whether the node is a member already, and joins otherwise. [`remove_token`] then removes the token from the
-//! node's settings, because it may admit others. The protocol is in `svcnet_runtime::join`.
+//! [`establish`] finds out whether the node is a member already, and joins otherwise. [`remove_token`] then
+//! removes the token from the node's settings, because it may admit others. The protocol is in
+//! `svcnet_runtime::join`.
 
 mod join_token_removal;
 mod membership;

@@ -21,7 +21,8 @@ pub struct Token {
     nodes: Vec<String>,
 }
 
-/// The nodes that joined with the server's own token and may still hold it; empty if this user may not list tokens.
+/// The nodes that joined with the server's own token and may still hold it; empty if this user may not list
+/// tokens.
 pub async fn joined_with_server_token(client: &kube::Client) -> Vec<String> {
     let Ok(request) = Request::get(PATH).body(Vec::new()) else {
         return Vec::new();

@@ -1,7 +1,8 @@
 //! Whether br_netfilter passes bridged packets to the IP hooks of iptables and nftables.
 //!
-//! It does if the parameter of the namespace (`net/bridge/bridge-nf-call-iptables`) or the bridge's own setting
-//! (`nf_call_iptables`) is on. With its own setting a bridge keeps its filters when the parameter is turned off.
+//! It does if the parameter of the namespace (`net/bridge/bridge-nf-call-iptables`) or the bridge's own
+//! setting (`nf_call_iptables`) is on. With its own setting a bridge keeps its filters when the parameter is
+//! turned off.
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkInfo, LinkMessage};

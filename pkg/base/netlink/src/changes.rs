@@ -1,5 +1,5 @@
-//! Notifications that [`crate::monitor`] does not report: routes of all tables and types, routing rules, bridge FDB entries, and
-//! deletions inside other network namespaces.
+//! Notifications that [`crate::monitor`] does not report: routes of all tables and types, routing rules,
+//! bridge FDB entries, and deletions inside other network namespaces.
 //!
 //! Like those, they only trigger reconciliation.
 

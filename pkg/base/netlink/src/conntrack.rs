@@ -138,8 +138,8 @@ pub fn list(
     list_of(socket, family, &[protocol], keep)
 }
 
-/// Like [`list`], for several protocols in one pass. Each pass walks the table of all namespaces, which takes milliseconds even
-/// without connections.
+/// Like [`list`], for several protocols in one pass. Each pass walks the table of all namespaces, which takes
+/// milliseconds even without connections.
 pub fn list_of(
     socket: &mut Socket,
     family: Family,
@@ -149,7 +149,8 @@ pub fn list_of(
     list_with(socket, family, protocols, |_| {}, keep)
 }
 
-/// Lists the unanswered TCP connections of a family that `keep` accepts. From Linux 6.0 on the kernel filters them.
+/// Lists the unanswered TCP connections of a family that `keep` accepts. From Linux 6.0 on the kernel filters
+/// them.
 pub fn list_unanswered(
     socket: &mut Socket,
     family: Family,

@@ -53,16 +53,19 @@ pub fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut received = Vec::new();
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(raw) = control {
-            // SAFETY: the kernel has just opened these descriptors for this process, and nothing else owns them.
+            // SAFETY: the kernel has just opened these descriptors for this process, and nothing else owns
+            // them.
             received.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }
     Ok(received)
 }
 
-/// Registers a descriptor with the current runtime, without changing its blocking mode, which other processes may share.
+/// Registers a descriptor with the current runtime, without changing its blocking mode, which other processes
+/// may share.
 pub fn register_for_reading(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an `OwnedFd` always returns the same descriptor, which stays open until the `AsyncFd` is dropped.
+    // SAFETY: an `OwnedFd` always returns the same descriptor, which stays open until the `AsyncFd` is
+    // dropped.
     Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
 }
 

@@ -54,8 +54,8 @@ impl Ethtool {
             *to = libc::c_char::from_ne_bytes([from]);
         }
         request.ifr_ifru.ifru_data = (&raw mut value).cast();
-        // SAFETY: the link's name is NUL-terminated, and the pointed-to value outlives the call; for these two commands the
-        // kernel accesses only that value.
+        // SAFETY: the link's name is NUL-terminated, and the pointed-to value outlives the call; for these
+        // two commands the kernel accesses only that value.
         let done = unsafe { libc::ioctl(self.0.as_raw_fd(), SIOCETHTOOL, &raw mut request) };
         if done < 0 {
             return Err(io::Error::last_os_error());

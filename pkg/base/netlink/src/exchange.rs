@@ -165,7 +165,8 @@ impl Exchange {
             return;
         }
         let wanted = bytes + (bytes / 8) + (1 << 20);
-        // Without CAP_NET_ADMIN in the initial user namespace only the plain option works, up to net.core.wmem_max.
+        // Without CAP_NET_ADMIN in the initial user namespace only the plain option works, up to
+        // net.core.wmem_max.
         let forced = setsockopt(&self.socket, sockopt::SndBufForce, &wanted);
         if forced.is_ok() || setsockopt(&self.socket, sockopt::SndBuf, &wanted).is_ok() {
             self.send_buffer = wanted;

@@ -1,4 +1,5 @@
-//! Generic netlink, whose families of commands are looked up by name. Constants as in `include/uapi/linux/genetlink.h`.
+//! Generic netlink, whose families of commands are looked up by name. Constants as in
+//! `include/uapi/linux/genetlink.h`.
 
 use std::io;
 use std::ops::ControlFlow;

@@ -85,8 +85,8 @@ fn is_link_local(net: IpNet) -> bool {
 }
 
 impl<S: Socket> Rtnl<S> {
-    /// Restores the routes of those addresses of a link that `is_ours` accepts. If one of them is an IPv6 address, also restores the
-    /// link-local address with its routes. Returns the number of restored objects.
+    /// Restores the routes of those addresses of a link that `is_ours` accepts. If one of them is an IPv6
+    /// address, also restores the link-local address with its routes. Returns the number of restored objects.
     pub fn restore_implicit<'a>(
         &'a mut self,
         link: &'a Link,
@@ -157,7 +157,8 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
-    /// Restores the FDB entry through which a bridge receives the frames for its own MAC address. Changes nothing if it exists.
+    /// Restores the FDB entry through which a bridge receives the frames for its own MAC address. Changes
+    /// nothing if it exists.
     pub fn restore_bridge_entry(&mut self, bridge: u32, mac: Mac) -> Answer<'_, S, ()> {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;

@@ -399,8 +399,8 @@ impl<S: Socket> Rtnl<S> {
         )
     }
 
-    /// Changes the settings of a bridge port and sets it up in one step, so that it is never up with other settings. It gets
-    /// no link-local address, which a bridge port does not need.
+    /// Changes the settings of a bridge port and sets it up in one step, so that it is never up with other
+    /// settings. It gets no link-local address, which a bridge port does not need.
     pub fn open_port<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
         let no_address = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
         let no_address = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(no_address)]);

@@ -1,7 +1,7 @@
 //! Addresses that are local to the host without being on a link, by local routes.
 //!
-//! A socket can bind to such an address, for IPv6 only with IPV6_FREEBIND. Unlike an address of a link, a route records its
-//! owner, so that svcnet recognises its own even after a crash.
+//! A socket can bind to such an address, for IPv6 only with IPV6_FREEBIND. Unlike an address of a link, a
+//! route records its owner, so that svcnet recognises its own even after a crash.
 
 use std::net::IpAddr;
 
@@ -21,7 +21,8 @@ const TABLE_LOCAL: u8 = 255;
 /// 1024.
 const SECOND_METRIC: u32 = 1025;
 
-/// Why an address is local. Each purpose has its own route protocol, so that none deletes another's addresses.
+/// Why an address is local. Each purpose has its own route protocol, so that none deletes another's
+/// addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LocalFor {
     Relays = 0,
@@ -113,9 +114,9 @@ impl Rtnl {
         self.make_local(purpose, address, source, NLM_F_CREATE | NLM_F_EXCL)
     }
 
-    /// Makes an address local that the kernel treats as the broadcast address of a link. Our route takes precedence: the kernel
-    /// appends its own to existing ones (`fib_magic`), and inserts a route without NLM_F_APPEND before them
-    /// (`fib_table_insert`).
+    /// Makes an address local that the kernel treats as the broadcast address of a link. Our route takes
+    /// precedence: the kernel appends its own to existing ones (`fib_magic`), and inserts a route without
+    /// NLM_F_APPEND before them (`fib_table_insert`).
     pub fn claim_local_address(&mut self, purpose: LocalFor, address: IpAddr) -> Result<(), Error> {
         self.make_local(purpose, address, None, NLM_F_CREATE)
     }

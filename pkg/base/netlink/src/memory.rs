@@ -7,8 +7,8 @@ use std::ops::Range;
 
 pub use crate::compat::memory::*;
 
-/// Returns free memory to the kernel. Call it after large and rare operations, such as a complete list or a full batch: it blocks
-/// allocations of all threads for some milliseconds.
+/// Returns free memory to the kernel. Call it after large and rare operations, such as a complete list or a
+/// full batch: it blocks allocations of all threads for some milliseconds.
 pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim(3) is thread-safe and touches only free memory.
@@ -25,8 +25,8 @@ pub fn drop_code_pages() {
     let own = [drop_code_pages as fn() as usize, "a constant".as_ptr() as usize];
     for range in unmodified_ranges(&smaps) {
         if own.iter().any(|address| range.contains(address)) {
-            // SAFETY: the range is a private, read-only mapping of a file, in whole pages. None of them was ever written, so they
-            // have the same contents when they are mapped again.
+            // SAFETY: the range is a private, read-only mapping of a file, in whole pages. None of them was
+            // ever written, so they have the same contents when they are mapped again.
             unsafe {
                 libc::madvise(range.start as *mut libc::c_void, range.len(), libc::MADV_DONTNEED);
             }
@@ -34,7 +34,8 @@ pub fn drop_code_pages() {
     }
 }
 
-/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages. Relocations, for one, modify pages.
+/// The read-only mappings of files in proc_pid_smaps(5) that have no modified pages. Relocations, for one,
+/// modify pages.
 fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
     let (mut ranges, mut current) = (Vec::new(), None);
     for line in smaps.lines() {

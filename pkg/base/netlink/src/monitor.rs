@@ -1,7 +1,7 @@
 //! Notifications of changes to links, addresses, routes and neighbours, by any program.
 //!
-//! They only trigger reconciliation: when the socket overflows, the kernel drops some, and the subscriber gets
-//! [`Event::Lost`].
+//! They only trigger reconciliation: when the socket overflows, the kernel drops some, and the subscriber
+//! gets [`Event::Lost`].
 //!
 //! [`Monitor`] is for tasks, [`Listener`] for threads.
 
@@ -67,7 +67,8 @@ pub enum Event {
     Route(ChangeKind, Route),
     /// An address that svcnet had made local ([`crate::local`]) is not local any more.
     LocalDeleted(IpAddr),
-    /// A neighbour, by link and address. Set if it is permanent, with its Ethernet address; deleted otherwise.
+    /// A neighbour, by link and address. Set if it is permanent, with its Ethernet address; deleted
+    /// otherwise.
     Neighbour(ChangeKind, u32, IpAddr, Option<Mac>),
     /// A forwarding entry with a tunnel endpoint.
     Fdb(ChangeKind, FdbEntry),
@@ -149,8 +150,8 @@ impl AsFd for Listener {
     }
 }
 
-/// A subscription for tasks, over a connection of the crate `rtnetlink`. Its reader drives the connection, so that unread
-/// notifications stay in the kernel's bounded buffer.
+/// A subscription for tasks, over a connection of the crate `rtnetlink`. Its reader drives the connection, so
+/// that unread notifications stay in the kernel's bounded buffer.
 pub struct Monitor {
     connection: Connection<RouteNetlinkMessage>,
     messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,

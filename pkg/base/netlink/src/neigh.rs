@@ -190,7 +190,8 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
-    /// Makes the kernel resolve or confirm a neighbour, as a packet to it would. A permanent entry would become a dynamic one.
+    /// Makes the kernel resolve or confirm a neighbour, as a packet to it would. A permanent entry would
+    /// become a dynamic one.
     pub fn solicit_neighbour(&mut self, link: u32, address: IpAddr) -> Answer<'_, S, ()> {
         let mut message = permanent(family(address), link, address, [0; 6]);
         message.header.state = NeighbourState::None;

@@ -121,8 +121,8 @@ impl NetNs {
         Self::open_path(path_of(name)?)
     }
 
-    /// Opens the namespace of a file, such as `/run/netns/NAME` or `/proc/PID/ns/net`. After a crash during creation the file
-    /// may be an ordinary one, which is an error.
+    /// Opens the namespace of a file, such as `/run/netns/NAME` or `/proc/PID/ns/net`. After a crash during
+    /// creation the file may be an ordinary one, which is an error.
     pub fn open_path(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref().to_path_buf();
         let file = File::open(&path).map_err(failed("open", &path))?;
@@ -159,8 +159,8 @@ impl NetNs {
         })
     }
 
-    /// Moves the calling thread into the namespace permanently, such as a thread of a runtime in `on_thread_start`. For
-    /// anything else use [`NetNs::run`].
+    /// Moves the calling thread into the namespace permanently, such as a thread of a runtime in
+    /// `on_thread_start`. For anything else use [`NetNs::run`].
     pub fn enter_this_thread(&self) -> Result<(), Error> {
         setns(&self.file, CloneFlags::CLONE_NEWNET).map_err(failed("enter", &self.path))
     }
@@ -257,8 +257,8 @@ pub fn path_of(name: &str) -> Result<PathBuf, Error> {
     Ok(Path::new(DIRECTORY).join(name))
 }
 
-/// Makes `/run/netns` a shared mount point, as `ip netns add` does: otherwise other mount namespaces do not see new namespaces
-/// and keep deleted ones.
+/// Makes `/run/netns` a shared mount point, as `ip netns add` does: otherwise other mount namespaces do not
+/// see new namespaces and keep deleted ones.
 fn prepare_directory() -> io::Result<()> {
     fs::create_dir_all(DIRECTORY)?;
     let mount = |source, flags| {

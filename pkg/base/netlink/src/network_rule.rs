@@ -1,4 +1,5 @@
-//! Routing rules (`ip rule`) that send packets from a whole network to a table. The table identifies their owner.
+//! Routing rules (`ip rule`) that send packets from a whole network to a table. The table identifies their
+//! owner.
 
 use std::fmt;
 

@@ -3,17 +3,18 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// Bytes that VXLAN adds to a packet to a node with this address: outer IP header (20 or 40), UDP 8, VXLAN 8, inner Ethernet
-/// header 14 (RFC 7348, section 5).
+/// Bytes that VXLAN adds to a packet to a node with this address: outer IP header (20 or 40), UDP 8, VXLAN 8,
+/// inner Ethernet header 14 (RFC 7348, section 5).
 pub fn vxlan_overhead(towards: IpAddr) -> u32 {
     if towards.is_ipv4() { 50 } else { 70 }
 }
 
-/// Bytes that WireGuard adds to a packet: outer IPv6 header 40, UDP 8, its own header 16 and tag 16. A peer may move from IPv4 to IPv6,
-/// so `wg-quick` and flannel always leave this much room too.
+/// Bytes that WireGuard adds to a packet: outer IPv6 header 40, UDP 8, its own header 16 and tag 16. A peer
+/// may move from IPv4 to IPv6, so `wg-quick` and flannel always leave this much room too.
 pub const WIREGUARD_OVERHEAD: u32 = 80;
 
-/// The smallest MTU of a link with IPv6 (RFC 8200, section 5). The kernel removes IPv6 from links with a smaller one.
+/// The smallest MTU of a link with IPv6 (RFC 8200, section 5). The kernel removes IPv6 from links with a
+/// smaller one.
 pub const IPV6_MTU_MIN: u32 = 1280;
 
 /// The pod MTU is below the minimum of IPv6.

@@ -27,11 +27,12 @@ pub fn fork() -> io::Result<ForkResult> {
     Ok(unsafe { nix::unistd::fork() }?)
 }
 
-/// Forks a process that may have other threads. Locks that they hold stay locked in the child, so the caller must stop the threads
-/// that it can, and limit the child's lifetime.
+/// Forks a process that may have other threads. Locks that they hold stay locked in the child, so the caller
+/// must stop the threads that it can, and limit the child's lifetime.
 pub fn fork_abandoning_threads() -> io::Result<ForkResult> {
-    // SAFETY: glibc restores its allocator and its list of threads in the child (`__libc_fork`). Data that another thread was
-    // changing is either exclusive to that thread or behind a lock that is never released: the child can block, but not see it.
+    // SAFETY: glibc restores its allocator and its list of threads in the child (`__libc_fork`). Data that
+    // another thread was changing is either exclusive to that thread or behind a lock that is never released:
+    // the child can block, but not see it.
     Ok(unsafe { nix::unistd::fork() }?)
 }
 

@@ -1,5 +1,6 @@
-//! Rate limits for links: a token bucket for outgoing traffic. Incoming traffic is redirected through an `ifb` link, because a
-//! link has no queue for it. Layouts as in `include/uapi/linux/pkt_sched.h`, `pkt_cls.h` and `tc_act/tc_mirred.h`.
+//! Rate limits for links: a token bucket for outgoing traffic. Incoming traffic is redirected through an
+//! `ifb` link, because a link has no queue for it. Layouts as in `include/uapi/linux/pkt_sched.h`,
+//! `pkt_cls.h` and `tc_act/tc_mirred.h`.
 
 use std::fmt;
 
@@ -123,8 +124,8 @@ impl Rtnl {
                 .text(TCA_ACT_KIND, "mirred")
                 .raw(TCA_ACT_OPTIONS, &action_options)
         });
-        // A u32 filter with a key that matches every packet: many kernels lack `matchall`.
-        // struct tc_u32_sel: flags, shift, number of keys, and offsets; struct tc_u32_key: mask, value, offsets.
+        // A u32 filter with a key that matches every packet: many kernels lack `matchall`. struct tc_u32_sel:
+        // flags, shift, number of keys, and offsets; struct tc_u32_key: mask, value, offsets.
         let mut selector = vec![U32_TERMINAL, 0, 1];
         selector.resize(16 + 16, 0);
         let actions = attributes(|w| _ = w.raw(1, &action));

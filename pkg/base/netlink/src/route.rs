@@ -17,8 +17,8 @@ use crate::addr::family;
 pub use crate::compat::route::*;
 use crate::rt::{Answer, Rtnl, Shared, Socket};
 
-/// The protocol of svcnet's routes, which identifies their owner. It is not registered (`/etc/iproute2/rt_protos`); `ip route`
-/// prints `proto 115`.
+/// The protocol of svcnet's routes, which identifies their owner. It is not registered
+/// (`/etc/iproute2/rt_protos`); `ip route` prints `proto 115`.
 pub const PROTOCOL_SVCNET: u8 = 115;
 
 /// The number of the main table.
@@ -256,7 +256,8 @@ pub enum RouteLookup {
     /// The packet is for this host.
     Here,
     NoRoute,
-    /// The route is of the type `blackhole`, `unreachable` or `prohibit`, or the source is not valid on the incoming link.
+    /// The route is of the type `blackhole`, `unreachable` or `prohibit`, or the source is not valid on the
+    /// incoming link.
     Refused,
 }
 
@@ -303,7 +304,8 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
-    /// The route of a packet that this host sends, with the source address that it would get; none if there is no route.
+    /// The route of a packet that this host sends, with the source address that it would get; none if there
+    /// is no route.
     pub fn route_to(&mut self, destination: IpAddr) -> Answer<'_, S, Option<Route>> {
         let found = self.look_up(Packet::to(destination), |mut message| {
             message.header.kind = RouteType::Unicast;

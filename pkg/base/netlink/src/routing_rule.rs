@@ -70,7 +70,8 @@ impl Rtnl {
         self.rules(RoutingRule::from_message)
     }
 
-    /// The lowest priority number of the rules of other programs in a family, apart from the kernel's rule for the local table.
+    /// The lowest priority number of the rules of other programs in a family, apart from the kernel's rule
+    /// for the local table.
     pub fn first_foreign_rule(&mut self, is_ipv6: bool) -> Result<Option<u32>, Error> {
         let priorities = self.rules(|message| {
             let is_foreign =

@@ -5,8 +5,8 @@ use std::thread::JoinHandle;
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction, signal};
 
-/// Lets a closed pipe terminate the process, as is usual for programs that print. Rust ignores SIGPIPE, so that
-/// `svcnet lab list | head -1` would panic. Not for servers, which must survive a closed log pipe.
+/// Lets a closed pipe terminate the process, as is usual for programs that print. Rust ignores SIGPIPE, so
+/// that `svcnet lab list | head -1` would panic. Not for servers, which must survive a closed log pipe.
 pub fn end_on_broken_pipe() {
     // SAFETY: the default action runs none of our code in signal context.
     let result = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
@@ -20,8 +20,8 @@ const INTERRUPTION: Signal = Signal::SIGURG;
 
 extern "C" fn nothing(_: libc::c_int) {}
 
-/// Makes a blocking system call of a thread fail with EINTR. It has no effect just before the call: repeat it until the thread
-/// reacts.
+/// Makes a blocking system call of a thread fail with EINTR. It has no effect just before the call: repeat it
+/// until the thread reacts.
 pub fn interrupt(thread: &JoinHandle<()>) {
     // Without SA_RESTART the call returns instead of continuing.
     let action = SigAction::new(SigHandler::Handler(nothing), SaFlags::empty(), SigSet::empty());

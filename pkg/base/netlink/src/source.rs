@@ -65,8 +65,8 @@ fn by_use(mut addresses: Vec<(Address, SourceRank)>, routes: &[Route]) -> Vec<Ad
     addresses.into_iter().map(|(address, _)| address).collect()
 }
 
-/// The IPv4 address that the kernel chooses on a link (`inet_select_addr`): the first one of the gateway's network, or without a
-/// gateway the first one of any network with other hosts.
+/// The IPv4 address that the kernel chooses on a link (`inet_select_addr`): the first one of the gateway's
+/// network, or without a gateway the first one of any network with other hosts.
 fn source_on(link: u32, addresses: &[Address], routes: &[Route]) -> Option<IpAddr> {
     let routes = routes
         .iter()

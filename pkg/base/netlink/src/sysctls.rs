@@ -26,8 +26,8 @@ const IPV6_FORWARD: &str = "net/ipv6/conf/all/forwarding";
 /// Held while a file is read and written: several threads of a role restore parameters.
 static FILE: Mutex<()> = Mutex::new(());
 
-/// Locks the files of a directory against other threads and processes, such as `svcnet cleanup`. A missing directory has no
-/// files to lock.
+/// Locks the files of a directory against other threads and processes, such as `svcnet cleanup`. A missing
+/// directory has no files to lock.
 struct Lock {
     _threads: MutexGuard<'static, ()>,
     _processes: Option<File>,

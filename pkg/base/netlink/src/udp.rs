@@ -1,4 +1,5 @@
-//! Batches of datagrams with `recvmmsg` and `sendmmsg`, for servers that answer hundreds of thousands per second.
+//! Batches of datagrams with `recvmmsg` and `sendmmsg`, for servers that answer hundreds of thousands per
+//! second.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -26,7 +27,8 @@ impl Peer {
     }
 
     fn address(&self) -> Option<SocketAddr> {
-        // SAFETY: every byte was initialised by `zeroed`, and all members are plain numbers, valid in any pattern.
+        // SAFETY: every byte was initialised by `zeroed`, and all members are plain numbers, valid in any
+        // pattern.
         let (family, v4, v6) = unsafe { (self.family, self.v4, self.v6) };
         match i32::from(family) {
             libc::AF_INET => {
@@ -91,13 +93,15 @@ impl Batch {
         }
     }
 
-    /// Waits for a datagram, receives all pending ones up to [`BATCH`], and returns their number. After a signal
-    /// ([`crate::signal::interrupt`]) that is 0; after `shutdown` of the socket it is 1, an empty datagram without a sender.
+    /// Waits for a datagram, receives all pending ones up to [`BATCH`], and returns their number. After a
+    /// signal ([`crate::signal::interrupt`]) that is 0; after `shutdown` of the socket it is 1, an empty
+    /// datagram without a sender.
     pub fn receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
         self.receive_with(socket, libc::MSG_WAITFORONE)
     }
 
-    /// Like [`receive`](Self::receive), but fails with `WouldBlock` instead of waiting, even on a blocking socket.
+    /// Like [`receive`](Self::receive), but fails with `WouldBlock` instead of waiting, even on a blocking
+    /// socket.
     pub fn try_receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<usize> {
         self.receive_with(socket, libc::MSG_DONTWAIT)
     }
@@ -117,8 +121,9 @@ impl Batch {
             header.msg_hdr.msg_name = (&raw mut slot.peer).cast();
             header.msg_hdr.msg_namelen = Peer::LENGTH;
         }
-        // SAFETY: each header points at a vector and a peer that outlive the call and that nothing else uses meanwhile;
-        // each vector points at a buffer of the length that it names. The kernel writes within those bounds.
+        // SAFETY: each header points at a vector and a peer that outlive the call and that nothing else uses
+        // meanwhile; each vector points at a buffer of the length that it names. The kernel writes within
+        // those bounds.
         let got = unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
@@ -156,8 +161,8 @@ impl Batch {
         })
     }
 
-    /// Sends all replies that are not empty to the senders of their datagrams. Returns the number of failures, whose clients will
-    /// retry.
+    /// Sends all replies that are not empty to the senders of their datagrams. Returns the number of
+    /// failures, whose clients will retry.
     pub fn reply(&mut self, socket: BorrowedFd<'_>) -> usize {
         let mut vectors = [libc::iovec {
             iov_base: std::ptr::null_mut(),
@@ -284,7 +289,8 @@ mod tests {
             (count, batch.iter_mut().next().unwrap().peer())
         });
         while !waiting.is_finished() {
-            // SAFETY: a call on a descriptor that `server` keeps open. It fails with ENOTCONN, and still wakes the reader.
+            // SAFETY: a call on a descriptor that `server` keeps open. It fails with ENOTCONN, and still
+            // wakes the reader.
             unsafe { libc::shutdown(server.as_raw_fd(), libc::SHUT_RD) };
             std::thread::yield_now();
         }

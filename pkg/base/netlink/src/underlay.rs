@@ -37,7 +37,8 @@ impl Underlay {
         wanted.map_or(fitting, |wanted| wanted.min(fitting))
     }
 
-    /// Why pods with this MTU get no IPv6 addresses, if so. `encapsulates` is false if their packets need no VXLAN.
+    /// Why pods with this MTU get no IPv6 addresses, if so. `encapsulates` is false if their packets need no
+    /// VXLAN.
     pub fn lacks_ipv6(&self, pod_mtu: u32, encapsulates: bool) -> Option<TooSmallForIpv6> {
         let overhead = if encapsulates {
             vxlan_overhead(self.address)
@@ -306,7 +307,8 @@ impl Candidates<'_> {
         let up = self.links.iter().filter(|l| l.up && !l.loopback);
         let (mut outer, inner): (Vec<&Link>, Vec<&Link>) =
             up.partition(|link| !link.is_inner_bridge(self.links));
-        // On a booting host, Docker's bridge has an address before DHCP answers. A port's address is that of its master.
+        // On a booting host, Docker's bridge has an address before DHCP answers. A port's address is that of
+        // its master.
         let may_get_address = |l: &&Link| l.lower_up && l.master.is_none() && l.kind != Kind::Veth;
         if !outer.iter().any(may_get_address) {
             outer.extend(inner);

@@ -1,4 +1,5 @@
-//! The kernel's WireGuard devices, configured through generic netlink. Constants as in `include/uapi/linux/wireguard.h`.
+//! The kernel's WireGuard devices, configured through generic netlink. Constants as in
+//! `include/uapi/linux/wireguard.h`.
 //!
 //! The types also describe devices in user space, which take them as JSON from agents of any release.
 
@@ -244,7 +245,8 @@ fn read_peer(peer: &Reader<'_>) -> Option<Peer> {
     })
 }
 
-/// Joins the messages of a large device. Only the first has its settings, and a peer's networks may continue in the next.
+/// Joins the messages of a large device. Only the first has its settings, and a peer's networks may continue
+/// in the next.
 fn join(parts: Vec<Device>) -> Device {
     let mut parts = parts.into_iter();
     let mut device = parts.next().unwrap_or_default();

@@ -35,7 +35,8 @@ fn pair() -> (OwnedNetNs, u32, u32) {
     (ns, near, far)
 }
 
-/// What a socket on the near link receives of frames that are sent from the far one, until the last one arrives.
+/// What a socket on the near link receives of frames that are sent from the far one, until the last one
+/// arrives.
 fn receive(protocol: Protocol, frames: &[Vec<u8>], last: &[u8]) -> Vec<Vec<u8>> {
     let (ns, near, far) = pair();
     ns.run(|| {

@@ -1,5 +1,5 @@
-//! Links, addresses, routes, neighbours and notifications, against the kernel in namespaces of their own, read back
-//! with `ip -j`.
+//! Links, addresses, routes, neighbours and notifications, against the kernel in namespaces of their own,
+//! read back with `ip -j`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -47,8 +47,8 @@ impl Backoff {
         self.next == self.max
     }
 
-    /// Whether to log a failure: it is the first of its kind since the last success. Texts that differ only in numbers,
-    /// times or addresses are of the same kind.
+    /// Whether to log a failure: it is the first of its kind since the last success. Texts that differ only
+    /// in numbers, times or addresses are of the same kind.
     pub fn should_log(&mut self, failure: &str) -> bool {
         let failure = without_numbers(failure);
         let is_new = self.reported.len() < REPORTED_MAX && !self.reported.contains(&failure);
@@ -58,8 +58,8 @@ impl Backoff {
         is_new
     }
 
-    /// Logs a failure, unless it is repeated, and returns the delay before the next attempt. `what` says what fails, as in `cannot
-    /// renew the node's certificate, retrying`.
+    /// Logs a failure, unless it is repeated, and returns the delay before the next attempt. `what` says what
+    /// fails, as in `cannot renew the node's certificate, retrying`.
     pub fn failed(&mut self, what: &str, reason: &str) -> Duration {
         if self.should_log(reason) {
             tracing::warn!(reason, "{what}");
@@ -128,8 +128,8 @@ pub async fn keep_trying<T>(
     }
 }
 
-/// Replaces what changes between attempts: numbers, times, durations, addresses and ports. Names with digits, such as
-/// `web-1`, stay.
+/// Replaces what changes between attempts: numbers, times, durations, addresses and ports. Names with digits,
+/// such as `web-1`, stay.
 fn without_numbers(text: &str) -> String {
     let separates = |c: char| c.is_whitespace() || "()[]{}\"',;=".contains(c);
     let mut words = Vec::new();

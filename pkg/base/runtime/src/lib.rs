@@ -1,8 +1,8 @@
 //! The common runtime of all roles: the API client, watches, the reconcile loop, health, metrics, logs and
 //! shutdown.
 //!
-//! A role starts in two steps: `new` subscribes to the kinds that it watches, and `run` works until shutdown. In
-//! between, [`Informers::start`] opens one watch for each kind, which all roles of the process share.
+//! A role starts in two steps: `new` subscribes to the kinds that it watches, and `run` works until shutdown.
+//! In between, [`Informers::start`] opens one watch for each kind, which all roles of the process share.
 //!
 //! The folders group the code by topic. Their public modules are exported at the root of the crate.
 

@@ -1,13 +1,14 @@
 //! Large items, which sled stores outside its log and does not sync.
 //!
-//! An item of more than a quarter of a segment (128 KiB) is a file `blobs/LSN`, and the log has only its number. This is a
-//! large object, or a page of the tree with several objects of a few KiB. sled 0.34 writes such a file before it reserves
-//! the entry in its log, and leaves it to the kernel to write it to the disk (`pagecache/blob_io.rs`). Recovery ends at an
-//! entry whose file is truncated, and silently skips an entry whose file is missing.
+//! An item of more than a quarter of a segment (128 KiB) is a file `blobs/LSN`, and the log has only its
+//! number. This is a large object, or a page of the tree with several objects of a few KiB. sled 0.34 writes
+//! such a file before it reserves the entry in its log, and leaves it to the kernel to write it to the disk
+//! (`pagecache/blob_io.rs`). Recovery ends at an entry whose file is truncated, and silently skips an entry
+//! whose file is missing.
 //!
-//! So the store syncs these files between the two halves of a write: after the batch is in sled's buffers, and before the
-//! buffers are flushed. sled writes the last entry of a batch to the log only with a flush, and recovery drops a batch
-//! without its last entry:
+//! So the store syncs these files between the two halves of a write: after the batch is in sled's buffers,
+//! and before the buffers are flushed. sled writes the last entry of a batch to the log only with a flush,
+//! and recovery drops a batch without its last entry:
 //!
 //! | power failure | recovery |
 //! |---|---|
@@ -15,8 +16,8 @@
 //! | during the flush | does the same, or finds the complete batch: its files are on the disk |
 //! | after `fdatasync` of the log, before the answer | finds the batch, although its writer never got an answer |
 //!
-//! sled deletes the file of a replaced item when two later segments of the log are on the disk, so after the batch that
-//! replaced it was acknowledged. Deletions need no sync: nothing refers to a file that comes back.
+//! sled deletes the file of a replaced item when two later segments of the log are on the disk, so after the
+//! batch that replaced it was acknowledged. Deletions need no sync: nothing refers to a file that comes back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -1,7 +1,9 @@
-//! The number of the last acknowledged batch, in a file next to the log. A log that ends before it has lost data.
+//! The number of the last acknowledged batch, in a file next to the log. A log that ends before it has lost
+//! data.
 //!
-//! It is written after its batch is on the disk, and not synced: it survives a killed process, and a power failure may leave
-//! an older number, but never a later one. So it costs no sync, and is never ahead of an undamaged log.
+//! It is written after its batch is on the disk, and not synced: it survives a killed process, and a power
+//! failure may leave an older number, but never a later one. So it costs no sync, and is never ahead of an
+//! undamaged log.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -19,7 +21,8 @@ pub(crate) struct CommitMarker {
     last: u64,
 }
 
-/// The number of the last acknowledged batch. `None` if the file is missing or invalid, which says nothing about the log.
+/// The number of the last acknowledged batch. `None` if the file is missing or invalid, which says nothing
+/// about the log.
 pub(crate) fn acknowledged(dir: &Path) -> Result<Option<u64>, OpenError> {
     let path = dir.join(NAME);
     let bytes = if_found(fs::read(&path)).map_err(|source| io(&path, source))?;
@@ -29,8 +32,8 @@ pub(crate) fn acknowledged(dir: &Path) -> Result<Option<u64>, OpenError> {
         .ok())
 }
 
-/// Compares a log that ends with batch `last` with the file, and returns the number to continue from. Logs of releases without
-/// numbers are not checked. Returns [`OpenError::Cut`] if the log ends too early.
+/// Compares a log that ends with batch `last` with the file, and returns the number to continue from. Logs of
+/// releases without numbers are not checked. Returns [`OpenError::Cut`] if the log ends too early.
 pub(crate) fn verify(dir: &Path, last: Option<u64>) -> Result<u64, OpenError> {
     let acknowledged = acknowledged(dir)?.unwrap_or(0);
     let last = last.unwrap_or(acknowledged);

@@ -1,18 +1,20 @@
 //! Replaces the log with one that contains only live data.
 //!
-//! sled deletes a replaced blob only when the log has advanced by two segments, which takes thousands of writes of large
-//! objects, and never deletes some. So the store compacts the log when it is several times as large as its content.
+//! sled deletes a replaced blob only when the log has advanced by two segments, which takes thousands of
+//! writes of large objects, and never deletes some. So the store compacts the log when it is several times as
+//! large as its content.
 //!
 //! # Protocol
-//! 1. A thread writes the objects in memory to a new log in `compacting/`. Writes continue on the old log, and are collected.
+//! 1. A thread writes the objects in memory to a new log in `compacting/`. Writes continue on the old log,
+//!    and are collected.
 //! 2. The writer adds the collected changes, and moves the new blobs next to the old ones.
 //! 3. It renames the new log to `db`. This is the commit point.
 //! 4. It deletes the old page table and blobs, and opens sled again.
 //!
 //! # Crash recovery
-//! The LSNs of the new log are above all of the old one. So before step 3, sled deletes the new blobs as remains of a torn
-//! batch. After it, the new log replaces or frees each page of the old page table, and the next compaction deletes the old
-//! blobs. Earlier releases open the store at any of these points.
+//! The LSNs of the new log are above all of the old one. So before step 3, sled deletes the new blobs as
+//! remains of a torn batch. After it, the new log replaces or frees each page of the old page table, and the
+//! next compaction deletes the old blobs. Earlier releases open the store at any of these points.
 
 use std::fs;
 use std::io;
@@ -94,8 +96,8 @@ impl Compaction {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// Completes the new log, without touching the old one. `page_count` is the length of the saved page table; the result is
-    /// that of the new one.
+    /// Completes the new log, without touching the old one. `page_count` is the length of the saved page
+    /// table; the result is that of the new one.
     pub(crate) fn complete(&mut self, expected: Totals, page_count: PageId) -> io::Result<PageId> {
         let joined = self.thread.take().and_then(|thread| thread.join().ok());
         let mut builder = joined.ok_or_else(|| io::Error::other("its thread has panicked"))??;

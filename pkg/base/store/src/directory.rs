@@ -53,8 +53,9 @@ pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Syncs sled's files, and makes the next reader read them from the disk. After a failed write, the kernel's cache still has
-/// the data that the disk does not have, and a restarted server would continue a log with a hole.
+/// Syncs sled's files, and makes the next reader read them from the disk. After a failed write, the kernel's
+/// cache still has the data that the disk does not have, and a restarted server would continue a log with a
+/// hole.
 pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
     let blobs = blobs::files(dir).map_err(|source| io(dir, source))?;
     let names = names(dir)?.into_iter();
@@ -85,8 +86,8 @@ pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
     compaction::remove_unfinished(dir).map_err(|source| io(dir, source))
 }
 
-/// Locks the directory without changing it, or returns the owner of the lock. `None` if the lock file does not exist, so that no
-/// server uses the directory.
+/// Locks the directory without changing it, or returns the owner of the lock. `None` if the lock file does
+/// not exist, so that no server uses the directory.
 pub(crate) fn lock(dir: &Path, access: Access) -> Result<Option<File>, OpenError> {
     let path = dir.join("LOCK");
     let opened = OpenOptions::new()

@@ -1,11 +1,11 @@
 //! The persistent half of the store: sled, and the files next to it.
 //!
-//! sled must never see a damaged store, because its recovery deletes what follows the damage. So the files are verified and
-//! loaded without it ([`Verified`]), and nothing is written before that has succeeded.
+//! sled must never see a damaged store, because its recovery deletes what follows the damage. So the files
+//! are verified and loaded without it ([`Verified`]), and nothing is written before that has succeeded.
 //!
-//! sled must never see a full disk either: its flush may then hang forever, or leave a log that cannot be opened. The writer
-//! checks the free space before each round ([`check_space`]), so a refusal leaves nothing half done, and writes work again
-//! when there is space.
+//! sled must never see a full disk either: its flush may then hang forever, or leave a log that cannot be
+//! opened. The writer checks the free space before each round ([`check_space`]), so a refusal leaves nothing
+//! half done, and writes work again when there is space.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -34,8 +34,8 @@ use crate::verified::{LoadedState, Verified};
 pub(crate) const REVISION_BLOCK: u64 = 1_000_000;
 /// The size of sled's cache. It only needs the hot pages, because the values are in the store's own memory.
 const CACHE_BYTES: u64 = 2 << 20;
-/// The free space that must remain. sled must not see a full disk: a failed flush may never return, and sometimes leaves a
-/// log that cannot be opened (`tests/full_disk.rs` showed both).
+/// The free space that must remain. sled must not see a full disk: a failed flush may never return, and
+/// sometimes leaves a log that cannot be opened (`tests/full_disk.rs` showed both).
 pub const FREE_MIN: u64 = 16 << 20;
 /// The free space required to open a store, which also writes.
 const FREE_TO_OPEN: u64 = FREE_MIN / 4;
@@ -212,8 +212,8 @@ impl Disk {
         self.marker.advance()
     }
 
-    /// Starts or finishes a compaction if it is time to. `live` is the size of the `objects`. After an error, the store is
-    /// intact, but must be opened again before it is written.
+    /// Starts or finishes a compaction if it is time to. `live` is the size of the `objects`. After an error,
+    /// the store is intact, but must be opened again before it is written.
     pub(crate) fn compact(&mut self, live: u64, objects: impl FnOnce() -> Objects) -> Result<(), String> {
         let (used, live) = (self.log.bytes, live + self.other_bytes);
         let may_retry = |failed: Instant| failed.elapsed() > COMPACTION_RETRY;
@@ -296,7 +296,8 @@ impl OpenLog {
         let mut blobs = Blobs::open(dir)?;
         let db = without_panic(|| {
             let db = open_sled(dir)?;
-            // Forgets the blobs that the recovery has deleted, before a read makes sled split a page and reuse their numbers.
+            // Forgets the blobs that the recovery has deleted, before a read makes sled split a page and
+            // reuse their numbers.
             blobs.sync()?;
             if db.get(KEY_HEAD)?.as_deref() != head.map(Record::encode).as_deref() {
                 return Err(io::Error::other("sled has not recovered the last batch"));

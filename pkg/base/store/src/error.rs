@@ -89,7 +89,8 @@ pub enum CommitError {
     /// The object does not have the expected revision. `None` if it does not exist.
     #[error("the object has revision {current:?}")]
     Conflict { current: Option<u64> },
-    /// An object that the write relies on, or another object of the transaction, does not have the expected revision.
+    /// An object that the write relies on, or another object of the transaction, does not have the expected
+    /// revision.
     #[error("{path} was modified in the meantime")]
     Guard { path: Arc<str> },
     /// The disk has failed, now or earlier.

@@ -1,14 +1,14 @@
 //! Keys for encryption on the disk.
 //!
 //! # The file
-//! One key per line, as `NAME BASE64` (32 bytes), and comments after `#`. The first key encrypts, and all of them decrypt.
-//! To rotate keys, insert a line before the others and restart the server: it encrypts all values with the new key. Then the
-//! older lines can be removed.
+//! One key per line, as `NAME BASE64` (32 bytes), and comments after `#`. The first key encrypts, and all of
+//! them decrypt. To rotate keys, insert a line before the others and restart the server: it encrypts all
+//! values with the new key. Then the older lines can be removed.
 //!
 //! # The values
-//! `\0` `s` `1`, the key's fingerprint (4 bytes), a random nonce (12 bytes), and the ciphertext and tag of AES-256-GCM. The
-//! key and revision of a value are authenticated with it, so that values cannot be swapped. Unencrypted objects are JSON,
-//! which never begins with these bytes.
+//! `\0` `s` `1`, the key's fingerprint (4 bytes), a random nonce (12 bytes), and the ciphertext and tag of
+//! AES-256-GCM. The key and revision of a value are authenticated with it, so that values cannot be swapped.
+//! Unencrypted objects are JSON, which never begins with these bytes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

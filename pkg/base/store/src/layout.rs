@@ -1,4 +1,5 @@
-//! The keys of the store's records, and the summary that each batch writes. The crate's documentation has the table.
+//! The keys of the store's records, and the summary that each batch writes. The crate's documentation has the
+//! table.
 
 use crate::log::Record;
 

@@ -1,7 +1,8 @@
 //! A revisioned key-value store for API objects, with compare-and-swap writes, consistent lists and watches.
 //!
 //! # Layout
-//! All objects are on disk in sled, for persistence, and in memory as bytes, for reads. Reads never touch the disk.
+//! All objects are on disk in sled, for persistence, and in memory as bytes, for reads. Reads never touch the
+//! disk.
 //!
 //! | sled key | value |
 //! |---|---|
@@ -11,49 +12,55 @@
 //! | `m` `count` | the number of objects, the number of the batch that wrote this, and a checksum of all revisions |
 //!
 //! # Update protocol
-//! One thread writes. It takes all queued writes, checks each against memory and the earlier ones of the same round, gives
-//! each the next revision, puts them into one sled batch (all or nothing), and flushes once. Only then it changes memory,
-//! wakes watchers and answers. So an answer means *on disk*, readers never see anything that a crash could undo, and sixteen
-//! writers share one flush. sled's own flush only waits for the data pages (`sync_file_range`). The store adds `fdatasync`
-//! on sled's file, which also makes the disk flush its cache. Large items are files outside the log, which sled does not
-//! sync at all. The store syncs them before the log refers to them (`blobs`).
+//! One thread writes. It takes all queued writes, checks each against memory and the earlier ones of the same
+//! round, gives each the next revision, puts them into one sled batch (all or nothing), and flushes once.
+//! Only then it changes memory, wakes watchers and answers. So an answer means *on disk*, readers never see
+//! anything that a crash could undo, and sixteen writers share one flush. sled's own flush only waits for the
+//! data pages (`sync_file_range`). The store adds `fdatasync` on sled's file, which also makes the disk flush
+//! its cache. Large items are files outside the log, which sled does not sync at all. The store syncs them
+//! before the log refers to them (`blobs`).
 //!
 //! Objects of *encrypted* collections are encrypted on the disk, but not in memory (`keyring`).
 //!
-//! Collections of heartbeats (Leases) are *volatile*: they have the same checks and revisions, but only values that request
-//! it are written to the disk ([`Template::durable`]).
+//! Collections of heartbeats (Leases) are *volatile*: they have the same checks and revisions, but only
+//! values that request it are written to the disk ([`Template::durable`]).
 //!
 //! # Revisions
-//! There is one counter for all objects, as in etcd. Volatile writes take revisions without writing them to the disk, so
-//! revisions are reserved in blocks: `limit` is on disk before any revision up to it is given out, and a restart continues
-//! from there. So revisions never go back, and skip up to a block at each start.
+//! There is one counter for all objects, as in etcd. Volatile writes take revisions without writing them to
+//! the disk, so revisions are reserved in blocks: `limit` is on disk before any revision up to it is given
+//! out, and a restart continues from there. So revisions never go back, and skip up to a block at each start.
 //!
 //! # Watches and compaction
-//! Each collection keeps its recent changes, up to a number and a size. Older changes are compacted. A watch is not a queue
-//! but a position in that history, so a slow reader costs nothing until it falls behind the history, and then gets
-//! [`Compacted`]. The history is not on disk. After a restart it is empty, but the revision of each collection's last change
-//! is known: clients that have seen it continue without a relist, and others get `Compacted`.
+//! Each collection keeps its recent changes, up to a number and a size. Older changes are compacted. A watch
+//! is not a queue but a position in that history, so a slow reader costs nothing until it falls behind the
+//! history, and then gets [`Compacted`]. The history is not on disk. After a restart it is empty, but the
+//! revision of each collection's last change is known: clients that have seen it continue without a relist,
+//! and others get `Compacted`.
 //!
 //! # Crash recovery
-//! sled finds the end of its log by checksums and drops a torn batch, which was never acknowledged. It does the same if the
-//! disk has lost more than that. So the store compares the loaded objects with `count`, and the number of the batch with
-//! that of the last acknowledged one (`commit_marker`): it reports lost data, and never serves it. If the disk fails at run
-//! time, durable writes are refused from then on, while reads and volatile writes still work. The next start reads the files
-//! from the disk, not from the kernel's cache, which still has the data that could not be written.
+//! sled finds the end of its log by checksums and drops a torn batch, which was never acknowledged. It does
+//! the same if the disk has lost more than that. So the store compares the loaded objects with `count`, and
+//! the number of the batch with that of the last acknowledged one (`commit_marker`): it reports lost data,
+//! and never serves it. If the disk fails at run time, durable writes are refused from then on, while reads
+//! and volatile writes still work. The next start reads the files from the disk, not from the kernel's cache,
+//! which still has the data that could not be written.
 //!
-//! sled's recovery deletes whatever follows damage. So the store reads sled's files itself (`log`), and lets sled open them only
-//! after they have passed these checks (`verified`). A damaged store stays unchanged, and [`salvage()`] reads what remains of it.
+//! sled's recovery deletes whatever follows damage. So the store reads sled's files itself (`log`), and lets
+//! sled open them only after they have passed these checks (`verified`). A damaged store stays unchanged, and
+//! [`salvage()`] reads what remains of it.
 //!
 //! # Disk use
-//! When the files are three times as large as the objects, a thread writes a new log from memory (`compaction`).
+//! When the files are three times as large as the objects, a thread writes a new log from memory
+//! (`compaction`).
 //!
 //! # What will not scale
 //! All objects are in memory, and one thread writes. 100,000 objects of 1 KiB take about 150 MB.
 //!
 //! # Two backends
-//! All readable data is in memory and handled by the same code (`state`, `history`, `watch`). Either sled's writer thread or
-//! etcd's watch ([`etcd`]) fills it. Readers see only one difference: [`Store::sync`] waits until memory has all writes that
-//! other servers have acknowledged. `tests/contract.rs` runs the same cases against both.
+//! All readable data is in memory and handled by the same code (`state`, `history`, `watch`). Either sled's
+//! writer thread or etcd's watch ([`etcd`]) fills it. Readers see only one difference: [`Store::sync`] waits
+//! until memory has all writes that other servers have acknowledged. `tests/contract.rs` runs the same cases
+//! against both.
 
 pub mod aead;
 mod blobs;

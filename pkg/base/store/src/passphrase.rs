@@ -1,6 +1,6 @@
-//! A value encrypted with a passphrase: `\0p1`, a random salt (16 bytes) and nonce (12 bytes), then the ciphertext and tag
-//! of AES-256-GCM. The key is derived by PBKDF2 with HMAC-SHA-256 (RFC 8018), which slows down guessing of a weak
-//! passphrase.
+//! A value encrypted with a passphrase: `\0p1`, a random salt (16 bytes) and nonce (12 bytes), then the
+//! ciphertext and tag of AES-256-GCM. The key is derived by PBKDF2 with HMAC-SHA-256 (RFC 8018), which slows
+//! down guessing of a weak passphrase.
 
 use std::num::NonZeroU32;
 
@@ -11,7 +11,8 @@ use crate::aead::{self, Cipher, KEY_LEN};
 
 const MAGIC: &[u8] = b"\0p1";
 const SALT_LEN: usize = 16;
-/// OWASP's recommendation for this function (2023). A generated token has 128 random bits and would not need it.
+/// OWASP's recommendation for this function (2023). A generated token has 128 random bits and would not need
+/// it.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -1,8 +1,8 @@
 //! Restores a snapshot to a directory.
 //!
-//! The new store is created separately and then replaces the previous one, which is renamed but not changed. Its revisions continue far above
-//! those of the snapshot and of the previous store, so that no client sees a revision again. Its history is empty, so that
-//! every client lists again.
+//! The new store is created separately and then replaces the previous one, which is renamed but not changed.
+//! Its revisions continue far above those of the snapshot and of the previous store, so that no client sees a
+//! revision again. Its history is empty, so that every client lists again.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
 //! Snapshots of a whole store in one file.
 //!
 //! # The file
-//! `svcnet-snapshot 1 REVISION OBJECTS` and a newline. For each object, the lengths of its collection's name (2 bytes), its
-//! path (2 bytes) and its value (4 bytes), its revision (8 bytes), and the name, path and value. At the end, the SHA-256 of
-//! everything before. Numbers are big endian. Values of encrypted collections are encrypted as on the disk, so a snapshot is
-//! only useful with its key file.
+//! `svcnet-snapshot 1 REVISION OBJECTS` and a newline. For each object, the lengths of its collection's name
+//! (2 bytes), its path (2 bytes) and its value (4 bytes), its revision (8 bytes), and the name, path and
+//! value. At the end, the SHA-256 of everything before. Numbers are big endian. Values of encrypted
+//! collections are encrypted as on the disk, so a snapshot is only useful with its key file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -228,7 +228,8 @@ fn read_stopped(dir: &Path) -> Result<Verified, OpenError> {
     Verified::read(dir, format)
 }
 
-/// All durable objects of a store that no server uses, as parts of a file for [`restore`](crate::restore()). The store stays unchanged.
+/// All durable objects of a store that no server uses, as parts of a file for [`restore`](crate::restore()).
+/// The store stays unchanged.
 pub fn snapshot_stopped(dir: &Path, specs: &[CollectionSpec]) -> Result<Vec<Bytes>, OpenError> {
     let verified = read_stopped(dir)?;
     let mut objects = Vec::new();

@@ -143,8 +143,8 @@ fn bound(bound: &Bound<String>) -> Bound<&str> {
     }
 }
 
-/// The bounds of a range. `0` is the character after `/`. A range that would end before its start (a token of another
-/// namespace) is empty, since `BTreeMap` panics on those.
+/// The bounds of a range. `0` is the character after `/`. A range that would end before its start (a token of
+/// another namespace) is empty, since `BTreeMap` panics on those.
 fn bounds(range: &Range) -> (Bound<String>, Bound<String>) {
     let namespace = range.namespace.as_ref();
     let first = namespace.map_or(Bound::Unbounded, |ns| Bound::Included(format!("{ns}/")));

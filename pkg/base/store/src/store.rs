@@ -27,8 +27,8 @@ const QUEUE_MAX: usize = 4096;
 
 /// An open store. Clones share it.
 ///
-/// All readable data is in memory, with sled in a directory for one server, or etcd for several. `tests/contract.rs` runs
-/// the same cases against both.
+/// All readable data is in memory, with sled in a directory for one server, or etcd for several.
+/// `tests/contract.rs` runs the same cases against both.
 #[derive(Debug, Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -42,8 +42,8 @@ enum Backend {
 }
 
 impl Store {
-    /// Opens or creates the store in a directory, with these collections. Objects of other collections stay on disk
-    /// unchanged.
+    /// Opens or creates the store in a directory, with these collections. Objects of other collections stay
+    /// on disk unchanged.
     pub fn open(dir: &Path, specs: &[CollectionSpec]) -> Result<Self, OpenError> {
         Self::open_with(dir, specs, None)
     }
@@ -126,7 +126,8 @@ impl Store {
         u16::try_from(index).ok().map(Collection)
     }
 
-    /// Opens a store on etcd with these collections. Volatile ones are written to etcd too, as servers share them.
+    /// Opens a store on etcd with these collections. Volatile ones are written to etcd too, as servers share
+    /// them.
     pub async fn open_etcd(
         config: &EtcdConfig,
         specs: &[CollectionSpec],
@@ -155,8 +156,8 @@ impl Store {
         committed.into_iter().next().ok_or(CommitError::Closed)
     }
 
-    /// Applies writes to different objects atomically, at one revision. A failed check of the first one is a conflict, and
-    /// of the others a guard.
+    /// Applies writes to different objects atomically, at one revision. A failed check of the first one is a
+    /// conflict, and of the others a guard.
     pub async fn commit_all(&self, writes: Vec<Write>) -> Result<Vec<Committed>, CommitError> {
         let requests = match &self.backend {
             Backend::Sled(requests) => requests,
@@ -170,8 +171,8 @@ impl Store {
         answered.await.map_err(|_| CommitError::Closed)?
     }
 
-    /// Waits until reads show everything that any server acknowledged before this call. Returns their revision. On an error,
-    /// reads show the last known state.
+    /// Waits until reads show everything that any server acknowledged before this call. Returns their
+    /// revision. On an error, reads show the last known state.
     pub async fn sync(&self) -> Result<u64, SyncError> {
         match &self.backend {
             Backend::Sled(_) => Ok(self.revision()),

@@ -11,8 +11,8 @@ pub struct Entry {
     pub value: Bytes,
 }
 
-/// A value with a gap, into which the store writes the revision of the change. So readers get the stored bytes without
-/// parsing them again.
+/// A value with a gap, into which the store writes the revision of the change. So readers get the stored
+/// bytes without parsing them again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template {
     before: Vec<u8>,
@@ -63,8 +63,8 @@ impl Template {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     Put(Template),
-    /// Deletes the object. Watchers get this as its last state: the stored object, with a gap for the revision of the
-    /// deletion, as with etcd.
+    /// Deletes the object. Watchers get this as its last state: the stored object, with a gap for the
+    /// revision of the deletion, as with etcd.
     Delete(Template),
 }
 

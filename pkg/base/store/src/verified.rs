@@ -1,8 +1,9 @@
 //! Reads and verifies a store without changing it.
 //!
-//! sled treats a torn log as one that ends there. So the number of the last acknowledged batch is stored separately
-//! (`commit_marker`): a log that ends before it has lost data. sled also skips damaged segments and missing blobs, which would
-//! bring back older objects. So each batch records a checksum of the revisions of all objects ([`Head`]).
+//! sled treats a torn log as one that ends there. So the number of the last acknowledged batch is stored
+//! separately (`commit_marker`): a log that ends before it has lost data. sled also skips damaged segments
+//! and missing blobs, which would bring back older objects. So each batch records a checksum of the revisions
+//! of all objects ([`Head`]).
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Power failures of a whole file system: an image without the data that the kernel had not written yet. `test/vm/power-cut`
-//! does the same to a server, on a disk that also loses its cache.
+//! Power failures of a whole file system: an image without the data that the kernel had not written yet.
+//! `test/vm/power-cut` does the same to a server, on a disk that also loses its cache.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
 use std::collections::BTreeMap;

@@ -50,7 +50,8 @@ async fn a_restart_keeps_objects_and_drops_volatile_ones() {
     assert_eq!(store.get(&a).unwrap().value, kept.value);
     assert_eq!(store.get(&l), None);
     assert!(store.revision() > beat.revision, "revisions do not go back");
-    // A client that has seen the last change of the services continues, while one that watched leases must list again.
+    // A client that has seen the last change of the services continues, while one that watched leases must
+    // list again.
     let services = store.collection("services").unwrap();
     assert!(store.watch(services, kept.revision).is_ok());
     assert!(store.watch(services, kept.revision - 1).is_err());
@@ -122,7 +123,8 @@ async fn foreign_and_newer_directories_are_refused() {
     assert!(matches!(refused, OpenError::Format { .. }));
 }
 
-/// Copies a store's files as a power failure would leave them. The marker is written after the log, and never ahead of it.
+/// Copies a store's files as a power failure would leave them. The marker is written after the log, and never
+/// ahead of it.
 fn copy_files(from: &Path, to: &Path) {
     let mut names: Vec<_> = std::fs::read_dir(from)
         .unwrap()

@@ -1,8 +1,9 @@
-//! Edits `/etc/svcnet/config.yaml`: replaces or removes single settings and keeps every other line as it is, with its comments and
-//! line ends.
+//! Edits `/etc/svcnet/config.yaml`: replaces or removes single settings and keeps every other line as it is,
+//! with its comments and line ends.
 //!
-//! A setting begins with its key at the start of a line. Its value continues on the following lines that are indented, are items of a
-//! list, or close a bracket. An edit that would change another setting fails instead.
+//! A setting begins with its key at the start of a line. Its value continues on the following lines that are
+//! indented, are items of a list, or close a bracket. An edit that would change another setting fails
+//! instead.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -66,7 +66,8 @@ fn with_line_ends(bytes: &[u8]) -> Result<String, NotText> {
     Ok(text)
 }
 
-/// YAML and JSON treat these as letters. Text that was copied from web pages or word processors contains them.
+/// YAML and JSON treat these as letters. Text that was copied from web pages or word processors contains
+/// them.
 const ODD_BLANKS: [char; 5] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{3000}'];
 
 /// A hint for errors of parsers: the first line with a character that looks like a space.

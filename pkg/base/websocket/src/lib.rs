@@ -1,4 +1,5 @@
-//! WebSockets (RFC 6455) for servers and clients: the handshake and the frames, and the messages of port-forwarding.
+//! WebSockets (RFC 6455) for servers and clients: the handshake and the frames, and the messages of
+//! port-forwarding.
 
 mod frames;
 #[cfg(any(test, fuzzing))]

@@ -1,4 +1,5 @@
-//! The kernel's devices, and the behaviour that the replacement of keys relies on. `test/vm/run wireguard-kernel` runs this.
+//! The kernel's devices, and the behaviour that the replacement of keys relies on. `test/vm/run
+//! wireguard-kernel` runs this.
 #![allow(clippy::unwrap_used, reason = "a test says what it expects")]
 
 use std::net::{IpAddr, UdpSocket};
@@ -12,7 +13,8 @@ use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::wireguard::{Change, Device, PeerChange};
 use svcnet_wireguard::{Devices, Handle, Implementation, PrivateKey};
 
-/// One end of a tunnel, with the address 10.0.0.N. Both devices have their sockets in one namespace, and talk over its loopback.
+/// One end of a tunnel, with the address 10.0.0.N. Both devices have their sockets in one namespace, and talk
+/// over its loopback.
 struct End {
     netns: OwnedNetNs,
     devices: Devices,

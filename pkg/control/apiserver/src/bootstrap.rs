@@ -337,8 +337,8 @@ fn overlay(is: &mut Value, desired: &Value) {
     }
 }
 
-/// When this server last wrote the object, by its own clock: timestamps of clients may be wrong. Each write that changes an
-/// object has a time in its managed fields.
+/// When this server last wrote the object, by its own clock: timestamps of clients may be wrong. Each write
+/// that changes an object has a time in its managed fields.
 fn last_written(object: &Value) -> Option<Timestamp> {
     let metadata = object.get("metadata")?;
     let writes = metadata.get("managedFields").and_then(Value::as_array);

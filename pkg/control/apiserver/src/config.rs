@@ -48,20 +48,22 @@ pub struct Config {
     pub listen: Vec<SocketAddr>,
     /// A loopback address to serve plain HTTP on, where every caller is the administrator. For tests only.
     pub listen_plain: Option<SocketAddr>,
-    /// The address at which others reach this server: the endpoint of the Service `kubernetes`. It may change later
-    /// ([`crate::Advertiser`]).
+    /// The address at which others reach this server: the endpoint of the Service `kubernetes`. It may change
+    /// later ([`crate::Advertiser`]).
     pub advertise_address: IpAddr,
     /// `--data-dir`: `store/` (unless there is a datastore), `pki/`, `token`, `controller/`, `agent/`.
     pub data_dir: PathBuf,
     /// An etcd that this server shares with others, instead of a store in `data_dir`.
     pub datastore: Option<EtcdConfig>,
-    /// The token that the cluster's servers share, or its secret (`--token`). By default the one in `data_dir`, or a new one.
+    /// The token that the cluster's servers share, or its secret (`--token`). By default the one in
+    /// `data_dir`, or a new one.
     pub token: Option<String>,
     /// Where to write the administrator's kubeconfig (`--kubeconfig-out`).
     pub admin_kubeconfig: PathBuf,
     /// Name of this host's node, for the serving certificate and the local agent.
     pub node_name: String,
-    /// Service ranges, one per address family. The Service `kubernetes` has the first address of the first range.
+    /// Service ranges, one per address family. The Service `kubernetes` has the first address of the first
+    /// range.
     pub service_cidrs: Vec<IpNet>,
     /// `--cluster-cidr`, passed on to nodes that join.
     pub cluster_cidr: String,
@@ -108,7 +110,8 @@ pub struct Limits {
     pub watches_max: usize,
     /// Timeout for requests other than watches (`--request-timeout`).
     pub request_max: Duration,
-    /// How long a client may leave a response unread, or stay silent on a new connection, before it is disconnected.
+    /// How long a client may leave a response unread, or stay silent on a new connection, before it is
+    /// disconnected.
     pub unread_max: Duration,
 }
 

@@ -18,8 +18,8 @@ use crate::{CERTIFICATES_LAST, Error, object, records};
 /// Marks a store that was restored into a directory without a cluster. Its first start may create a CA.
 const NEW_CA_MARKER: &str = "store/NEW-CA";
 
-/// Reads the whole store of a data directory, as a server does at its start, and checks each object. Fails if the store is missing,
-/// in use, damaged, or encrypted with a key that the directory lacks. Changes nothing.
+/// Reads the whole store of a data directory, as a server does at its start, and checks each object. Fails if
+/// the store is missing, in use, damaged, or encrypted with a key that the directory lacks. Changes nothing.
 pub fn check_store(data_dir: &Path) -> Result<Contents, Error> {
     let (store, keyring) = (data_dir.join("store"), existing_keyring(data_dir)?);
     let mut checked = svcnet_store::check(&store, &collection_specs(), keyring, check_object);
@@ -45,8 +45,8 @@ pub fn salvage_store(data_dir: &Path) -> Result<Salvaged, Error> {
     )?)
 }
 
-/// Creates the store of a data directory from a snapshot; see [`svcnet_store::restore`]. An existing store is replaced only with
-/// `force`.
+/// Creates the store of a data directory from a snapshot; see [`svcnet_store::restore`]. An existing store is
+/// replaced only with `force`.
 pub fn restore_store(snapshot: &Path, data_dir: &Path, force: bool) -> anyhow::Result<Restored> {
     let marker = data_dir.join(NEW_CA_MARKER);
     let is_fresh = !data_dir.join("pki").exists() && (!has_store(data_dir) || marker.exists());
@@ -58,8 +58,9 @@ pub fn restore_store(snapshot: &Path, data_dir: &Path, force: bool) -> anyhow::R
     Ok(restored)
 }
 
-/// Loads a snapshot into an etcd that no server uses; see [`svcnet_store::restore_etcd`]. Existing objects are replaced only with
-/// `force`, and first saved to a snapshot in the data directory, which also has the keys of the Secrets.
+/// Loads a snapshot into an etcd that no server uses; see [`svcnet_store::restore_etcd`]. Existing objects
+/// are replaced only with `force`, and first saved to a snapshot in the data directory, which also has the
+/// keys of the Secrets.
 pub async fn restore_datastore(
     snapshot: &Path,
     datastore: &EtcdConfig,
@@ -80,14 +81,16 @@ pub async fn restore_datastore(
     })
 }
 
-/// Saves the objects in an etcd to a snapshot. `None` if it has none, or if a server could not read them either.
+/// Saves the objects in an etcd to a snapshot. `None` if it has none, or if a server could not read them
+/// either.
 async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
     let store = match Store::open_etcd(datastore, &collection_specs(), existing_keyring(data_dir)?).await {
         Ok(store) => store,
         Err(error @ OpenError::Key { .. }) => {
             return Err(error).context("cannot back up the objects in etcd before replacing them");
         }
-        // The restore reports an unreachable etcd, and must be able to replace a damaged or half restored one.
+        // The restore reports an unreachable etcd, and must be able to replace a damaged or half restored
+        // one.
         Err(_) => return Ok(None),
     };
     let (is_empty, pieces) = (store.contents().objects() == 0, store.snapshot());
@@ -141,7 +144,8 @@ pub(crate) fn check_complete(data_dir: &Path) -> Result<(), Error> {
     }
     check_ca(data_dir)?;
 
-    // A new key does no harm if no object is encrypted, but must not be created for a store that is then refused.
+    // A new key does no harm if no object is encrypted, but must not be created for a store that is then
+    // refused.
     if has_store(data_dir) && existing_keyring(data_dir)?.is_none() {
         check_store(data_dir)?;
     }

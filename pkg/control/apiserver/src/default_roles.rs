@@ -48,7 +48,8 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(keeping).await;
 }
 
-/// Attempts every write, and returns the first error. The writes of each step are concurrent, so that they share one sync of the disk.
+/// Attempts every write, and returns the first error. The writes of each step are concurrent, so that they
+/// share one sync of the disk.
 pub(crate) async fn reconcile(registry: &Registry) -> Result<(), ApiError> {
     let cluster_roles = by_resource(GROUP, "v1", "clusterroles");
     if let Some(view) = cluster_roles.and_then(|kind| registry.get(kind, "", "view")) {

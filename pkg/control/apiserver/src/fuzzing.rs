@@ -1,5 +1,5 @@
-//! Checks that `fuzz/` runs on arbitrary input, and the tests on the seeds of `fuzz/seeds`: input may be refused but must not
-//! crash the server, and accepted input must satisfy the server's invariants.
+//! Checks that `fuzz/` runs on arbitrary input, and the tests on the seeds of `fuzz/seeds`: input may be
+//! refused but must not crash the server, and accepted input must satisfy the server's invariants.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,

@@ -34,8 +34,8 @@ impl Kubeconfigs {
 
     /// Writes each kubeconfig that is missing, about to expire, or outdated.
     ///
-    /// The administrator may be on another host, and gets the advertised address. The roles on this host get loopback, if
-    /// it is served: that stays valid when the host's address changes.
+    /// The administrator may be on another host, and gets the advertised address. The roles on this host get
+    /// loopback, if it is served: that stays valid when the host's address changes.
     pub(crate) fn write(&self, server: &Server) -> anyhow::Result<()> {
         let config = &server.config;
         let local = self

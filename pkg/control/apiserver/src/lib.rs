@@ -11,8 +11,8 @@
 //!    +- pki         the CA, certificates, the join token
 //! ```
 //!
-//! A request goes from `http::connections` through the layers of `handlers::router` to an endpoint. Reads come from the store's
-//! memory; writes go through `registry`. Kinds and their special cases are entries of
+//! A request goes from `http::connections` through the layers of `handlers::router` to an endpoint. Reads
+//! come from the store's memory; writes go through `registry`. Kinds and their special cases are entries of
 //! `svcnet_api::registry`: no code here knows a kind by name.
 
 mod account_secrets;
@@ -97,8 +97,8 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Binds the ports, opens the store and the certificates, restores the state of the admission hooks, and creates the objects
-    /// that every cluster has.
+    /// Binds the ports, opens the store and the certificates, restores the state of the admission hooks, and
+    /// creates the objects that every cluster has.
     pub async fn start(mut config: Config) -> Result<Self, Error> {
         let mut listeners = Vec::new();
         for address in &config.listen {
@@ -172,8 +172,8 @@ impl ApiServer {
         Ok(started)
     }
 
-    /// Serves until `shutdown` is cancelled. Then leaves the endpoints of the Service `kubernetes`, ends watches,
-    /// finishes the requests in flight, and closes the store.
+    /// Serves until `shutdown` is cancelled. Then leaves the endpoints of the Service `kubernetes`, ends
+    /// watches, finishes the requests in flight, and closes the store.
     ///
     /// # Errors
     /// None at present: failures at run time are logged and shown at `/readyz`.
@@ -232,7 +232,8 @@ impl ApiServer {
         self
     }
 
-    /// Adds the warning that `warning` returns for a kind to the responses to creates and updates of its objects.
+    /// Adds the warning that `warning` returns for a kind to the responses to creates and updates of its
+    /// objects.
     #[must_use]
     pub fn with_kind_warning(self, warning: fn(&svcnet_api::Kind) -> Option<String>) -> Self {
         _ = self.server.kind_warning.set(warning);

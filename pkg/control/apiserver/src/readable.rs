@@ -1,5 +1,5 @@
-//! Checks that typed clients can read what the server has accepted. One object that they cannot read blocks every informer of
-//! its kind.
+//! Checks that typed clients can read what the server has accepted. One object that they cannot read blocks
+//! every informer of its kind.
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;

@@ -45,7 +45,8 @@ pub struct Controllers {
 const CLUSTER_CIDR: &str = "cannot assign pod CIDRs to nodes (--cluster-cidr)";
 
 impl Controllers {
-    /// Subscribes to the kinds that the controllers watch. The informers of the context must not have started, nor replay a journal.
+    /// Subscribes to the kinds that the controllers watch. The informers of the context must not have
+    /// started, nor replay a journal.
     pub fn new(config: Config, context: &Context) -> anyhow::Result<Self> {
         Self::with_renewals(config, context, None)
     }

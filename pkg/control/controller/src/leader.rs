@@ -1,7 +1,8 @@
-//! Of several processes, the holder of a Lease runs the controllers. A single server needs this too, as `svcnet controller` may run
-//! next to it.
+//! Of several processes, the holder of a Lease runs the controllers. A single server needs this too, as
+//! `svcnet controller` may run next to it.
 //!
-//! A holder that cannot renew its Lease suspends its writes, but keeps its caches until another process has acquired the Lease.
+//! A holder that cannot renew its Lease suspends its writes, but keeps its caches until another process has
+//! acquired the Lease.
 
 use futures::future::BoxFuture;
 use svcnet_api::types::ObjectKey;
@@ -21,7 +22,8 @@ const NAMESPACE: &str = "kube-system";
 /// the Lease of the others.
 pub type Companion = fn(&Context) -> BoxFuture<'static, ()>;
 
-/// Runs the controllers whenever this process holds the Lease, until shutdown. While the server is down, it waits.
+/// Runs the controllers whenever this process holds the Lease, until shutdown. While the server is down, it
+/// waits.
 pub async fn lead(
     config: Config,
     companion: Option<Companion>,
@@ -85,8 +87,8 @@ struct LeaderTerm {
 }
 
 impl LeaderTerm {
-    /// The controllers do not share the process's watches, which replay the last known state until the server answers. That is right
-    /// for a data plane, but controllers must decide by the present state.
+    /// The controllers do not share the process's watches, which replay the last known state until the server
+    /// answers. That is right for a data plane, but controllers must decide by the present state.
     fn new(
         config: &Config,
         companion: Option<Companion>,

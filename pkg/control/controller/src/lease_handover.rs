@@ -1,9 +1,10 @@
 //! Moves the controllers' Lease from a process of the core build to one of the full build.
 //!
-//! The workload controllers run under the same Lease as all others, so a leader without them would disable them
-//! for the whole cluster. Such a leader marks its holder identity. A standby that has them sees the mark and creates
-//! a second Lease as a request. The leader deletes the request, stops its controllers, releases the Lease, and stays
-//! out of the election for one lease duration. The Lease is never taken by force, so there is never a second leader.
+//! The workload controllers run under the same Lease as all others, so a leader without them would disable
+//! them for the whole cluster. Such a leader marks its holder identity. A standby that has them sees the mark
+//! and creates a second Lease as a request. The leader deletes the request, stops its controllers, releases
+//! the Lease, and stays out of the election for one lease duration. The Lease is never taken by force, so
+//! there is never a second leader.
 
 use std::future::pending;
 
@@ -60,7 +61,8 @@ impl LeaseHandover {
         context
     }
 
-    /// Waits for `acquiring`. Meanwhile, a full process requests the Lease from any core process that holds it.
+    /// Waits for `acquiring`. Meanwhile, a full process requests the Lease from any core process that holds
+    /// it.
     pub(crate) async fn requesting(&self, acquiring: impl Future<Output = ()>) {
         let requests = async {
             loop {
@@ -118,8 +120,8 @@ impl LeaseHandover {
         sleep(self.timing.lease).await;
     }
 
-    /// Waits for one polling interval. Request and release together must be shorter than [`Self::pause`], or two
-    /// core processes could pass the Lease back and forth.
+    /// Waits for one polling interval. Request and release together must be shorter than [`Self::pause`], or
+    /// two core processes could pass the Lease back and forth.
     async fn wait(&self) {
         sleep(self.timing.lease / 3).await;
     }

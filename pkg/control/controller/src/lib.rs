@@ -1,8 +1,8 @@
-//! The controllers: addresses and ports for Services, endpoints from Pods, pod CIDRs, taints and health of nodes,
-//! LoadBalancer addresses, a scheduler for kubelets, and the deletion of namespaces.
+//! The controllers: addresses and ports for Services, endpoints from Pods, pod CIDRs, taints and health of
+//! nodes, LoadBalancer addresses, a scheduler for kubelets, and the deletion of namespaces.
 //!
-//! [`alloc`] runs inside the API server, as part of writing a Service, and so does [`PodNetworkAdmission`] for Nodes.
-//! [`Controllers`] are ordinary clients of the API.
+//! [`alloc`] runs inside the API server, as part of writing a Service, and so does [`PodNetworkAdmission`]
+//! for Nodes. [`Controllers`] are ordinary clients of the API.
 
 mod addresses;
 pub mod alloc;

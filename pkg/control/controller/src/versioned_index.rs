@@ -1,8 +1,8 @@
 //! An [`Index`] that keeps the newest state of an object, in whatever order the states arrive.
 //!
-//! A controller sees its own writes twice, in the response and in the watch, and a list after a reconnect may come from a
-//! server that lags behind. A response may even arrive after the watch has reported the deletion, and must not restore the
-//! object.
+//! A controller sees its own writes twice, in the response and in the watch, and a list after a reconnect may
+//! come from a server that lags behind. A response may even arrive after the watch has reported the deletion,
+//! and must not restore the object.
 
 use std::collections::VecDeque;
 

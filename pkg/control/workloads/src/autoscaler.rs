@@ -1,5 +1,5 @@
-//! HorizontalPodAutoscalers: keep the size of a workload between its limits, as kube-controller-manager does where no metrics are
-//! available (pkg/controller/podautoscaler).
+//! HorizontalPodAutoscalers: keep the size of a workload between its limits, as kube-controller-manager does
+//! where no metrics are available (pkg/controller/podautoscaler).
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -13,7 +13,8 @@ use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// The minimum time between rescales (`--horizontal-pod-autoscaler-sync-period`). Another controller may undo each one.
+/// The minimum time between rescales (`--horizontal-pod-autoscaler-sync-period`). Another controller may undo
+/// each one.
 const RESCALE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 const NO_METRICS: &str =
     "svcnet reads no metrics: the number of pods stays between minReplicas and maxReplicas";

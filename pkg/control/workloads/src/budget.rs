@@ -1,4 +1,5 @@
-//! PodDisruptionBudgets: how many pods `kubectl drain` may evict, by the rules of kube-controller-manager (pkg/controller/disruption).
+//! PodDisruptionBudgets: how many pods `kubectl drain` may evict, by the rules of kube-controller-manager
+//! (pkg/controller/disruption).
 
 use std::collections::{BTreeMap, HashSet};
 

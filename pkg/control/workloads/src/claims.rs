@@ -1,5 +1,5 @@
-//! Which dependents belong to a controller: it adopts orphans that its selector matches, and releases dependents that it no longer
-//! matches, as `ControllerRefManager` of kube-controller-manager does.
+//! Which dependents belong to a controller: it adopts orphans that its selector matches, and releases
+//! dependents that it no longer matches, as `ControllerRefManager` of kube-controller-manager does.
 
 use serde_json::json;
 use svcnet_runtime::ResourceName;

@@ -1,4 +1,5 @@
-//! ControllerRevisions: the templates that a StatefulSet or DaemonSet has had, for rollouts and `kubectl rollout undo`.
+//! ControllerRevisions: the templates that a StatefulSet or DaemonSet has had, for rollouts and `kubectl
+//! rollout undo`.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,8 @@ fn data(template: &Template) -> Value {
     patch(as_go_encodes(template))
 }
 
-/// The input of the hash in the name of a StatefulSet's revision. It must never change: pods whose revision gets another
-/// name are replaced.
+/// The input of the hash in the name of a StatefulSet's revision. It must never change: pods whose revision
+/// gets another name are replaced.
 pub(crate) fn hashed_data(template: &Template) -> String {
     patch(template.value()).to_string()
 }
@@ -95,7 +96,8 @@ impl<'a> History<'a> {
             .find(|revision| revision.meta.name == name)
     }
 
-    /// The revision of `template`, which gets the highest number. If none has it yet, one with this name and these labels is created.
+    /// The revision of `template`, which gets the highest number. If none has it yet, one with this name and
+    /// these labels is created.
     pub(crate) fn current(
         &self,
         controller: &Controller<'_>,
@@ -127,7 +129,8 @@ impl<'a> History<'a> {
             return CurrentRevision::Pending;
         }
 
-        // `data` is immutable. If the plan stops after the deletion, the next one creates the same name, so no pod restarts.
+        // `data` is immutable. If the plan stops after the deletion, the next one creates the same name, so
+        // no pod restarts.
         let meta = &revision.meta;
         if revision.is_abbreviated
             && meta.name == name

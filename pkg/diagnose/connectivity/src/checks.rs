@@ -130,8 +130,9 @@ impl TestNode {
         }
     }
 
-    /// Whether this node can be expected to reach the addresses of another one. Other overlays require that. WireGuard does not:
-    /// behind NAT or a relay, the peer's address may be unreachable here, or belong to a different machine.
+    /// Whether this node can be expected to reach the addresses of another one. Other overlays require that.
+    /// WireGuard does not: behind NAT or a relay, the peer's address may be unreachable here, or belong to a
+    /// different machine.
     fn reaches(&self, other: &Self) -> bool {
         match self.paths.get(&other.node) {
             None | Some(Path::Unencrypted) => true,

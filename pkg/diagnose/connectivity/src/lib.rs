@@ -1,7 +1,7 @@
 //! `svcnet test`: tries every kind of connection in a running cluster.
 //!
-//! Each node gets a client pod and a server pod in a temporary namespace. The pods run nothing: the node's agent opens the sockets in
-//! their network namespaces. So the test needs no image of its own, and no `exec`.
+//! Each node gets a client pod and a server pod in a temporary namespace. The pods run nothing: the node's
+//! agent opens the sockets in their network namespaces. So the test needs no image of its own, and no `exec`.
 //!
 //! | module | job |
 //! |---|---|

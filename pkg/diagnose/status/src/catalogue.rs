@@ -1,4 +1,5 @@
-//! Every kind of finding. Identifiers are stable: users alert on them. A test compares this list with docs/findings.md.
+//! Every kind of finding. Identifiers are stable: users alert on them. A test compares this list with
+//! docs/findings.md.
 
 use std::fmt;
 

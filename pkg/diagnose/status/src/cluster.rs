@@ -137,8 +137,8 @@ impl ClusterStatus {
         status
     }
 
-    /// Adds the findings of the host that is shown, unless its report has already contributed them. A process that is not
-    /// the node's agent, such as a clone that waits, has no report.
+    /// Adds the findings of the host that is shown, unless its report has already contributed them. A process
+    /// that is not the node's agent, such as a clone that waits, has no report.
     fn add_host(&mut self, this: &HostStatus, name: &str, has_report: bool) {
         let mut found = self
             .host(this)

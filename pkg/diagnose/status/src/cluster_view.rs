@@ -45,7 +45,8 @@ impl ClusterView {
         })
     }
 
-    /// Reads only what nodes may read. Under another Kubernetes, that includes routes only where the ingress runs.
+    /// Reads only what nodes may read. Under another Kubernetes, that includes routes only where the ingress
+    /// runs.
     pub(crate) async fn read_as_node(client: &kube::Client, with_routes: bool) -> Result<Self, kube::Error> {
         // These only matter for the path of a connection.
         let settings = Settings {

@@ -31,7 +31,8 @@ pub struct Inquiry {
     has_routes: bool,
 }
 
-/// What an agent has observed besides its [`NodeReport`]. A part is missing if the agent lacks its role or is older.
+/// What an agent has observed besides its [`NodeReport`]. A part is missing if the agent lacks its role or is
+/// older.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
     pub(crate) host: Option<HostInspection>,

@@ -1,4 +1,5 @@
-//! The findings about a cluster: one source for `svcnet status`, `status --watch`, the dashboard and the metrics.
+//! The findings about a cluster: one source for `svcnet status`, `status --watch`, the dashboard and the
+//! metrics.
 //!
 //! | module | job |
 //! |---|---|

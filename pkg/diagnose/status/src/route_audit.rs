@@ -26,7 +26,8 @@ impl RouteAudit {
         self.0.routing.unread.as_deref()
     }
 
-    /// One line for each route with endpoints to which the ingress may connect in `before`, but not in `after`.
+    /// One line for each route with endpoints to which the ingress may connect in `before`, but not in
+    /// `after`.
     pub fn denied(&self, before: &View, after: &View) -> Vec<String> {
         let cluster = self.cluster();
         let [before, after] = [before, after].map(|view| Policies::new(view.clone(), &cluster.pods));

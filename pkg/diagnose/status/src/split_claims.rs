@@ -1,5 +1,6 @@
-//! PersistentVolumeClaims that have a directory on more than one node. Older releases could run the pods of one claim on several
-//! nodes, each with its own data. Only a person can merge that data, so svcnet reports it and deletes nothing.
+//! PersistentVolumeClaims that have a directory on more than one node. Older releases could run the pods of
+//! one claim on several nodes, each with its own data. Only a person can merge that data, so svcnet reports
+//! it and deletes nothing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ use crate::node_report::Reports;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SplitClaim {
     claim: String,
-    /// The node of its PersistentVolume, where new pods run. `None` if that volume is deleted or cannot be read.
+    /// The node of its PersistentVolume, where new pods run. `None` if that volume is deleted or cannot be
+    /// read.
     volume_node: Option<String>,
     /// The directory on each node.
     directories: BTreeMap<String, PathBuf>,

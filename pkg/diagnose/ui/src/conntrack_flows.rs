@@ -25,7 +25,8 @@ const COUNTED_MAX: usize = 20_000;
 const EXTERNAL_MAX: usize = 200;
 /// The maximum number of flows in the response. The busiest are kept.
 const RETURNED_MAX: usize = 2000;
-/// Closed TCP connections stay in conntrack, for 120 seconds by default. They reveal clients that connect rarely.
+/// Closed TCP connections stay in conntrack, for 120 seconds by default. They reveal clients that connect
+/// rarely.
 const CLOSED_WITHIN_SECONDS: u32 = 60;
 
 /// The addresses of the cluster. An agent does not know those of another network plugin.

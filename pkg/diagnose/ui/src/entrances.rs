@@ -119,7 +119,8 @@ impl Parents {
         }
     }
 
-    /// The listeners of a Gateway or ListenerSet that a reference selects, each with the addresses of the Gateway.
+    /// The listeners of a Gateway or ListenerSet that a reference selects, each with the addresses of the
+    /// Gateway.
     fn listeners(&self, parent: &Parent, kind: RouteKind) -> Vec<(&Listener, &[String])> {
         let set = parent.set.as_ref().and_then(|key| self.sets.get(key));
         let gateway = set.map_or(parent.gateway.as_ref(), |set| set.gateway.as_ref());

@@ -22,7 +22,8 @@ pub(crate) struct Kind {
     pub(crate) resource: ApiResource,
     /// `None` for all namespaces.
     pub(crate) namespace: Option<&'static str>,
-    /// From JSON text, as the roles do: another source would put a second decoder of each kind into the binary.
+    /// From JSON text, as the roles do: another source would put a second decoder of each kind into the
+    /// binary.
     pub(crate) decode: fn(&str) -> serde_json::Result<Object>,
     pub(crate) purpose: WatchPriority,
 }

@@ -6,14 +6,14 @@
 //! samples ──> traffic, node_paths, observations ─────────────┘            └─> screen ────> terminal
 //! ```
 //!
-//! `observations` are status codes (`route_stats`) and the traffic between workloads (`flows`), which agents compute on request
-//! (`conntrack_flows`) and `address_book` resolves.
+//! `observations` are status codes (`route_stats`) and the traffic between workloads (`flows`), which agents
+//! compute on request (`conntrack_flows`) and `address_book` resolves.
 //!
 //! `live` drives this for one viewer, with that viewer's client. Viewers share nothing, so no data crosses
 //! permission boundaries, and nothing runs without a viewer. The modules in the middle are pure.
 //!
-//! The browser receives the `picture`, never an API object. It holds only names, addresses, ports, selectors and the
-//! texts of problems.
+//! The browser receives the `picture`, never an API object. It holds only names, addresses, ports, selectors
+//! and the texts of problems.
 
 mod address_book;
 mod conntrack_flows;

@@ -85,7 +85,8 @@ impl Live {
         }
     }
 
-    /// Waits for a newer picture. Fails if the API cannot be read at the start, or when the user may no longer read it.
+    /// Waits for a newer picture. Fails if the API cannot be read at the start, or when the user may no
+    /// longer read it.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Arc<Picture>> {
         self.pictures
             .changed()

@@ -184,7 +184,8 @@ fn contains(block: &Block, address: IpAddr) -> bool {
     block.net.contains(&address) && !block.except.iter().any(|net| net.contains(&address))
 }
 
-/// One group for each block, and one for all other addresses. Each has an address that is in as few other blocks as possible.
+/// One group for each block, and one for all other addresses. Each has an address that is in as few other
+/// blocks as possible.
 fn outside(blocks: &[&Block]) -> Vec<Group> {
     let nets = blocks
         .iter()

@@ -15,7 +15,8 @@ use crate::live::Live;
 use crate::picture::Picture;
 use crate::screen::{self, Line, Style};
 
-/// Switches to the alternate screen, hides the cursor, and turns off wrapping, so that the terminal cuts long lines.
+/// Switches to the alternate screen, hides the cursor, and turns off wrapping, so that the terminal cuts long
+/// lines.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const DEFAULT_SIZE: (usize, usize) = (80, 24);

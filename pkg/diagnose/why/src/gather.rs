@@ -129,7 +129,8 @@ pub fn node_of_this_host(nodes: &[Node]) -> Option<&str> {
     found.metadata.name.as_deref()
 }
 
-/// The network namespace of a pod on this node, given as `namespace/name`, from the records of the CNI daemon.
+/// The network namespace of a pod on this node, given as `namespace/name`, from the records of the CNI
+/// daemon.
 pub fn pod_namespace(data_dir: &Path, pod: &str) -> Result<NetNs, String> {
     let mut leases = svcnet_cni::ipam::leases_of(data_dir).into_iter();
     let is_of = |of: &svcnet_cni::protocol::PodRef| format!("{}/{}", of.namespace, of.name) == pod;

@@ -14,7 +14,8 @@
 //! | [`findings`] | problems that are visible in the API's objects alone: pure |
 //! | [`gather`] | reads the API and queries the agents, which read the kernel, query DNS and make a real connection |
 //!
-//! A [`Reason`] says why a connection does not arrive. It is created where the cause is found, with text, hint and JSON.
+//! A [`Reason`] says why a connection does not arrive. It is created where the cause is found, with text,
+//! hint and JSON.
 //!
 //! This crate depends on the roles, and computes with the same code as the proxy.
 

@@ -1,5 +1,5 @@
-//! The observed state of a node, as plain data: [`crate::gather`] collects it, [`crate::confirm`] evaluates it. Agents send it as
-//! JSON, so new fields need a default.
+//! The observed state of a node, as plain data: [`crate::gather`] collects it, [`crate::confirm`] evaluates
+//! it. Agents send it as JSON, so new fields need a default.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -8,7 +8,8 @@ use svcnet_api::types::pod::{ContainerStatus, Terminated, Waiting};
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::{Reason, reason};
 
-/// Why a Service should not send connections to a pod. `called` is the subject of the text, as in `its Deployment web`.
+/// Why a Service should not send connections to a pod. `called` is the subject of the text, as in `its
+/// Deployment web`.
 pub(crate) fn pod_problem(cluster: &Cluster, pod: &Pod, called: &str) -> Option<Reason> {
     let check = PodCheck { cluster, pod, called };
     let reason = check.problem()?;

@@ -51,7 +51,8 @@ impl Report {
         !self.outcome.is_well()
     }
 
-    /// The first certain fault, or else the first suspected one, or else the first reason for an unchecked step.
+    /// The first certain fault, or else the first suspected one, or else the first reason for an unchecked
+    /// step.
     pub fn cause(&self) -> Option<&Reason> {
         let stale = match &self.outcome {
             Outcome::Reaches { stale, .. } => stale.first(),

@@ -196,8 +196,8 @@ enum Position<'a> {
 }
 
 impl Leg {
-    /// Walks through the network namespace of the calling thread, and through the pods that `data_dir` has leases for. Blocks for
-    /// up to a few seconds if a neighbour does not answer.
+    /// Walks through the network namespace of the calling thread, and through the pods that `data_dir` has
+    /// leases for. Blocks for up to a few seconds if a neighbour does not answer.
     pub fn walk(mut self, data_dir: &Path) -> Walked {
         let mut notes = Notes::default();
         let end = self.follow(&svcnet_cni::ipam::leases_of(data_dir), &mut notes);

@@ -123,7 +123,8 @@ impl Added {
     }
 }
 
-/// Prepares the new network namespace of a pod and calls ADD. Retries transient errors while `keep_waiting` returns true.
+/// Prepares the new network namespace of a pod and calls ADD. Retries transient errors while `keep_waiting`
+/// returns true.
 pub fn connect(
     netns: &NetNs,
     attachment: &Attachment,

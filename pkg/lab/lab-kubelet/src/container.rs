@@ -13,7 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-/// A container to start. Everything is resolved: the image's defaults, `$(VARIABLE)`, ConfigMaps, Secrets, paths of volumes.
+/// A container to start. Everything is resolved: the image's defaults, `$(VARIABLE)`, ConfigMaps, Secrets,
+/// paths of volumes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     pub pod_uid: String,
@@ -98,7 +99,8 @@ pub struct Exit {
 pub trait ContainerRuntime: Send + Sync + 'static {
     async fn start(&self, spec: &ContainerSpec) -> anyhow::Result<Arc<dyn Container>>;
 
-    /// Like [`Self::start`], in the PID namespace of a running container of the same pod (`kubectl debug --target`).
+    /// Like [`Self::start`], in the PID namespace of a running container of the same pod (`kubectl
+    /// debug --target`).
     async fn start_beside(&self, _spec: &ContainerSpec, target: &str) -> anyhow::Result<Arc<dyn Container>> {
         anyhow::bail!("this runtime cannot share the processes of container {target}")
     }

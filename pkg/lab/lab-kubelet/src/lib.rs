@@ -1,7 +1,7 @@
 //! Runs the pods of lab nodes: sandboxed processes in place of containers, and stand-ins in place of images.
 //!
-//! It combines a kubelet and a container runtime, and serves the kubelet API on port 10250, so that `kubectl exec`,
-//! `logs` and `port-forward` work.
+//! It combines a kubelet and a container runtime, and serves the kubelet API on port 10250, so that `kubectl
+//! exec`, `logs` and `port-forward` work.
 //!
 //! | module | content |
 //! |---|---|

@@ -6,7 +6,8 @@ use std::fmt;
 /// Maximum length of a file name.
 const LENGTH_MAX: usize = 255;
 
-/// `LAB.NODE.NAMESPACE.POD.UID`, with the first 8 digits of the UID: a StatefulSet reuses names. No part before POD contains a dot.
+/// `LAB.NODE.NAMESPACE.POD.UID`, with the first 8 digits of the UID: a StatefulSet reuses names. No part
+/// before POD contains a dot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodNetns {
     pub lab: String,

@@ -1,4 +1,5 @@
-//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named
+//! after.
 
 #![allow(deprecated)]
 

@@ -20,8 +20,8 @@ use crate::state::{LabDir, StateError};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// The environment of a member's processes. Its own mount namespace gives them the member's `/etc/resolv.conf`, as `ip netns
-/// exec` does, and its own UTS namespace the member's host name.
+/// The environment of a member's processes. Its own mount namespace gives them the member's
+/// `/etc/resolv.conf`, as `ip netns exec` does, and its own UTS namespace the member's host name.
 #[derive(Debug)]
 pub struct Sandbox {
     netns: NetNs,
@@ -129,8 +129,9 @@ fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
     anyhow!("lab {lab} has no {member}; `svcnet lab list` shows its members")
 }
 
-/// Replaces this process by a command in a member of a lab. Returns only on failure. KUBECONFIG and SVCNET_LAB are set, and the lab's own
-/// `svcnet` comes first on the PATH, because the host's may be another version.
+/// Replaces this process by a command in a member of a lab. Returns only on failure. KUBECONFIG and
+/// SVCNET_LAB are set, and the lab's own `svcnet` comes first on the PATH, because the host's may be another
+/// version.
 pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Result<Infallible> {
     let dir = LabDir::of(lab);
     if !dir.exists() {

@@ -1,8 +1,9 @@
 //! Clusters of network namespaces on one machine, and processes as pods.
 //!
-//! A lab is a layer-2 segment (a bridge in a namespace of its own) with nodes and a client on it. It never touches the host's
-//! own network, and no daemon manages it: between commands, only the processes of nodes and pods run. Its state is in files
-//! under `/run/svcnet/labs/NAME`, each written by one owner, so commands need no lock.
+//! A lab is a layer-2 segment (a bridge in a namespace of its own) with nodes and a client on it. It never
+//! touches the host's own network, and no daemon manages it: between commands, only the processes of nodes
+//! and pods run. Its state is in files under `/run/svcnet/labs/NAME`, each written by one owner, so commands
+//! need no lock.
 //!
 //! | module | content |
 //! |---|---|

@@ -141,7 +141,8 @@ impl Network {
 }
 
 impl Stack {
-    /// A member's addresses on the segment, with the segment's prefix length; empty for members without a cable.
+    /// A member's addresses on the segment, with the segment's prefix length; empty for members without a
+    /// cable.
     pub fn segment_addresses(self, member: &Member) -> Vec<IpNet> {
         let Some(v4) = member.segment_address() else {
             return Vec::new();

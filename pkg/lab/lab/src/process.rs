@@ -55,13 +55,15 @@ impl ProcessId {
     }
 }
 
-/// Whether a process is gone, with its sockets. If its main thread is a zombie, other threads may still hold ports.
+/// Whether a process is gone, with its sockets. If its main thread is a zombie, other threads may still hold
+/// ports.
 fn is_gone(pid: i32, state: char) -> bool {
     let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     state == 'X' || (state == 'Z' && threads() <= 1)
 }
 
-/// State and start time from /proc/PID/stat. The process name, in parentheses, may itself contain spaces and parentheses.
+/// State and start time from /proc/PID/stat. The process name, in parentheses, may itself contain spaces and
+/// parentheses.
 fn parse_stat(stat: &str) -> Option<(char, u64)> {
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ');

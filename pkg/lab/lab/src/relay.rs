@@ -183,8 +183,8 @@ struct RelayedKubeconfig {
     server: SocketAddr,
 }
 
-/// Points a kubeconfig that svcnet wrote to a port on loopback. Cluster, user and context get the lab's name, so that they can be
-/// merged with those of other clusters.
+/// Points a kubeconfig that svcnet wrote to a port on loopback. Cluster, user and context get the lab's name,
+/// so that they can be merged with those of other clusters.
 fn relayed(kubeconfig: &str, lab: &LabName, port: u16) -> Option<RelayedKubeconfig> {
     let (_, rest) = kubeconfig.split_once("server: https://")?;
     let server = rest.lines().next()?;

@@ -16,7 +16,8 @@ pub const NETWORK: Network = Network {
 /// The router's number in its site.
 pub const GATEWAY_HOST: u8 = 1;
 const SITES_MAX: u8 = 20;
-/// On the segment, routers have the numbers 101 to 220: above the client, and below the address pools of the examples.
+/// On the segment, routers have the numbers 101 to 220: above the client, and below the address pools of the
+/// examples.
 const ROUTER_HOST_FIRST: u8 = 101;
 const ROUTER_HOSTS: u8 = 6 * SITES_MAX;
 

@@ -16,8 +16,9 @@
 //!   pods/web1/log         output of the supervisor and the pod's command
 //! ```
 //!
-//! Files are written under another name and renamed, so readers never see a partial one. The directory itself reserves the
-//! name against a second `lab up`: it appears with `maker.json` in it, and disappears in one step.
+//! Files are written under another name and renamed, so readers never see a partial one. The directory itself
+//! reserves the name against a second `lab up`: it appears with `maker.json` in it, and disappears in one
+//! step.
 
 use std::fs;
 use std::io;

@@ -30,7 +30,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct Ports {
     ports: BTreeMap<u32, Port>,
     sender: mpsc::Sender<Frame>,
-    /// Joins solicited-node groups, so that switches and network cards pass their frames. `None` without IPv6.
+    /// Joins solicited-node groups, so that switches and network cards pass their frames. `None` without
+    /// IPv6.
     groups: Option<Socket>,
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 pub const DEFAULT_HEARTBEAT_PORT: u16 = svcnet_api::wellknown::HEARTBEAT_PORT;
 /// Interval of heartbeats to each peer.
 pub const DEFAULT_INTERVAL: Duration = Duration::from_millis(200);
-/// A peer without heartbeats for this time is down. Three heartbeats may be lost, and clients still wait for less
-/// than a second.
+/// A peer without heartbeats for this time is down. Three heartbeats may be lost, and clients still wait for
+/// less than a second.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Links that are excluded unless the configuration lists them: links of container runtimes, virtual machines

@@ -1,5 +1,5 @@
-//! The announcer without clock and sockets: its inputs are the time, the desired state, the links and received frames,
-//! its outputs messages and operations. Tests connect many of these in simulated time.
+//! The announcer without clock and sockets: its inputs are the time, the desired state, the links and
+//! received frames, its outputs messages and operations. Tests connect many of these in simulated time.
 
 mod frames;
 
@@ -170,7 +170,8 @@ impl Core {
         }
     }
 
-    /// Whether [`record_use`](Self::record_use) may decide a conflict soon: a silent peer may hold the same addresses.
+    /// Whether [`record_use`](Self::record_use) may decide a conflict soon: a silent peer may hold the same
+    /// addresses.
     pub(crate) fn awaits_use(&self) -> bool {
         let (peers, alive) = self.membership.counts();
         alive < peers && self.tenures.has_unused()
@@ -334,7 +335,8 @@ impl Core {
             .any(|slot| self.announced.owns(slot) && self.has_clients(slot))
     }
 
-    /// Whether this node is about to answer again for an address that it held, which takes less than a second.
+    /// Whether this node is about to answer again for an address that it held, which takes less than a
+    /// second.
     pub(crate) fn is_resuming(&self) -> bool {
         let is_pending = |address| {
             matches!(

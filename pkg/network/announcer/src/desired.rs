@@ -191,8 +191,8 @@ fn verdict(
     }
 }
 
-/// Whether another, ready node may announce an address that this node should not. Services with the policy Local do not
-/// count, as only nodes with endpoints may announce them.
+/// Whether another, ready node may announce an address that this node should not. Services with the policy
+/// Local do not count, as only nodes with endpoints may announce them.
 fn has_alternative(
     view: &View,
     advertisements: &[&Advertisement],
@@ -213,8 +213,9 @@ fn has_alternative(
     })
 }
 
-/// The weights that the `preferredNodeSelectors` of an advertisement give to nodes. Every announcer computes them for all
-/// nodes, as MetalLB's speakers do (speaker/layer2_controller.go), so that all elect the same node.
+/// The weights that the `preferredNodeSelectors` of an advertisement give to nodes. Every announcer computes
+/// them for all nodes, as MetalLB's speakers do (speaker/layer2_controller.go), so that all elect the same
+/// node.
 fn scores(view: &View, advertisement: &Advertisement) -> Scores {
     let nodes = view.nodes.iter();
     let scored = nodes.map(|(key, node)| (key, advertisement.preference(&node.labels)));

@@ -1,5 +1,6 @@
-//! Elects the node that announces an address. All nodes with the same candidates elect the same one. Free addresses are
-//! spread evenly, and an address moves only when its holder stops being a candidate, or another node is preferred.
+//! Elects the node that announces an address. All nodes with the same candidates elect the same one. Free
+//! addresses are spread evenly, and an address moves only when its holder stops being a candidate, or another
+//! node is preferred.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

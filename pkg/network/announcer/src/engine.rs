@@ -1,5 +1,5 @@
-//! Runs the core with sockets and a clock, on its own thread, so that no other work of the process delays heartbeats and
-//! replies.
+//! Runs the core with sockets and a clock, on its own thread, so that no other work of the process delays
+//! heartbeats and replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -37,8 +37,8 @@ use crate::trust::{TrustedKeys, Untrusted};
 
 /// Delay before retrying to open a socket or to list the links.
 const RETRY: Duration = Duration::from_millis(500);
-/// How long a takeover waits for the rule that protects the previous holder's connections. With the default timeout, a failover
-/// still takes less than a second.
+/// How long a takeover waits for the rule that protects the previous holder's connections. With the default
+/// timeout, a failover still takes less than a second.
 const RULES_WAIT_MAX: Duration = Duration::from_millis(200);
 
 pub(crate) struct Engine {
@@ -84,7 +84,8 @@ struct Running {
 }
 
 impl Engine {
-    /// Runs until it is released, in the network namespace of the calling thread. Needs a single-threaded runtime.
+    /// Runs until it is released, in the network namespace of the calling thread. Needs a single-threaded
+    /// runtime.
     pub(crate) async fn run(mut self) {
         let Ok(()) = self.wait_for_desired().await else {
             return;

@@ -38,8 +38,8 @@ impl HeartbeatSocket {
         self.address
     }
 
-    /// Sends a datagram without waiting for buffer space, as a late heartbeat is useless. This bypasses tokio, whose sockets
-    /// refuse to send before they have been polled once.
+    /// Sends a datagram without waiting for buffer space, as a late heartbeat is useless. This bypasses
+    /// tokio, whose sockets refuse to send before they have been polled once.
     pub(crate) fn send(&self, data: &[u8], peer: IpAddr) -> io::Result<()> {
         let target = SocketAddr::new(peer, self.address.port());
         SockRef::from(&self.socket)

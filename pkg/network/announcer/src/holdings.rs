@@ -1,8 +1,8 @@
 //! The addresses that a node holds, as it reports them to its peers.
 //!
-//! Earlier releases drop datagrams with unknown content. So a heartbeat carries only two version numbers, encoded as link
-//! addresses that those releases ignore. The list itself is a message kind of its own, which is sent only to peers whose
-//! heartbeats have the versions.
+//! Earlier releases drop datagrams with unknown content. So a heartbeat carries only two version numbers,
+//! encoded as link addresses that those releases ignore. The list itself is a message kind of its own, which
+//! is sent only to peers whose heartbeats have the versions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use svcnet_netlink::packet::Mac;
 
-/// The first two bytes of the link addresses with [`Versions`]: the bits for "group" and "locally administered", and an `h`.
+/// The first two bytes of the link addresses with [`Versions`]: the bits for "group" and "locally
+/// administered", and an `h`.
 const MARK: [u8; 2] = [0x03, b'h'];
 /// Maximum number of entries in one chunk. With 22 bytes each, the datagram stays below its limit.
 const CHUNK_ENTRIES: usize = 40;
@@ -93,7 +94,8 @@ impl Standing {
 
 impl Ord for Rank {
     fn cmp(&self, other: &Self) -> Ordering {
-        // Clients follow the latest claim that reaches them. Without evidence that it did, the earlier holder stays.
+        // Clients follow the latest claim that reaches them. Without evidence that it did, the earlier holder
+        // stays.
         let by_term = match self.standing {
             Standing::Interim | Standing::Unconfirmed => other.term.cmp(&self.term),
             Standing::Resuming | Standing::Quorate | Standing::Used => self.term.cmp(&other.term),

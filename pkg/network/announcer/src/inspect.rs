@@ -19,7 +19,8 @@ use crate::core::{Core, FrameKind, ReceivedFrame};
 use crate::desired::NotAnnounced;
 use crate::plan::{Host, Operation, Slot};
 
-/// The path of the agent's handler, which takes a [`Question`] and returns a [`State`]. Agents without an announcer lack it.
+/// The path of the agent's handler, which takes a [`Question`] and returns a [`State`]. Agents without an
+/// announcer lack it.
 pub const STATE: &str = "/inspect/announcer";
 
 /// How long replies to the probes may take.

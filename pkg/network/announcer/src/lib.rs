@@ -1,5 +1,5 @@
-//! Announces LoadBalancer addresses on the local network: exactly one node answers ARP and neighbour solicitations for
-//! each address, and another one takes over within a second when it dies.
+//! Announces LoadBalancer addresses on the local network: exactly one node answers ARP and neighbour
+//! solicitations for each address, and another one takes over within a second when it dies.
 //!
 //! - `view`: the objects of the API that matter for announcements.
 //! - `desired`: the addresses that this node is a candidate for, and why it is not one for others.
@@ -7,13 +7,16 @@
 //! - `roles`: keeps a node whose proxy or ingress does not work from taking addresses.
 //! - `segments`: the links that the clients of an address are on, and whether they work.
 //! - `networks`: leaves an address to the nodes on its network.
-//! - `membership`, `election`, `message`: which nodes are alive, which candidate wins, and the heartbeat protocol.
-//! - `holdings`, `tenure`, `resume`: which node holds an address, so that it stays there, also across a restart.
+//! - `membership`, `election`, `message`: which nodes are alive, which candidate wins, and the heartbeat
+//!   protocol.
+//! - `holdings`, `tenure`, `resume`: which node holds an address, so that it stays there, also across a
+//!   restart.
 //! - `trust`, `signature`: authentication of heartbeats.
 //! - `plan`: probes, claims and announcements for the addresses won, and their timing.
 //! - `core`: all of these together, without clock and sockets. `engine` adds both, on a thread of its own.
 //! - `links`, `apply`, `heartbeats`: the links to announce on, their frames, and the heartbeat socket.
-//! - `rules`: nftables rules for pings and takeovers. `statuses`, `metrics`, `inspect`: reports to users and tools.
+//! - `rules`: nftables rules for pings and takeovers. `statuses`, `metrics`, `inspect`: reports to users and
+//!   tools.
 //!
 //! Elections need only the nodes: if the API is down, an address still moves when its owner dies.
 
@@ -136,7 +139,8 @@ impl Announcer {
         })
     }
 
-    /// After shutdown the keeper sends heartbeats and answers for the node's addresses, so that a restart moves none.
+    /// After shutdown the keeper sends heartbeats and answers for the node's addresses, so that a restart
+    /// moves none.
     #[must_use]
     pub fn with_handover(self, handover: Handover) -> Self {
         Self { handover, ..self }
@@ -152,7 +156,8 @@ impl Announcer {
         self.inspection.0.clone()
     }
 
-    /// Runs until shutdown. Without a keeper, its peers then take over its addresses, unless it is back within the timeout.
+    /// Runs until shutdown. Without a keeper, its peers then take over its addresses, unless it is back
+    /// within the timeout.
     pub async fn run(self) -> anyhow::Result<()> {
         let Self {
             config,

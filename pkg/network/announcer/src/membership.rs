@@ -302,8 +302,8 @@ impl Membership {
         self.changed();
     }
 
-    /// Settles again if this process has sent no heartbeat for so long that peers may have replaced it. Their timeout may be
-    /// shorter than this node's. Returns whether it did.
+    /// Settles again if this process has sent no heartbeat for so long that peers may have replaced it. Their
+    /// timeout may be shorter than this node's. Returns whether it did.
     pub(crate) fn settle_after_stall(&mut self, now: Instant) -> bool {
         let limit = self
             .timing
@@ -419,7 +419,8 @@ impl Membership {
         self.end_settling(now);
     }
 
-    /// When to call [`tick`](Self::tick) and [`messages`](Self::messages) again, unless a message arrives before.
+    /// When to call [`tick`](Self::tick) and [`messages`](Self::messages) again, unless a message arrives
+    /// before.
     pub(crate) fn deadline(&self) -> Instant {
         let deaths = self
             .peers
@@ -539,8 +540,8 @@ impl Membership {
         }
     }
 
-    /// Finds lists by their version, which is the same for equal lists. Most peers have the same list as this node
-    /// or another peer, and need not send it.
+    /// Finds lists by their version, which is the same for equal lists. Most peers have the same list as this
+    /// node or another peer, and need not send it.
     fn resolve_lists(&mut self) {
         let missing: Vec<(Box<str>, u64)> = self
             .peers

@@ -1,11 +1,12 @@
 //! The heartbeat protocol, over UDP.
 //!
-//! A datagram has: `svca`, a version byte, a kind byte, the sender's name (length byte first), its incarnation and the
-//! number of the message (8 bytes each), the body, and the first 16 bytes of an HMAC-SHA256 over everything before.
-//! Numbers are big-endian. Each datagram contains the whole state, so any of them may be lost.
+//! A datagram has: `svca`, a version byte, a kind byte, the sender's name (length byte first), its
+//! incarnation and the number of the message (8 bytes each), the body, and the first 16 bytes of an
+//! HMAC-SHA256 over everything before. Numbers are big-endian. Each datagram contains the whole state, so any
+//! of them may be lost.
 //!
-//! The key of the HMAC is an operator's, or empty. Messages are signed with the cluster's own key in another way
-//! (`signature`).
+//! The key of the HMAC is an operator's, or empty. Messages are signed with the cluster's own key in another
+//! way (`signature`).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,8 +1,10 @@
-//! Plans the probes, claims and announcements of the addresses that this node should announce, and their timing.
+//! Plans the probes, claims and announcements of the addresses that this node should announce, and their
+//! timing.
 //!
-//! An address is probed first, and not claimed while another host answers. Then it is announced immediately and a few
-//! more times, because hosts may miss an announcement. While this node owns the address, it watches for conflicting
-//! claims. All of this happens on each link separately: a host that answers on one network says nothing about another.
+//! An address is probed first, and not claimed while another host answers. Then it is announced immediately
+//! and a few more times, because hosts may miss an announcement. While this node owns the address, it watches
+//! for conflicting claims. All of this happens on each link separately: a host that answers on one network
+//! says nothing about another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,8 +16,8 @@ use svcnet_netlink::packet::Mac;
 
 use crate::desired::{Links, NotAnnounced};
 
-/// Probes before a claim, and the wait after each. RFC 5227 waits for seconds, but clients are waiting here, and on a local
-/// network a reply takes less than a millisecond.
+/// Probes before a claim, and the wait after each. RFC 5227 waits for seconds, but clients are waiting here,
+/// and on a local network a reply takes less than a millisecond.
 const PROBES: u8 = 2;
 const PROBE_WAIT: Duration = Duration::from_millis(40);
 /// Announcements after a claim: at once, then every 1.1 s for 5 s, as in MetalLB.
@@ -65,7 +67,8 @@ pub(crate) enum Operation {
     Release(Slot),
     /// Report another host that answers for the address.
     Report(Slot, Conflict),
-    /// Test a link with an ARP probe to this MAC address. Announcers answer probes for the unspecified address.
+    /// Test a link with an ARP probe to this MAC address. Announcers answer probes for the unspecified
+    /// address.
     Check(u32, Mac, Ipv4Addr),
 }
 

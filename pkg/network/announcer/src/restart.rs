@@ -1,4 +1,5 @@
-//! The thread of the engine. It continues in the keeper, with its last desired state, until the next engine takes over.
+//! The thread of the engine. It continues in the keeper, with its last desired state, until the next engine
+//! takes over.
 
 use svcnet_handover::Handover;
 use tokio_util::sync::CancellationToken;

@@ -1,7 +1,7 @@
 //! Stores this node's holdings in the run directory, so that a restarted announcer resumes them.
 //!
-//! The file is valid for one boot, because the connections that make it worth keeping an address are in the kernel. It is
-//! therefore not synced, which could also delay heartbeats.
+//! The file is valid for one boot, because the connections that make it worth keeping an address are in the
+//! kernel. It is therefore not synced, which could also delay heartbeats.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -11,7 +11,8 @@ use svcnet_runtime::HostId;
 
 use crate::tenure::Ranks;
 
-/// The file in which the announcer keeps its holdings across restarts. It exists while the node holds an address.
+/// The file in which the announcer keeps its holdings across restarts. It exists while the node holds an
+/// address.
 pub fn holdings_file(run_dir: &Path) -> PathBuf {
     run_dir.join("announcer-holdings.json")
 }

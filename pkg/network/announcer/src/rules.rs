@@ -1,12 +1,16 @@
-//! The announcer's nftables tables. Their chains have the type nat, so only the first packet of a connection passes them.
+//! The announcer's nftables tables. Their chains have the type nat, so only the first packet of a connection
+//! passes them.
 //!
-//! - The proxy only translates the ports of Services, and an echo request has none, so a rule redirects it to this host.
-//! - Just after a takeover, segments of the previous holder's connections are dropped. An endpoint would reset them, but that
-//!   holder may return, and clients retransmit. The same applies just after this node has yielded an address.
-//! - A set records through which links clients have contacted an address, which decides between holders after a partition.
+//! - The proxy only translates the ports of Services, and an echo request has none, so a rule redirects it to
+//!   this host.
+//! - Just after a takeover, segments of the previous holder's connections are dropped. An endpoint would
+//!   reset them, but that holder may return, and clients retransmit. The same applies just after this node
+//!   has yielded an address.
+//! - A set records through which links clients have contacted an address, which decides between holders after
+//!   a partition.
 //!
-//! An nftables transaction may wait for another one, such as the initial ruleset of a large proxy. So this runs as a
-//! separate task, and does not delay the engine's heartbeats.
+//! An nftables transaction may wait for another one, such as the initial ruleset of a large proxy. So this
+//! runs as a separate task, and does not delay the engine's heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -50,7 +54,8 @@ pub(crate) struct DesiredRules {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ObservedRules {
     pub(crate) takeovers: BTreeSet<IpAddr>,
-    /// Addresses, and the links through which clients have contacted them. Empty unless the engine waits for that.
+    /// Addresses, and the links through which clients have contacted them. Empty unless the engine waits for
+    /// that.
     pub(crate) used: BTreeSet<(IpAddr, String)>,
 }
 

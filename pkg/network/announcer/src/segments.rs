@@ -1,8 +1,9 @@
 //! Tracks on which links the clients of an address are, and whether those links still reach their network.
 //!
-//! Heartbeats test only the link that carries them. If a node holds an address on another link, it tests that link with ARP
-//! frames that other hosts answer. Silence alone proves nothing, as the other host may be the one that is cut off. So a link
-//! is lost only if two witnesses fall silent together: two nodes whose heartbeats still arrive, or one such node and a client.
+//! Heartbeats test only the link that carries them. If a node holds an address on another link, it tests that
+//! link with ARP frames that other hosts answer. Silence alone proves nothing, as the other host may be the
+//! one that is cut off. So a link is lost only if two witnesses fall silent together: two nodes whose
+//! heartbeats still arrive, or one such node and a client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -108,7 +109,8 @@ impl Segments {
         up.flat_map(|segment| segment.networks.iter().map(IpNet::trunc))
     }
 
-    /// Whether the clients of the address may be on the link. True for all links if nothing is known about them.
+    /// Whether the clients of the address may be on the link. True for all links if nothing is known about
+    /// them.
     pub(crate) fn has_clients(&self, address: IpAddr, links: &Links, index: u32) -> bool {
         let serving = self.serving(address, links);
         let mut up = serving.iter().filter_map(|segment| segment.index).peekable();
@@ -214,8 +216,8 @@ impl Segments {
         }
     }
 
-    /// Adds the checks that are due to `operations`, and returns whether a link was lost. This has no deadline: the interval
-    /// of heartbeats is precise enough.
+    /// Adds the checks that are due to `operations`, and returns whether a link was lost. This has no
+    /// deadline: the interval of heartbeats is precise enough.
     pub(crate) fn step(
         &mut self,
         now: Instant,

@@ -1,7 +1,7 @@
 //! Signatures prove that a heartbeat comes from a node of the cluster.
 //!
-//! Agents of earlier releases have no key, and drop datagrams with unknown content. So the signature is in fields that they
-//! ignore, and all nodes get the same datagram:
+//! Agents of earlier releases have no key, and drop datagrams with unknown content. So the signature is in
+//! fields that they ignore, and all nodes get the same datagram:
 //!
 //! - in a heartbeat, three additional link addresses. The first one is a group address, which no link has;
 //! - in a part of a list, incarnation and number, which have no meaning there.

@@ -1,8 +1,8 @@
 //! Makes an unready node leave its addresses to other nodes, because it may not reach the endpoints.
 //!
-//! An announcer decides this itself and withdraws from the election, so nodes of earlier releases agree on the owner too.
-//! If the other nodes release an address as well, or no host answers for it, the node takes it back: an address that works
-//! for some clients is better than none.
+//! An announcer decides this itself and withdraws from the election, so nodes of earlier releases agree on
+//! the owner too. If the other nodes release an address as well, or no host answers for it, the node takes it
+//! back: an address that works for some clients is better than none.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +16,8 @@ const TOLERANCE: Duration = Duration::from_secs(10);
 /// How long a node must be ready before it competes with other ready nodes again, so that addresses do not
 /// flap.
 const RECOVERY: Duration = Duration::from_secs(15);
-/// How long other nodes that send no heartbeats have to claim an address. Their next probe follows within 3 s.
+/// How long other nodes that send no heartbeats have to claim an address. Their next probe follows within 3
+/// s.
 const YIELD: Duration = Duration::from_secs(10);
 /// The delay if this node did not hold the address, which lets ready nodes that notice the same event claim
 /// it first.
@@ -79,7 +80,8 @@ impl Standby {
         };
     }
 
-    /// Decides about the addresses that the node could announce. `owns` returns whether it answers for an address.
+    /// Decides about the addresses that the node could announce. `owns` returns whether it answers for an
+    /// address.
     pub(crate) fn decide(
         &mut self,
         now: Instant,

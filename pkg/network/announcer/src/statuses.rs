@@ -1,5 +1,5 @@
-//! Reports the Services that this node announces as `ServiceL2Status` objects, for users and for tools made for MetalLB,
-//! which writes the same objects (internal/k8s/controllers/layer2_status_controller.go).
+//! Reports the Services that this node announces as `ServiceL2Status` objects, for users and for tools made
+//! for MetalLB, which writes the same objects (internal/k8s/controllers/layer2_status_controller.go).
 //!
 //! An announcer writes and deletes only its own. When its node goes down, the controllers delete them.
 

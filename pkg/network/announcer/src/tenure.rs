@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use crate::holdings::{Holdings, Rank, Standing};
 
-/// How long after a takeover the silent holder gets its address back. Meanwhile the new holder drops segments of connections
-/// that it does not know, instead of resetting them. If the holder is dead, this delays the resets: with the default timeout
-/// until the retransmission that a Linux client sends after 3 s.
+/// How long after a takeover the silent holder gets its address back. Meanwhile the new holder drops segments
+/// of connections that it does not know, instead of resetting them. If the holder is dead, this delays the
+/// resets: with the default timeout until the retransmission that a Linux client sends after 3 s.
 pub(crate) const INTERIM: Duration = Duration::from_secs(2);
-/// How long clients may still send to a node that has yielded an address: until the holder's last announcement reaches them.
+/// How long clients may still send to a node that has yielded an address: until the holder's last
+/// announcement reaches them.
 const STALE_NEIGHBOURS: Duration = Duration::from_secs(6);
 /// Evidence counts only after this delay. An isolated node collects some just after the partition heals,
 /// before it has learnt of the real holder.
@@ -25,9 +26,11 @@ pub(crate) type Ranks = BTreeMap<IpAddr, Rank>;
 #[derive(Debug, Default)]
 pub(crate) struct Tenures {
     tenures: BTreeMap<IpAddr, Tenure>,
-    /// Addresses of a silent holder, from the election until the interim period has passed and the tenure is confirmed.
+    /// Addresses of a silent holder, from the election until the interim period has passed and the tenure is
+    /// confirmed.
     takeovers: BTreeSet<IpAddr>,
-    /// Addresses that this node has yielded to another holder, and until when their traffic may still arrive here.
+    /// Addresses that this node has yielded to another holder, and until when their traffic may still arrive
+    /// here.
     yielded: BTreeMap<IpAddr, Instant>,
     /// The highest term that this node has seen.
     term: u32,

@@ -1,12 +1,12 @@
 //! Authenticates heartbeats.
 //!
-//! The API server provides a key to the nodes (`GET /svcnet/v1/heartbeat-key`). A node with the key signs its heartbeats
-//! and annotates its Node accordingly. From then on, the others drop unsigned heartbeats that name it as sender.
-//! Heartbeats of other nodes, such as those of earlier releases, must come from an address of the node. Without svcnet's
-//! API server there is no key, and this applies to all nodes.
+//! The API server provides a key to the nodes (`GET /svcnet/v1/heartbeat-key`). A node with the key signs its
+//! heartbeats and annotates its Node accordingly. From then on, the others drop unsigned heartbeats that name
+//! it as sender. Heartbeats of other nodes, such as those of earlier releases, must come from an address of
+//! the node. Without svcnet's API server there is no key, and this applies to all nodes.
 //!
-//! The key is stored on disk, so that a restart does not need the server. A node that is annotated as signing, but has
-//! lost its key, does not start without one, because the others would ignore it.
+//! The key is stored on disk, so that a restart does not need the server. A node that is annotated as
+//! signing, but has lost its key, does not start without one, because the others would ignore it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -106,7 +106,8 @@ impl TrustedKeys {
         }
     }
 
-    /// Checks a message and removes its signature. `is_from` returns whether it comes from an address of that node.
+    /// Checks a message and removes its signature. `is_from` returns whether it comes from an address of that
+    /// node.
     pub(crate) fn check(
         &self,
         message: Message,

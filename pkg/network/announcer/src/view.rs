@@ -1,5 +1,5 @@
-//! The objects of the API that matter for announcements, reduced to a few fields: a cluster may have 100,000 Services, and
-//! few of them have LoadBalancer addresses.
+//! The objects of the API that matter for announcements, reduced to a few fields: a cluster may have 100,000
+//! Services, and few of them have LoadBalancer addresses.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -179,7 +179,8 @@ impl View {
         self.nodes.get(&self.node)
     }
 
-    /// Where the Services with LoadBalancer addresses have endpoints: by namespace, name and whether it is IPv6.
+    /// Where the Services with LoadBalancer addresses have endpoints: by namespace, name and whether it is
+    /// IPv6.
     pub(crate) fn reach(&self) -> HashMap<(&str, &str, bool), ServingEndpoints> {
         let services = self.services.iter().flat_map(|(key, _)| {
             [false, true].map(|is_ipv6| (key.namespace.as_str(), key.name.as_str(), is_ipv6))
@@ -256,7 +257,8 @@ impl Node {
 }
 
 impl NodeFault {
-    /// A Node without conditions counts as ready. MetalLB skips nodes whose network is unavailable (`speakersForPool`).
+    /// A Node without conditions counts as ready. MetalLB skips nodes whose network is unavailable
+    /// (`speakersForPool`).
     fn of(node: &core::Node) -> Option<Self> {
         let is = |type_: &str, status: &str| node::condition(node, type_).is_some_and(|c| c.status == status);
         if is(CONDITION_POD_NETWORK, "False") || is("NetworkUnavailable", "True") {

@@ -93,7 +93,8 @@ fn endpoints_count_by_family_and_node() {
     assert!(view.slices.is_empty());
 }
 
-/// `publishNotReadyAddresses` makes an endpoint ready that does not serve, and a terminating one serves without being ready.
+/// `publishNotReadyAddresses` makes an endpoint ready that does not serve, and a terminating one serves
+/// without being ready.
 #[test]
 fn an_endpoint_counts_if_it_is_ready_or_serving() {
     let cases = [

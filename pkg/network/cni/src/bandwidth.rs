@@ -1,7 +1,9 @@
-//! Rate limits of containers (the capability `bandwidth`). A token bucket on the host's end of the veth pair limits traffic
-//! to the container. Traffic from it is redirected through an `ifb` link with another token bucket, which queues packets.
+//! Rate limits of containers (the capability `bandwidth`). A token bucket on the host's end of the veth pair
+//! limits traffic to the container. Traffic from it is redirected through an `ifb` link with another token
+//! bucket, which queues packets.
 //!
-//! Many kernels lack `matchall` and `police`. A `u32` filter works everywhere, and a queue drops less than a policer.
+//! Many kernels lack `matchall` and `police`. A `u32` filter works everywhere, and a queue drops less than a
+//! policer.
 
 use svcnet_netlink::qdisc::TokenBucket;
 use svcnet_netlink::{Rtnl, rt};
@@ -23,8 +25,8 @@ pub fn is_ifb_name(name: &str) -> bool {
     name.strip_prefix(IFB_PREFIX).is_some_and(crate::link::is_hash)
 }
 
-/// The burst is at least one packet, which otherwise would never pass, and at most one second: runtimes without a setting
-/// (containerd) request 512 MB.
+/// The burst is at least one packet, which otherwise would never pass, and at most one second: runtimes
+/// without a setting (containerd) request 512 MB.
 fn bucket(rate: Rate, mtu: u32) -> TokenBucket {
     let rate_bytes = (rate.rate_bits / 8).max(1);
     let burst = (rate.burst_bits / 8)

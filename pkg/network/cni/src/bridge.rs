@@ -41,9 +41,10 @@ pub struct Observed {
     pub filters: BTreeSet<&'static str>,
 }
 
-/// These parameters make br_netfilter pass bridged packets to the IP hooks before they are routed, and are on by default. A packet
-/// to a Service with an endpoint on this node would be translated there and then *bridged* to the pod, from an isolated port to
-/// another or back to its own, and dropped. All packets of pods are routed, so the hooks see them anyway.
+/// These parameters make br_netfilter pass bridged packets to the IP hooks before they are routed, and are on
+/// by default. A packet to a Service with an endpoint on this node would be translated there and
+/// then *bridged* to the pod, from an isolated port to another or back to its own, and dropped. All packets
+/// of pods are routed, so the hooks see them anyway.
 const BRIDGE_FILTERS: [&str; 2] = [
     "net/bridge/bridge-nf-call-iptables",
     "net/bridge/bridge-nf-call-ip6tables",

@@ -16,7 +16,8 @@ const MODE_NEW: u32 = 0o755;
 /// A world-writable mode, because containers may run as any user.
 const MODE_OPEN: u32 = 0o777;
 
-/// Lets all users write to new directories. Kubelets create them before a pod has its network, and start containers after that.
+/// Lets all users write to new directories. Kubelets create them before a pod has its network, and start
+/// containers after that.
 pub(crate) fn open_new(dir: &Path) {
     for path in directories(dir) {
         let is_new = fs::metadata(&path)

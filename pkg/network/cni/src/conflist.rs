@@ -146,8 +146,8 @@ pub fn install_plugin(dir: &Path) -> anyhow::Result<()> {
     link(loopback::NAME, loopback_is_ours)
 }
 
-/// Installs a copy of this program as the plugin, for hosts without the program itself. The rename does not disturb
-/// running plugins. `loopback` is another name of the copy, unless another program has installed it.
+/// Installs a copy of this program as the plugin, for hosts without the program itself. The rename does not
+/// disturb running plugins. `loopback` is another name of the copy, unless another program has installed it.
 pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
     let [plugin, loopback] = [PLUGIN, loopback::NAME].map(|name| dir.join(name));
     let loopback_is_ours = fs::symlink_metadata(&loopback).is_err() || is_same(&loopback, &plugin);
@@ -188,8 +188,9 @@ fn is_same(a: &Path, b: &Path) -> bool {
     (file(a).is_some() && file(a) == file(b)) || (target(a).is_some() && target(a) == target(b))
 }
 
-/// The files that [`install_config`], [`install_plugin`] and [`copy_plugin`] create in these directories, with temporary files of a
-/// killed agent. A configuration without our plugin, and another program's `loopback`, are not ours.
+/// The files that [`install_config`], [`install_plugin`] and [`copy_plugin`] create in these directories,
+/// with temporary files of a killed agent. A configuration without our plugin, and another program's
+/// `loopback`, are not ours.
 pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let conf = conf_dir.join(FILE_NAME);

@@ -1,5 +1,5 @@
-//! A client of the Container Runtime Interface (`runtime.v1` of `k8s.io/cri-api`), which knows what runs on this node. Each
-//! gRPC call is one HTTP/2 request on its own connection; svcnet needs no more of gRPC.
+//! A client of the Container Runtime Interface (`runtime.v1` of `k8s.io/cri-api`), which knows what runs on
+//! this node. Each gRPC call is one HTTP/2 request on its own connection; svcnet needs no more of gRPC.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,8 +78,8 @@ impl Runtime {
         found.map(Self::new)
     }
 
-    /// The labels of a pod's sandbox, without those that the kubelet adds for itself. None while the runtime does not know the
-    /// sandbox: it registers it only after ADD.
+    /// The labels of a pod's sandbox, without those that the kubelet adds for itself. None while the runtime
+    /// does not know the sandbox: it registers it only after ADD.
     pub async fn pod_labels(&self, sandbox: &str) -> Result<Option<BTreeMap<String, String>>, Error> {
         let request = PodSandboxStatusRequest {
             pod_sandbox_id: sandbox.to_string(),

@@ -50,8 +50,9 @@ pub trait Isolation: fmt::Debug + Send + Sync {
     /// need not query the API.
     fn knows(&self, pod: &PodRef) -> bool;
 
-    /// Returns once the kernel enforces the policies on the container's addresses. Called before its link exists, with addresses
-    /// that no other container has. On an error ADD fails, and [`Self::release`] is called.
+    /// Returns once the kernel enforces the policies on the container's addresses. Called before its link
+    /// exists, with addresses that no other container has. On an error ADD fails, and [`Self::release`] is
+    /// called.
     fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String>;
 
     /// Called after the link is deleted and before the addresses are freed. May block only on the kernel.

@@ -64,10 +64,11 @@ pub struct Config {
     pub cni_bin_dir: Option<PathBuf>,
     /// The container runtime's socket (`--cri-socket`), for labels of pods that the API does not know.
     pub cri_socket: Option<PathBuf>,
-    /// Whether a kubelet runs on this node. It would start every Pod object with the node's name, so the daemon creates
-    /// none for containers that the API does not have.
+    /// Whether a kubelet runs on this node. It would start every Pod object with the node's name, so the
+    /// daemon creates none for containers that the API does not have.
     pub has_kubelet: bool,
-    /// The host's resolver configuration, whose search domains follow the cluster's. The default is `/etc/resolv.conf`.
+    /// The host's resolver configuration, whose search domains follow the cluster's. The default is
+    /// `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
     /// Enforces policies on pods.
     pub isolation: Option<Arc<dyn isolation::Isolation>>,

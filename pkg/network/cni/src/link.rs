@@ -1,11 +1,12 @@
 //! A pod's link: a veth pair from the node's bridge into the pod's namespace, with addresses and routes.
 //!
-//! A pod has a single address (`/32`) and sends all packets to the gateway, even for other pods on the same node. So the node
-//! routes all pod traffic, which passes its netfilter hooks in both directions without a bridge filter. Ports of the bridge
-//! are isolated from each other; otherwise a pod could bypass that.
+//! A pod has a single address (`/32`) and sends all packets to the gateway, even for other pods on the same
+//! node. So the node routes all pod traffic, which passes its netfilter hooks in both directions without a
+//! bridge filter. Ports of the bridge are isolated from each other; otherwise a pod could bypass that.
 //!
-//! A port is created down, then isolated and set up in one step, without a link-local address (`Rtnl::open_port`). The bridge
-//! never has a port that is not isolated, and a new pod does not trigger a reconciliation of links or addresses in any role.
+//! A port is created down, then isolated and set up in one step, without a link-local address
+//! (`Rtnl::open_port`). The bridge never has a port that is not isolated, and a new pod does not trigger a
+//! reconciliation of links or addresses in any role.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -188,7 +189,8 @@ impl PodLink {
     }
 }
 
-/// Creates the link. First deletes the host's end of an interrupted ADD. Leaves nothing behind after a failure.
+/// Creates the link. First deletes the host's end of an interrupted ADD. Leaves nothing behind after a
+/// failure.
 pub fn add(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<CreatedLink, Error> {
     let mut pod = Rtnl::open_in(netns)?;
     let bridge = rt.link(BRIDGE_NAME)?.ok_or(Error::NoBridge)?;
@@ -261,8 +263,8 @@ fn open(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<
 
 /// Deletes the link, if it exists, with both of its ends.
 ///
-/// Returns as soon as the link is deleted. The kernel responds to the deleting thread only after another RCU grace
-/// period (`netdev_run_todo`), which takes four times as long, so a separate thread waits for that.
+/// Returns as soon as the link is deleted. The kernel responds to the deleting thread only after another RCU
+/// grace period (`netdev_run_todo`), which takes four times as long, so a separate thread waits for that.
 pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
     let name = host_name(attachment);
     if rt.link(&name)?.is_none() {

@@ -103,7 +103,8 @@ pub(crate) fn repair_pod_end(
     Ok(restored > 0)
 }
 
-/// Whether something else manages the namespace: it has other active links, policy routing, rejecting routes or packet sockets.
+/// Whether something else manages the namespace: it has other active links, policy routing, rejecting routes
+/// or packet sockets.
 fn is_customized(netns: &NetNs, end: &Link, links: &[Link], routes: &[AnyRoute]) -> Result<bool, Error> {
     let is_other_link = |link: &Link| link.up && !link.loopback && link.index != end.index;
     let is_plain = |route: &AnyRoute| route.table == LOCAL || route.table == MAIN && route.is_unicast();

@@ -1,5 +1,5 @@
-//! The plugin `loopback`, which sets `lo` up in a container. containerd and CRI-O call it in addition to every network and fail
-//! without it, so pods would not start on a host without the reference plugins.
+//! The plugin `loopback`, which sets `lo` up in a container. containerd and CRI-O call it in addition to
+//! every network and fail without it, so pods would not start on a host without the reference plugins.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

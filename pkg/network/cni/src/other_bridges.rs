@@ -1,8 +1,8 @@
 //! Preserves the iptables filters of other bridges on this host.
 //!
-//! Pods need `bridge-nf-call-iptables` turned off for the host ([`crate::bridge`]), but other software relies on it: Docker
-//! isolates networks with iptables rules for bridged packets. So every other bridge, even one created later, gets its own setting
-//! before the host-wide one is turned off.
+//! Pods need `bridge-nf-call-iptables` turned off for the host ([`crate::bridge`]), but other software relies
+//! on it: Docker isolates networks with iptables rules for bridged packets. So every other bridge, even one
+//! created later, gets its own setting before the host-wide one is turned off.
 
 use std::collections::BTreeMap;
 use std::fmt;

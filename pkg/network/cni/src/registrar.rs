@@ -1,13 +1,14 @@
-//! Reports pod addresses to the API in the background, and retries until it succeeds or the address is outdated. If the API rejects
-//! a pod, for example because its namespace does not exist, others are not delayed.
+//! Reports pod addresses to the API in the background, and retries until it succeeds or the address is
+//! outdated. If the API rejects a pod, for example because its namespace does not exist, others are not
+//! delayed.
 //!
-//! A pod that a runtime starts without the API (podman, `ctr`, `crictl`) gets a Pod object, which is deleted with it. On a node
-//! with a kubelet it does not: the kubelet would run that object, and could not create the mirror Pod of a static pod. The labels
-//! come from the runtime's socket, or from an annotation of the pod.
+//! A pod that a runtime starts without the API (podman, `ctr`, `crictl`) gets a Pod object, which is deleted
+//! with it. On a node with a kubelet it does not: the kubelet would run that object, and could not create the
+//! mirror Pod of a static pod. The labels come from the runtime's socket, or from an annotation of the pod.
 //!
-//! Runtimes report labels only of running sandboxes, so ADD cannot wait for them. Such a pod starts without any traffic. Once its
-//! labels are complete, the Pod object gets the runtime's uid, which makes the policy role apply NetworkPolicies and let traffic
-//! through.
+//! Runtimes report labels only of running sandboxes, so ADD cannot wait for them. Such a pod starts without
+//! any traffic. Once its labels are complete, the Pod object gets the runtime's uid, which makes the policy
+//! role apply NetworkPolicies and let traffic through.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -305,8 +306,8 @@ impl Reporter {
             },
             "spec": {
                 "nodeName": self.node,
-                // The runtime does not report the containers, and a Pod needs at least one. No image can have this name, so a kubelet
-                // that starts here later pulls nothing.
+                // The runtime does not report the containers, and a Pod needs at least one. No image can have
+                // this name, so a kubelet that starts here later pulls nothing.
                 "containers": [{ "name": "unknown", "image": "(unknown)" }],
             },
         });
@@ -316,8 +317,8 @@ impl Reporter {
         object
     }
 
-    /// Adds the runtime's labels to an object that the daemon has created, and then the runtime's uid. The runtime knows the labels
-    /// only when the sandbox runs, a moment after ADD.
+    /// Adds the runtime's labels to an object that the daemon has created, and then the runtime's uid. The
+    /// runtime knows the labels only when the sandbox runs, a moment after ADD.
     fn label_later(&self, api: Api<Pod>, pod: &ObjectMeta, wanted: &DesiredPod) {
         let DesiredPod::Running { uid, container, .. } = wanted.clone() else {
             return;

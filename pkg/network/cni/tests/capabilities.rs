@@ -185,7 +185,8 @@ fn what_containers_left_behind_is_found() {
     add(&node, &first, limit.clone()).unwrap();
     let links = |node: &Node| node.run("ip -br link").1;
     assert!(links(&node).contains("ifb"), "{}", links(&node));
-    // The only address belongs to a container that its runtime has lost: ADD releases such addresses before it fails.
+    // The only address belongs to a container that its runtime has lost: ADD releases such addresses before
+    // it fails.
     drop(first);
     eventually("its link is gone", || !links(&node).contains("veth"));
     let second = Container::new("second");
@@ -248,7 +249,8 @@ fn status_waits_for_an_agent_that_restarts() {
     assert_eq!(asked.join().unwrap(), Ok(Value::Null));
 }
 
-/// Megabits per second over about three seconds, from the first byte on. Buffers and a busy machine can only reduce it.
+/// Megabits per second over about three seconds, from the first byte on. Buffers and a busy machine can only
+/// reduce it.
 fn rate(from: &NetNs, to: &NetNs, at: Ipv4Addr) -> f64 {
     let stream = || Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).unwrap();
     let listener = to.run(|| {

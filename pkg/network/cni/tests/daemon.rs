@@ -1,4 +1,5 @@
-//! The daemon and the plugin in namespaces of their own: results for runtimes, the kernel's state, and reports to the API.
+//! The daemon and the plugin in namespaces of their own: results for runtimes, the kernel's state, and
+//! reports to the API.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

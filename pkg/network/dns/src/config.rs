@@ -29,8 +29,8 @@ pub struct Config {
     pub pods: PodRecords,
     /// UDP threads per address; `None` means one per core, at most four.
     pub threads: Option<usize>,
-    /// Networks whose hosts may send queries, in addition to this host, its containers and the cluster's nodes.
-    /// `None` allows all.
+    /// Networks whose hosts may send queries, in addition to this host, its containers and the cluster's
+    /// nodes. `None` allows all.
     pub clients: Option<Vec<IpNet>>,
     /// The maximum number of queries that wait for upstreams. Further ones are refused.
     pub concurrent_max: usize,

@@ -90,8 +90,8 @@ pub fn client(data: &[u8]) {
     }
 }
 
-/// Replies to a client with an upstream's message. `data` holds its flags, the counts of three sections, and everything after the
-/// question.
+/// Replies to a client with an upstream's message. `data` holds its flags, the counts of three sections, and
+/// everything after the question.
 pub fn upstream(data: &[u8]) {
     let Some((flags, rest)) = data.split_first_chunk::<2>() else {
         return;

@@ -1,4 +1,5 @@
-//! Passes the sockets to the next process, so that a restart loses no query. `svcnet_handover` describes the mechanism.
+//! Passes the sockets to the next process, so that a restart loses no query. `svcnet_handover` describes the
+//! mechanism.
 
 use std::ffi::OsString;
 use std::io;

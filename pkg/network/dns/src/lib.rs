@@ -49,7 +49,8 @@ pub struct Dns {
 }
 
 impl Dns {
-    /// Subscribes to Services, EndpointSlices and Namespaces, and to Pods and Nodes if the configuration needs them.
+    /// Subscribes to Services, EndpointSlices and Namespaces, and to Pods and Nodes if the configuration
+    /// needs them.
     pub fn new(config: Config, ctx: &Context) -> Result<Self, ConfigError> {
         config.check().map_err(ConfigError)?;
         let feed = Feed::subscribe(&ctx.informers, config.pods);

@@ -1,7 +1,7 @@
 //! Domain names in wire format and lower case.
 //!
-//! DNS ignores ASCII case when it compares names (RFC 4343). Names are therefore lowercased once, when they are parsed, and compared
-//! as byte strings from then on.
+//! DNS ignores ASCII case when it compares names (RFC 4343). Names are therefore lowercased once, when they
+//! are parsed, and compared as byte strings from then on.
 
 use std::fmt;
 use std::str::FromStr;
@@ -49,8 +49,8 @@ impl Name {
         Ok(Self(wire.into()))
     }
 
-    /// A name from lower-case wire format, assembled from parts of valid names. Invalid bytes yield the root name, which no lookup
-    /// finds.
+    /// A name from lower-case wire format, assembled from parts of valid names. Invalid bytes yield the root
+    /// name, which no lookup finds.
     pub(crate) fn from_lower_wire(wire: Vec<u8>) -> Self {
         if is_well_formed(&wire) {
             Self(wire.into())
@@ -134,7 +134,8 @@ impl fmt::Debug for Name {
     }
 }
 
-/// Writes a wire-format name as text with a trailing dot. Bytes that are not printable become `\DDD` (RFC 1035, 5.1).
+/// Writes a wire-format name as text with a trailing dot. Bytes that are not printable become `\DDD` (RFC
+/// 1035, 5.1).
 pub(crate) fn fmt_wire(wire: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let mut labels = Labels(wire).peekable();
     if labels.peek().is_none() {

@@ -41,8 +41,8 @@ fn by(processes: &[ListeningProcess]) -> String {
 
 /// Binds an address for TCP and, `threads` times, for UDP.
 ///
-/// TCP comes first and its port is not shared. That stops a second svcnet server, which could otherwise share the UDP port and
-/// take half of the datagrams unnoticed.
+/// TCP comes first and its port is not shared. That stops a second svcnet server, which could otherwise share
+/// the UDP port and take half of the datagrams unnoticed.
 pub(crate) fn bind(address: SocketAddr, threads: usize) -> Result<Sockets, BindError> {
     let refused = |error: io::Error| match error.kind() {
         io::ErrorKind::AddrInUse => BindError::Busy {

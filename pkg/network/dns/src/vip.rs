@@ -49,8 +49,8 @@ impl Vip {
         }
     }
 
-    /// Adds the addresses, and restores them whenever they are removed, until shutdown. They stay for the next process: until
-    /// then, the node refuses queries at once instead of routing them elsewhere.
+    /// Adds the addresses, and restores them whenever they are removed, until shutdown. They stay for the
+    /// next process: until then, the node refuses queries at once instead of routing them elsewhere.
     pub(crate) async fn keep(&self, readiness: Readiness, shutdown: CancellationToken) {
         let Some(link) = &self.link else { return };
         let what = format!("the cluster DNS address on {link}");

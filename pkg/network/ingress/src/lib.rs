@@ -1,5 +1,5 @@
-//! Ingress: routes HTTP and HTTPS traffic into the cluster. It is compatible with ingress-nginx, but generates no
-//! configuration file and needs no reloads.
+//! Ingress: routes HTTP and HTTPS traffic into the cluster. It is compatible with ingress-nginx, but
+//! generates no configuration file and needs no reloads.
 //!
 //! Each module imports only from the rows above its own:
 //!

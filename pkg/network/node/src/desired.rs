@@ -46,8 +46,8 @@ pub(crate) struct DesiredNode {
     /// Type and address, in order.
     pub(crate) addresses: Vec<(&'static str, String)>,
     pub(crate) machine: Machine,
-    /// Why this node's pods have no network, according to the agent's probes or because another node has the same address.
-    /// The node is then not ready.
+    /// Why this node's pods have no network, according to the agent's probes or because another node has the
+    /// same address. The node is then not ready.
     pub(crate) fault: Option<String>,
 }
 

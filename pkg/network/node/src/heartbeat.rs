@@ -1,11 +1,11 @@
 //! Renews this node's Lease, which shows that the node is up.
 //!
-//! The server keeps Leases in memory, so a renewal recreates one that is missing after a server restart. While the
-//! server is down, renewals continue at the normal interval, so that the node is seen within seconds of the server's
-//! return.
+//! The server keeps Leases in memory, so a renewal recreates one that is missing after a server restart.
+//! While the server is down, renewals continue at the normal interval, so that the node is seen within
+//! seconds of the server's return.
 //!
-//! Each renewal requires the resource version of the last one. If the Lease has changed in between, [`NodeOwnership`] decides
-//! whether another host runs under this node's name.
+//! Each renewal requires the resource version of the last one. If the Lease has changed in between,
+//! [`NodeOwnership`] decides whether another host runs under this node's name.
 //!
 //! During a restart the keeper renews the Lease too, until the new process has shown that it can.
 //!

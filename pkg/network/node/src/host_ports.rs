@@ -1,5 +1,5 @@
-//! Ports that other programs on this host listen on. A node port with the same number would take over their traffic.
-//! The Node lists them in an annotation, so that the node port allocator avoids them.
+//! Ports that other programs on this host listen on. A node port with the same number would take over their
+//! traffic. The Node lists them in an annotation, so that the node port allocator avoids them.
 
 use std::collections::BTreeSet;
 

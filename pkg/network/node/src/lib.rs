@@ -1,9 +1,10 @@
 //! This machine as a Node of the cluster.
 //!
-//! The role registers the Node and corrects differences ([`desired`], [`plan`], [`apply`]), annotates the ports that
-//! other programs use ([`host_ports`]), and renews the node's Lease ([`heartbeat`]). If two hosts use the same name,
-//! one of them waits ([`node_ownership`], [`clone_guard`]). The role does not run where another program registers the node, such as
-//! the kubelet of an existing cluster. There, [`RolesNote`] annotates the roles that svcnet provides.
+//! The role registers the Node and corrects differences ([`desired`], [`plan`], [`apply`]), annotates the
+//! ports that other programs use ([`host_ports`]), and renews the node's Lease ([`heartbeat`]). If two hosts
+//! use the same name, one of them waits ([`node_ownership`], [`clone_guard`]). The role does not run where
+//! another program registers the node, such as the kubelet of an existing cluster. There, [`RolesNote`]
+//! annotates the roles that svcnet provides.
 //!
 //! Before a node starts, it needs a name ([`NodeName`]) and an address ([`host_address`]).
 

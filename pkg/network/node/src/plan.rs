@@ -122,8 +122,8 @@ fn has_machine(desired: &DesiredNode, status: &NodeStatus) -> bool {
         })
 }
 
-/// If a controller has set the condition to Unknown, it also restores the condition when the Lease is renewed. If this
-/// role wrote it too, both could keep overwriting each other while renewals fail.
+/// If a controller has set the condition to Unknown, it also restores the condition when the Lease is
+/// renewed. If this role wrote it too, both could keep overwriting each other while renewals fail.
 fn has_readiness(desired: &DesiredNode, status: &NodeStatus) -> bool {
     let mut conditions = status.conditions.iter().flatten();
     let ready = conditions.find(|condition| condition.type_ == "Ready");

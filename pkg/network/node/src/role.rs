@@ -106,7 +106,8 @@ impl NodeRole {
         })
     }
 
-    /// After shutdown the keeper renews the Lease, so that the node's pods stay in their Services during a restart.
+    /// After shutdown the keeper renews the Lease, so that the node's pods stay in their Services during a
+    /// restart.
     #[must_use]
     pub fn with_handover(self, handover: Handover, kubeconfig: PathBuf) -> Self {
         Self {
@@ -115,8 +116,8 @@ impl NodeRole {
         }
     }
 
-    /// Runs until shutdown, or until another host uses this name. The Node object stays: its expired Lease shows that the
-    /// node is down.
+    /// Runs until shutdown, or until another host uses this name. The Node object stays: its expired Lease
+    /// shows that the node is down.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let Context {
             client,

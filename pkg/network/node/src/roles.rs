@@ -1,5 +1,5 @@
-//! Annotates the Node with the roles that svcnet runs there. In clusters with kubelets, other programs may provide
-//! some of them.
+//! Annotates the Node with the roles that svcnet runs there. In clusters with kubelets, other programs may
+//! provide some of them.
 
 use std::convert::Infallible;
 

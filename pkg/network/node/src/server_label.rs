@@ -1,7 +1,7 @@
 //! Labels the Node of a server, so that `kubectl get nodes` shows its role, as in k3s.
 //!
-//! A node may not give itself this label, and the annotation of its roles proves nothing. So each server labels its own Node
-//! with the credentials of its controllers.
+//! A node may not give itself this label, and the annotation of its roles proves nothing. So each server
+//! labels its own Node with the credentials of its controllers.
 
 use std::convert::Infallible;
 

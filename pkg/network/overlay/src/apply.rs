@@ -28,8 +28,8 @@ fn removal(link: &str) -> String {
     }
 }
 
-/// Applies all operations in order and returns the errors of those that failed. `underlay` is the index of the link
-/// towards the peers; `sysctls` records the host's original kernel parameters.
+/// Applies all operations in order and returns the errors of those that failed. `underlay` is the index of
+/// the link towards the peers; `sysctls` records the host's original kernel parameters.
 pub fn apply<'a, S: Socket>(
     plan: &'a Plan,
     kernel: &'a mut Kernel<S>,

@@ -72,8 +72,8 @@ pub enum RouteLink {
     Wireguard(Channel),
 }
 
-/// A kernel object of the overlay. Entries are set in the order of the variants and deleted in reverse, so that a
-/// route always has its next hop.
+/// A kernel object of the overlay. Entries are set in the order of the variants and deleted in reverse, so
+/// that a route always has its next hop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Entry {
     /// An address of the VXLAN link.
@@ -369,8 +369,8 @@ fn short(vni: Vni) -> u16 {
     u16::from_be_bytes([high, low])
 }
 
-/// The annotations through which nodes with flannel reach this node's pods. flannel ignores a node without an address in
-/// each family that it uses.
+/// The annotations through which nodes with flannel reach this node's pods. flannel ignores a node without an
+/// address in each family that it uses.
 pub(crate) fn announcement(config: &Config, view: &View, facts: &Facts) -> Option<Announcement> {
     let own = view.own()?;
     let vtep = has_vxlan(config, view).then(|| Vtep {
@@ -526,7 +526,8 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     })
 }
 
-/// The cluster CIDRs, this node's pod CIDR if it comes from an earlier `--cluster-cidr`, and the addresses inside the tunnels.
+/// The cluster CIDRs, this node's pod CIDR if it comes from an earlier `--cluster-cidr`, and the addresses
+/// inside the tunnels.
 fn all_pods(config: &Config, own: &NodeNet, tunnels: Option<&Tunnels>) -> Vec<IpNet> {
     let cluster: Vec<IpNet> = config.cluster_cidr.iter().collect();
     let own = own.pod_cidrs.iter().map(|cidr| cidr.net());

@@ -25,8 +25,8 @@ fn services_disagree(config: &Config, view: &View) -> Option<String> {
     })
 }
 
-/// Nodes with pod CIDRs outside of `--cluster-cidr`. They are used anyway, because the flag may be wrong. This node's
-/// own pod CIDR is always used.
+/// Nodes with pod CIDRs outside of `--cluster-cidr`. They are used anyway, because the flag may be wrong.
+/// This node's own pod CIDR is always used.
 fn pods_disagree(config: &Config, view: &View) -> Option<String> {
     let own = view.own().map(|node| (view.own_name.as_str(), node));
     let peers = view.peers().filter(|_| !view.is_range_certain);

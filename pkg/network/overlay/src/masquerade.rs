@@ -88,8 +88,8 @@ fn ruleset(family: Family, masquerade: &Masquerade) -> Ruleset {
         }
     }
     if family == Family::Ip6 {
-        // A pod that followed a redirect would lose its neighbour, because the bridge isolates their ports. For IPv4,
-        // the kernel parameter `send_redirects` prevents redirects; IPv6 has none.
+        // A pod that followed a redirect would lose its neighbour, because the bridge isolates their ports.
+        // For IPv4, the kernel parameter `send_redirects` prevents redirects; IPv6 has none.
         ruleset = ruleset.chain(Chain::base("output", ChainKind::Filter, Hook::Output, 0));
         let redirect = Rule::new("output").out_link(BRIDGE_NAME).nd_redirect().drop();
         rules.push(redirect.comment("no redirects to pods: the node routes between them"));
@@ -173,7 +173,8 @@ pub(crate) fn read_nodes(nft: &mut Socket, masquerade: &Masquerade) -> Result<Ve
     Ok(nodes)
 }
 
-/// Replaces the tables that differ. `nodes` are added in the same transaction, because the guard drops VXLAN packets of all others.
+/// Replaces the tables that differ. `nodes` are added in the same transaction, because the guard drops VXLAN
+/// packets of all others.
 pub(crate) fn replace(nft: &mut Socket, masquerade: &Masquerade, nodes: &[IpAddr]) -> Result<(), nft::Error> {
     let mut batch = Batch::new();
     for ruleset in rulesets(masquerade) {

@@ -96,9 +96,9 @@ pub(crate) fn is_foreign(config: &Config, route: &Route) -> bool {
     route.protocol != PROTOCOL_SVCNET && pods.any(|pods| pods.contains(&route.destination))
 }
 
-/// The links whose router advertisements the kernel ignores once it forwards: the underlay and physical links, whose
-/// router may still be down, and links with an autoconfigured address or route. Other links, such as those to containers,
-/// must not add routes to the node.
+/// The links whose router advertisements the kernel ignores once it forwards: the underlay and physical
+/// links, whose router may still be down, and links with an autoconfigured address or route. Other links,
+/// such as those to containers, must not add routes to the node.
 async fn advertised(
     underlay: u32,
     is_router: bool,

@@ -153,7 +153,8 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Orders operations so that packets always have a route: replacements first, then deletions, and the link last.
+/// Orders operations so that packets always have a route: replacements first, then deletions, and the link
+/// last.
 pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     let mut ops = Vec::new();
     let link_action = plan_link(desired.link.as_ref(), observed.link.as_ref(), &mut ops);
@@ -292,8 +293,8 @@ impl Desired {
         std::iter::once(Operation::Masquerade(self.masquerade.clone())).chain(nodes)
     }
 
-    /// Updates a peer in the view and in the desired state. The work and the plan depend on the peer's entries, not on
-    /// the number of peers.
+    /// Updates a peer in the view and in the desired state. The work and the plan depend on the peer's
+    /// entries, not on the number of peers.
     pub fn update_node(
         &mut self,
         config: &Config,

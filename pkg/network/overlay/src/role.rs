@@ -178,8 +178,8 @@ impl Overlay {
 }
 
 impl Reconciler for Overlay {
-    /// The interval at which the nftables rules are checked. Notifications of their changes would slow the proxy down:
-    /// as soon as a process subscribes, the kernel sends one for every element.
+    /// The interval at which the nftables rules are checked. Notifications of their changes would slow the
+    /// proxy down: as soon as a process subscribes, the kernel sends one for every element.
     const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
     async fn next(&mut self) -> Option<Trigger> {

@@ -1,8 +1,8 @@
 //! Accepts pod traffic in iptables' table `filter`, which programs on the host share.
 //!
-//! Docker and ufw set its default policy to drop. Like flannel and kube-proxy, the overlay keeps chains of its own in
-//! that table, with a jump at the top of FORWARD and INPUT. It neither creates the table nor changes policies or rules
-//! of others. `iptables` can print, save and restore the rules.
+//! Docker and ufw set its default policy to drop. Like flannel and kube-proxy, the overlay keeps chains of
+//! its own in that table, with a jump at the top of FORWARD and INPUT. It neither creates the table nor
+//! changes policies or rules of others. `iptables` can print, save and restore the rules.
 
 use ipnet::IpNet;
 use svcnet_netlink::ip_protocol::UDP;

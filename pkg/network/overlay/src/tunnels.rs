@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::{IpNet, Ipv4Net};
 use svcnet_api::wellknown::{RELAYED_NAME, VPN_NAME, WIREGUARD_NAME};
 
-/// The addresses inside the tunnels: part of the reserved range 240.0.0.0/4, which Linux routes but no network assigns.
+/// The addresses inside the tunnels: part of the reserved range 240.0.0.0/4, which Linux routes but no
+/// network assigns.
 pub(crate) const RANGE: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(254, 0, 0, 0), 8));
 
 /// A WireGuard device of this node.

@@ -127,8 +127,8 @@ impl View {
         }
     }
 
-    /// The node that owns a pod CIDR. If several Nodes claim it by mistake, all nodes must agree on one: a node
-    /// always keeps its own network, and otherwise the first by name wins.
+    /// The node that owns a pod CIDR. If several Nodes claim it by mistake, all nodes must agree on one: a
+    /// node always keeps its own network, and otherwise the first by name wins.
     pub fn owner(&self, cidr: PodCidr) -> Option<&str> {
         let claimants = self.claims.get(&Claim::Pods(cidr))?;
         let owner = claimants.get(&self.own_name).or_else(|| claimants.first());

@@ -329,8 +329,8 @@ fn pods_of_both_families_cross_the_overlay() {
     }
     eventually("IPv4", || pings(&pods[0], "10.244.2.2"));
     eventually("IPv6", || pings(&pods[0], "fd00:10:244:2::2"));
-    // Pods of one node talk through it. Their ports are isolated, so a pod that followed a redirect would lose its
-    // neighbour.
+    // Pods of one node talk through it. Their ports are isolated, so a pod that followed a redirect would
+    // lose its neighbour.
     let bridge = a.rt.link("svcnet0").unwrap().map(|l| l.index);
     let mut neighbour = Machine::new("pod");
     connect(&mut a, "pod2", &mut neighbour, "eth0", bridge, Some(1450));

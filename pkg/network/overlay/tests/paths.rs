@@ -370,8 +370,8 @@ fn intact_checksums_are_offloaded() {
     assert!(ethtool.tx_checksum("svcnet.1").unwrap());
 }
 
-/// Emulates a broken network card: it only computes the outer checksum of an encapsulated packet (here none, which is
-/// valid), and sends the inner one uncomputed.
+/// Emulates a broken network card: it only computes the outer checksum of an encapsulated packet (here none,
+/// which is valid), and sends the inner one uncomputed.
 const CARRIER: &str = "
 import select, socket
 ends = [socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) for _ in range(2)]

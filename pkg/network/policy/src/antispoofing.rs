@@ -1,6 +1,6 @@
-//! Anti-spoofing: a pod can only send with its own MAC address and IP addresses, in ARP and neighbour advertisements
-//! too. Pods must not act as routers, so their router advertisements and redirects are dropped (RFC 4861, 4.2 and
-//! 4.5), and so is everything but IPv4, IPv6 and ARP.
+//! Anti-spoofing: a pod can only send with its own MAC address and IP addresses, in ARP and neighbour
+//! advertisements too. Pods must not act as routers, so their router advertisements and redirects are dropped
+//! (RFC 4861, 4.2 and 4.5), and so is everything but IPv4, IPv6 and ARP.
 //!
 //! ```text
 //! chain prerouting   iifname . ether saddr . ip saddr @addresses accept    # nearly all packets: one lookup

@@ -82,7 +82,8 @@ pub fn change(socket: &mut Socket, plan: &Plan) -> Result<usize, Error> {
     Ok(bytes)
 }
 
-/// Replaces the tables with new ones and applies a plan to them, in one transaction. Returns its size in bytes.
+/// Replaces the tables with new ones and applies a plan to them, in one transaction. Returns its size in
+/// bytes.
 pub fn rebuild(socket: &mut Socket, families: &[Family], plan: &Plan) -> Result<usize, Error> {
     let mut batch = Batch::new();
     for family in families {

@@ -96,8 +96,8 @@ impl Attacher {
         _ = self.requests.send(Request::Detach(link.to_string()));
     }
 
-    /// Reports all attached pods when the CNI daemon starts, without waiting. Links that are not listed are no longer
-    /// checked.
+    /// Reports all attached pods when the CNI daemon starts, without waiting. Links that are not listed are
+    /// no longer checked.
     pub fn restore(&self, all: Vec<Attachment>) {
         _ = self.requests.send(Request::Restore(all));
     }

@@ -1,4 +1,5 @@
-//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named after.
+//! Deprecated items of earlier releases. Each `pub(crate)` module is re-exported by the module it is named
+//! after.
 
 #![allow(deprecated)]
 
@@ -36,7 +37,8 @@ impl crate::userspace::Evaluator {
     }
 
     /// Calls [`ConnectionPolicy::changes`].
-    // Not deprecated: an inherent method takes precedence, so callers of the trait's method would get the warning.
+    // Not deprecated: an inherent method takes precedence, so callers of the trait's method would get the
+    // warning.
     pub fn changes(&self) -> watch::Receiver<u64> {
         ConnectionPolicy::changes(self)
     }

@@ -1,9 +1,9 @@
-//! The desired content of the tables, as entries that policies and pods contribute. An entry exists while anything
-//! contributes it, so the result does not depend on the order of changes.
+//! The desired content of the tables, as entries that policies and pods contribute. An entry exists while
+//! anything contributes it, so the result does not depend on the order of changes.
 //!
 //! - A policy contributes its chains, and the sets that their rules look up.
-//! - A pod contributes its address to the set of each selector that matches it. A pod of this node also contributes the
-//!   chain that applies to it in each direction in which a policy isolates it.
+//! - A pod contributes its address to the set of each selector that matches it. A pod of this node also
+//!   contributes the chain that applies to it in each direction in which a policy isolates it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
@@ -91,8 +91,8 @@ pub enum Entry {
     Set(Arc<SetSpec>),
     Element(Name, Element),
     Chain(Arc<ChainSpec>),
-    /// An isolated address in one direction, and the chain with its rules. Without a chain, all connections are
-    /// denied.
+    /// An isolated address in one direction, and the chain with its rules. Without a chain, all connections
+    /// are denied.
     Isolated(Direction, IpAddr, Option<Name>),
 }
 
@@ -285,7 +285,8 @@ fn peer_matches(
     matches
 }
 
-/// The ports of a rule, with their part of the comment: for each protocol one for all numbers, and one for each name.
+/// The ports of a rule, with their part of the comment: for each protocol one for all numbers, and one for
+/// each name.
 fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, String)> {
     let Some(ports) = &rule.ports else {
         return vec![(PortsMatch::Any, String::new())];

@@ -1,7 +1,8 @@
 //! The connections that NetworkPolicies have denied on this node within the last minute.
 //!
-//! Dropped packets leave no conntrack entry, so the tables record their connections in a set whose elements expire (see
-//! [`crate::layout`]). Relays and the ingress evaluate policies in user space, and record their denials in a [`DenialLog`].
+//! Dropped packets leave no conntrack entry, so the tables record their connections in a set whose elements
+//! expire (see [`crate::layout`]). Relays and the ingress evaluate policies in user space, and record their
+//! denials in a [`DenialLog`].
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,7 +18,8 @@ use crate::layout::{self, DROPS_MAX, RETENTION};
 use crate::model::{Direction, Protocol};
 use crate::shared::IndexedView;
 
-/// The agent's handler that returns [`RecentDrops`]. Agents without the policy role, and older releases, lack it.
+/// The agent's handler that returns [`RecentDrops`]. Agents without the policy role, and older releases, lack
+/// it.
 pub const DROPS: &str = "/inspect/policy-drops";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

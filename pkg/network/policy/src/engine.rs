@@ -1,5 +1,5 @@
-//! Updates the desired state incrementally: the cost of a change depends on what it affects, not on the size of the
-//! cluster. Differences accumulate until [`Engine::take_plan`].
+//! Updates the desired state incrementally: the cost of a change depends on what it affects, not on the size
+//! of the cluster. Differences accumulate until [`Engine::take_plan`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::mem;
@@ -27,8 +27,8 @@ pub struct Engine {
     pod_sets: PodSets,
     /// How many policies, pods and nodes contribute each entry.
     entries: RefCounts<Entry>,
-    /// The entries that isolate. An address may have several while two pods share it; the first applies, and `None`,
-    /// which allows nothing, sorts before all chains.
+    /// The entries that isolate. An address may have several while two pods share it; the first applies, and
+    /// `None`, which allows nothing, sorts before all chains.
     isolated: BTreeSet<(Direction, IpAddr, Option<Name>)>,
     of_pods: HashMap<ObjectKey, BTreeSet<Entry>>,
     of_policies: HashMap<ObjectKey, Vec<Entry>>,

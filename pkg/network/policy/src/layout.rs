@@ -1,8 +1,9 @@
 //! The tables `svcnet-policy` of IPv4 and IPv6.
 //!
-//! Packets pass the chains after routing and destination NAT, and before source NAT. Rules match the connection, not the packet:
-//! the client that opened it, and the destination after translation. So replies and ICMP errors are treated like the packets that
-//! caused them, and a change of policies applies to the next packet of open connections.
+//! Packets pass the chains after routing and destination NAT, and before source NAT. Rules match the
+//! connection, not the packet: the client that opened it, and the destination after translation. So replies
+//! and ICMP errors are treated like the packets that caused them, and a change of policies applies to the
+//! next packet of open connections.
 //!
 //! ```text
 //! chain egress   ct original ip saddr @egress-pods goto egress-pods     # for pods that are not isolated: two lookups
@@ -20,24 +21,27 @@
 //!                ct reply ip saddr @pods-1f… ct protocol tcp ct reply proto-src 80 accept
 //! ```
 //!
-//! The sets `egress-pods` and `ingress-pods` contain the isolated pods: an address in one of them without an entry in the map is
-//! denied everything. `accept` only ends its base chain; the other one, later in the same hook, evaluates the other end.
+//! The sets `egress-pods` and `ingress-pods` contain the isolated pods: an address in one of them without an
+//! entry in the map is denied everything. `accept` only ends its base chain; the other one, later in the same
+//! hook, evaluates the other end.
 //!
-//! Verdicts are not cached in conntrack: deleting entries when policies change would race with replies, which would create an entry
-//! in the opposite direction. That costs a few lookups for each packet of isolated pods, and two for all others.
+//! Verdicts are not cached in conntrack: deleting entries when policies change would race with replies, which
+//! would create an entry in the opposite direction. That costs a few lookups for each packet of isolated
+//! pods, and two for all others.
 //!
-//! The hook is postrouting. Forwarded packets pass it, and so do those that IPVS creates, with the client's address. All pod
-//! traffic is routed, so no bridge hook is needed.
+//! The hook is postrouting. Forwarded packets pass it, and so do those that IPVS creates, with the client's
+//! address. All pod traffic is routed, so no bridge hook is needed.
 //!
-//! Isolation is a set and permission a map, so a packet that sees half of a change is dropped, and a new pod is isolated with one
-//! element. Names are derived from the content of a set or chain (`pods-HASH` of a selector, `in/NAMESPACE/POLICY`): they stay
-//! valid after a restart, and policies with the same selector share a set. A pod of another node is one element for each selector
-//! that matches it. A change of chains makes the kernel walk the verdict map, whose length is the number of isolated pods on this
-//! node.
+//! Isolation is a set and permission a map, so a packet that sees half of a change is dropped, and a new pod
+//! is isolated with one element. Names are derived from the content of a set or chain (`pods-HASH` of a
+//! selector, `in/NAMESPACE/POLICY`): they stay valid after a restart, and policies with the same selector
+//! share a set. A pod of another node is one element for each selector that matches it. A change of chains
+//! makes the kernel walk the verdict map, whose length is the number of isolated pods on this node.
 //!
-//! Every packet of the host passes the base chains, so each exists only while it isolates a pod. The chains that they lead to
-//! always exist: they make the kernel track connections, which shows who opened one before a policy came into force. The sets of
-//! drops exist only with their base chain, because the kernel scans every set with timeouts once a second.
+//! Every packet of the host passes the base chains, so each exists only while it isolates a pod. The chains
+//! that they lead to always exist: they make the kernel track connections, which shows who opened one before
+//! a policy came into force. The sets of drops exist only with their base chain, because the kernel scans
+//! every set with timeouts once a second.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! NetworkPolicy (networking.k8s.io/v1) in nf_tables, and anti-spoofing for pods.
 //!
-//! - [`model`] and [`view`] are the parsed policies and the state of the cluster. [`verdict`] evaluates a connection as
-//!   the API defines it.
-//! - [`desired`] is the desired content of the tables, and [`engine`] updates it incrementally. [`plan`] is the
-//!   difference, and [`apply`] applies it. [`layout`] describes the tables.
+//! - [`model`] and [`view`] are the parsed policies and the state of the cluster. [`verdict`] evaluates a
+//!   connection as the API defines it.
+//! - [`desired`] is the desired content of the tables, and [`engine`] updates it incrementally. [`plan`] is
+//!   the difference, and [`apply`] applies it. [`layout`] describes the tables.
 //! - [`antispoofing`] drops frames of pods with the addresses of others.
 //! - [`attach`] lets a pod start once it is isolated.
 //! - [`userspace`] answers the proxy's relays, which hide the client from the kernel.

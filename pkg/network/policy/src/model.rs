@@ -110,8 +110,8 @@ impl Policy {
         }
     }
 
-    /// Parses an object. Invalid rules are returned as errors and allow nothing, so that they cannot open a pod to more
-    /// clients than intended. Fails if the selector of the pods to isolate is invalid.
+    /// Parses an object. Invalid rules are returned as errors and allow nothing, so that they cannot open a
+    /// pod to more clients than intended. Fails if the selector of the pods to isolate is invalid.
     pub fn parse(namespace: &str, object: &NetworkPolicy) -> Result<(Self, Vec<ParseError>), ParseError> {
         let mut problems = Vec::new();
         let Some(spec) = &object.spec else {

@@ -22,8 +22,9 @@ pub struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Adds the namespaces of a manifest's policies that the cluster lacks, as `helm install --create-namespace` would, and
-    /// their workloads. Returns the number of pods in each. `default` is the namespace of objects without one.
+    /// Adds the namespaces of a manifest's policies that the cluster lacks, as `helm
+    /// install --create-namespace` would, and their workloads. Returns the number of pods in each. `default`
+    /// is the namespace of objects without one.
     pub fn add_new_namespaces(
         &mut self,
         manifests: &Manifests,

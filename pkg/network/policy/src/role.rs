@@ -1,5 +1,5 @@
-//! Programs the cluster's NetworkPolicies into nftables. The role has its own thread, because a transaction with
-//! thousands of policies blocks for some time.
+//! Programs the cluster's NetworkPolicies into nftables. The role has its own thread, because a transaction
+//! with thousands of policies blocks for some time.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Syncs the kernel's tables: incrementally while they are intact, with a rebuild after a failure or a change by
-//! another program.
+//! Syncs the kernel's tables: incrementally while they are intact, with a rebuild after a failure or a change
+//! by another program.
 
 use svcnet_netlink::nft::{Error, Family, Socket};
 

@@ -1,11 +1,11 @@
-//! Evaluates policies in user space, for connections that the kernel cannot match to a client: those of the proxy's
-//! relays, which accept a pod's connection and open another one from the node's own address, and those of the ingress,
-//! whose Pod uses the host's network.
+//! Evaluates policies in user space, for connections that the kernel cannot match to a client: those of the
+//! proxy's relays, which accept a pod's connection and open another one from the node's own address, and
+//! those of the ingress, whose Pod uses the host's network.
 //!
-//! A relay checks both directions, the client's egress and the endpoint's ingress, whatever node the endpoint is on.
-//! Pods on this node accept the new connection because it comes from their own node. To pods on other nodes, it comes
-//! from a reserved address ([`PodCidr::relay`]), which the tables there accept while this Node's conditions say that it
-//! has relays or serves Ingresses.
+//! A relay checks both directions, the client's egress and the endpoint's ingress, whatever node the endpoint
+//! is on. Pods on this node accept the new connection because it comes from their own node. To pods on other
+//! nodes, it comes from a reserved address ([`PodCidr::relay`]), which the tables there accept while this
+//! Node's conditions say that it has relays or serves Ingresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};

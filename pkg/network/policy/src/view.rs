@@ -17,8 +17,8 @@ pub type Labels = BTreeMap<String, String>;
 /// The fields of a pod that policies depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodFacts {
-    /// Mirror pods, and pods that the CNI daemon created an object for, have a second uid that only the runtime
-    /// knows.
+    /// Mirror pods, and pods that the CNI daemon created an object for, have a second uid that only the
+    /// runtime knows.
     pub uids: Vec<String>,
     pub labels: Labels,
     /// The pod's addresses. Empty before one is assigned, for host-network pods, and after the pod has

@@ -1,4 +1,5 @@
-//! The role in a network namespace: what the kernel holds, what nft prints, and repair after changes by other programs.
+//! The role in a network namespace: what the kernel holds, what nft prints, and repair after changes by other
+//! programs.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -403,7 +404,8 @@ fn a_late_pod_starts_and_cannot_communicate_until_the_api_knows_it() {
     };
     assert!(!knows());
 
-    // The object that the CNI daemon creates has a uid of its own, and gets the runtime's once its labels are complete.
+    // The object that the CNI daemon creates has a uid of its own, and gets the runtime's once its labels are
+    // complete.
     let mut made = pod("late", &json!({}), &["10.0.0.9"], "n1");
     let send = |value: &Value| {
         let [object] = objects(std::slice::from_ref(value)).try_into().ok().unwrap();

@@ -1,5 +1,5 @@
-//! The planned tables allow exactly what the policies allow, after any changes in any order, and are the same as from
-//! scratch.
+//! The planned tables allow exactly what the policies allow, after any changes in any order, and are the same
+//! as from scratch.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};

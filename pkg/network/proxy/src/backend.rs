@@ -42,8 +42,8 @@ pub trait Backend: Send {
     /// The backend's name, as in `--proxy-mode`.
     fn name(&self) -> &'static str;
 
-    /// Replaces all frontends in the kernel with these, after reading its state. `from_scratch` replaces everything
-    /// without reading, for when the existing state cannot be changed.
+    /// Replaces all frontends in the kernel with these, after reading its state. `from_scratch` replaces
+    /// everything without reading, for when the existing state cannot be changed.
     ///
     /// After an error the kernel's state is unknown, and this must be called again.
     fn converge(
@@ -92,7 +92,8 @@ pub trait Backend: Send {
     }
 }
 
-/// The difference between the kernel's state and the desired frontends. Prints the operations that would repair it.
+/// The difference between the kernel's state and the desired frontends. Prints the operations that would
+/// repair it.
 pub trait Difference: fmt::Display + Send {
     /// Number of operations.
     fn len(&self) -> usize;

@@ -1,11 +1,14 @@
-//! Computes the frontends of a Service from its slices. Pure: equal input gives equal output, in the same order.
+//! Computes the frontends of a Service from its slices. Pure: equal input gives equal output, in the same
+//! order.
 //!
-//! The rules are those of kube-proxy: `internalTrafficPolicy` applies to clients of a ClusterIP, `externalTrafficPolicy` to clients
-//! outside the cluster (pods and this node count as clients of a load balancer, which may use any endpoint), and topology hints
-//! only to policy `Cluster`. `pools.rs` determines the endpoints for each policy.
+//! The rules are those of kube-proxy: `internalTrafficPolicy` applies to clients of a ClusterIP,
+//! `externalTrafficPolicy` to clients outside the cluster (pods and this node count as clients of a load
+//! balancer, which may use any endpoint), and topology hints only to policy `Cluster`. `pools.rs` determines
+//! the endpoints for each policy.
 //!
-//! One rule differs: a LoadBalancer address with policy `Local` uses other nodes' ready endpoints while this node has none, until
-//! the address moves there. kube-proxy uses a terminating local endpoint, which may refuse them, and later drops them.
+//! One rule differs: a LoadBalancer address with policy `Local` uses other nodes' ready endpoints while this
+//! node has none, until the address moves there. kube-proxy uses a terminating local endpoint, which may
+//! refuse them, and later drops them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,8 +30,8 @@ pub struct Settings {
     pub node_local: Vec<IpAddr>,
     /// Scheduler for Services that do not specify one.
     pub scheduler: Scheduler,
-    /// Networks from which `externalIPs` are accepted (`--external-ip-range`). Otherwise, anyone who can write a Service
-    /// could take over any address, in the cluster or outside (CVE-2020-8554).
+    /// Networks from which `externalIPs` are accepted (`--external-ip-range`). Otherwise, anyone who can
+    /// write a Service could take over any address, in the cluster or outside (CVE-2020-8554).
     pub external_ranges: Vec<IpNet>,
 }
 
@@ -148,8 +151,8 @@ impl PortOfFamily<'_> {
         }
     }
 
-    /// The networks that may connect to a LoadBalancer address. If all ranges are of the other family, no client
-    /// may connect.
+    /// The networks that may connect to a LoadBalancer address. If all ranges are of the other family, no
+    /// client may connect.
     fn sources(&self) -> Option<Box<[IpNet]>> {
         let ranges = self.service.source_ranges.as_ref()?;
         let is_of_family = |ip: &&IpAddr| Family::of(**ip) == self.family;

@@ -1,5 +1,5 @@
-//! The core of the proxy: receives changes of API objects, computes frontends and passes the differences to the backend. It
-//! uses no watches, threads or clocks, so tests and benchmarks drive it directly:
+//! The core of the proxy: receives changes of API objects, computes frontends and passes the differences to
+//! the backend. It uses no watches, threads or clocks, so tests and benchmarks drive it directly:
 //!
 //! ```no_run
 //! use svcnet_proxy::{Engine, Nftables, Settings, Update};
@@ -34,7 +34,8 @@ use crate::tuning::Tuning;
 use crate::view::{Name, View};
 use crate::warnings::Warnings;
 
-/// Annotation of a slice with the time of the Pod or Service change that caused it (`v1.EndpointsLastChangeTriggerTime`).
+/// Annotation of a slice with the time of the Pod or Service change that caused it
+/// (`v1.EndpointsLastChangeTriggerTime`).
 const ANNOTATION_TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 #[derive(Debug, Clone)]
@@ -300,7 +301,8 @@ impl Engine {
         self.full_affinity_sets()
     }
 
-    /// Checks whether another program has changed our objects in the kernel; if so, the next [`Self::sync`] repairs them.
+    /// Checks whether another program has changed our objects in the kernel; if so, the next [`Self::sync`]
+    /// repairs them.
     pub fn check(&mut self) -> Result<bool, Error> {
         let touched = self.backend.touched()?;
         if touched && self.sync_state == SyncState::Synced {
@@ -397,8 +399,8 @@ fn desired<'a>(
     })
 }
 
-/// The Service that owns each frontend. If two request the same one, for instance with `externalIPs`, the first by name
-/// gets it, regardless of the order of events, so that all nodes agree.
+/// The Service that owns each frontend. If two request the same one, for instance with `externalIPs`, the
+/// first by name gets it, regardless of the order of events, so that all nodes agree.
 #[derive(Debug, Default)]
 struct FrontendOwners {
     owners: HashMap<FrontendKey, Name>,

@@ -1,5 +1,5 @@
-//! Reports `externalIPs` outside `--external-ip-range` as Events of their Service. kube-proxy serves any address, so users do
-//! not expect the restriction.
+//! Reports `externalIPs` outside `--external-ip-range` as Events of their Service. kube-proxy serves any
+//! address, so users do not expect the restriction.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

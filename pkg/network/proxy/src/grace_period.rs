@@ -1,5 +1,5 @@
-//! Unused chains and elements, kept for a short time: packets in flight that were looked up before a change may still need
-//! them.
+//! Unused chains and elements, kept for a short time: packets in flight that were looked up before a change
+//! may still need them.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,12 @@
 //! Service load balancing on a node, like kube-proxy.
 //!
-//! [`view`] holds a compact form of the API objects, [`desired`] computes frontends from it, and a [`Backend`] programs the
-//! kernel. [`Engine`] connects the three, and [`Proxy`] runs it on watches. The backends are [`Nftables`], [`ipvs::Ipvs`] and
-//! [`Userspace`]; `mode` selects one and switches between them.
+//! [`view`] holds a compact form of the API objects, [`desired`] computes frontends from it, and a
+//! [`Backend`] programs the kernel. [`Engine`] connects the three, and [`Proxy`] runs it on watches. The
+//! backends are [`Nftables`], [`ipvs::Ipvs`] and [`Userspace`]; `mode` selects one and switches between them.
 //!
-//! Conflicts are resolved in two places only: [`desired`] has the rules for traffic policies, terminating endpoints and
-//! masquerading, and `engine.rs` decides which of two Services gets a frontend that both request.
+//! Conflicts are resolved in two places only: [`desired`] has the rules for traffic policies, terminating
+//! endpoints and masquerading, and `engine.rs` decides which of two Services gets a frontend that both
+//! request.
 
 mod backend;
 mod cleanup;

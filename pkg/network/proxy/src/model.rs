@@ -45,8 +45,8 @@ impl FrontendKey {
         port
     }
 
-    /// The existing frontend for a connection to `at`: the one at that address, or else the node port if `at` is an
-    /// address of this node.
+    /// The existing frontend for a connection to `at`: the one at that address, or else the node port if `at`
+    /// is an address of this node.
     pub(crate) fn find(
         at: SocketAddr,
         protocol: Protocol,
@@ -161,8 +161,8 @@ pub struct Frontend {
     pub inside: bool,
     /// The only networks from which clients may connect. They do not overlap.
     pub sources: Option<Box<[IpNet]>>,
-    /// Endpoints that get no new connections but keep existing ones. Only set for protocols whose stale connections
-    /// are cleared ([`Protocol::outlives_endpoints`]).
+    /// Endpoints that get no new connections but keep existing ones. Only set for protocols whose stale
+    /// connections are cleared ([`Protocol::outlives_endpoints`]).
     pub draining: Box<[Endpoint]>,
 }
 

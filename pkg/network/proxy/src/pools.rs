@@ -92,14 +92,14 @@ impl Pools {
         }
     }
 
-    /// Whether other nodes have better endpoints: this node has none, or only a terminating one, which may refuse connections at
-    /// any moment.
+    /// Whether other nodes have better endpoints: this node has none, or only a terminating one, which may
+    /// refuse connections at any moment.
     pub(crate) fn are_better_elsewhere(&self) -> bool {
         !self.is_ready_here && !self.cluster.is_empty() && (self.is_ready || self.local.is_empty())
     }
 
-    /// Endpoints that get no new connections from these actions but may keep existing ones. If policy `Local` applies to
-    /// all clients, endpoints on other nodes may not.
+    /// Endpoints that get no new connections from these actions but may keep existing ones. If policy `Local`
+    /// applies to all clients, endpoints on other nodes may not.
     pub(crate) fn draining(
         &self,
         action: &Action,
@@ -172,8 +172,8 @@ enum TopologyFilter<'a> {
 }
 
 impl<'a> TopologyFilter<'a> {
-    /// Hints apply only if every ready endpoint has one and one of them is for this node or zone. Otherwise the few
-    /// endpoints with a hint would get all the traffic.
+    /// Hints apply only if every ready endpoint has one and one of them is for this node or zone. Otherwise
+    /// the few endpoints with a hint would get all the traffic.
     fn by_hints(all: &Candidates<'_>, zone: Option<&'a str>) -> Self {
         let ready = || all.values().filter(|c| c.ready).map(|c| c.slice);
         let every_node = ready().all(|e| e.for_nodes != NodeHint::None);

@@ -1,7 +1,7 @@
 //! The role: watches API objects and programs the kernel on its own thread.
 //!
-//! Changes queue up while the kernel commits, and become one batch, so bursts are coalesced for exactly as long as a commit
-//! takes, and a single change does not wait.
+//! Changes queue up while the kernel commits, and become one batch, so bursts are coalesced for exactly as
+//! long as a commit takes, and a single change does not wait.
 //!
 //! `worker` is that thread, `external_changes` notifies it of changes by other programs, and `telemetry`
 //! records the metrics.

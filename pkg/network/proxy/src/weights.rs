@@ -1,7 +1,7 @@
 //! The annotation `svcnet.io/weights` of a Service: the weight of each endpoint.
 //!
-//! `web-0=3, node/n1=2, zone/a=0` gives the pod `web-0` (or the endpoint with that address) weight 3, other endpoints on the
-//! node `n1` weight 2, others in the zone `a` weight 0, and all others weight 1.
+//! `web-0=3, node/n1=2, zone/a=0` gives the pod `web-0` (or the endpoint with that address) weight 3, other
+//! endpoints on the node `n1` weight 2, others in the zone `a` weight 0, and all others weight 1.
 //!
 //! `weights.svcnet.io/PORT` has the same syntax, and replaces that annotation for the port with this name.
 

@@ -1,8 +1,9 @@
 //! Readiness by probes: a node is ready when packets of its pods pass.
 //!
-//! From a network namespace that is attached like a pod ([`ProbeSource`]), the agent pings other nodes, connects to a
-//! Service through the proxy, and queries the cluster's DNS. `/readyz`, `/status` ([`Facts`]) and the Node's condition
-//! `PodNetworkReady` report the result; `svcnet status`, `check` and `why` print the same [`Fault`].
+//! From a network namespace that is attached like a pod ([`ProbeSource`]), the agent pings other nodes,
+//! connects to a Service through the proxy, and queries the cluster's DNS. `/readyz`, `/status` ([`Facts`])
+//! and the Node's condition `PodNetworkReady` report the result; `svcnet status`, `check` and `why` print the
+//! same [`Fault`].
 //!
 //! | module | |
 //! |---|---|
@@ -15,8 +16,8 @@
 //! | `cause` | finds what stops packets |
 //! | `condition` | writes the Node's condition |
 //!
-//! Each probe has a new source port or echo identifier: a firewall that accepts established connections would otherwise
-//! hide that it drops new ones.
+//! Each probe has a new source port or echo identifier: a firewall that accepts established connections would
+//! otherwise hide that it drops new ones.
 
 mod api_servers;
 mod cause;

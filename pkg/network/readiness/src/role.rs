@@ -397,8 +397,8 @@ impl State {
         self.report(facts, &verdict, (broken.as_ref(), shared));
     }
 
-    /// A role that pods need and that has been unready for a while. Probes may still succeed: a single node has no peers,
-    /// and the kernel keeps the rules of an earlier run.
+    /// A role that pods need and that has been unready for a while. Probes may still succeed: a single node
+    /// has no peers, and the kernel keeps the rules of an earlier run.
     fn broken_role(&mut self, now: Instant) -> Option<String> {
         let mut parts = self.config.parts.iter();
         let broken = parts.find_map(|part| Some(format!("{part}: {}", self.health.reason(part)?)));

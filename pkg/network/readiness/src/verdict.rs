@@ -39,8 +39,8 @@ impl NodeReadiness {
         }
     }
 
-    /// The verdict on a node that shares its address with another one. The first one keeps the address, and is ready as long
-    /// as its packets pass.
+    /// The verdict on a node that shares its address with another one. The first one keeps the address, and
+    /// is ready as long as its packets pass.
     pub(crate) fn with(self, shared: Option<&SharedAddress>, node: &str) -> Self {
         match (self, shared) {
             (_, Some(shared)) if shared.is_taken_from(node) => Self::AddressTaken(shared.to_string()),

@@ -68,8 +68,8 @@ fn measure(port: u16, rate: f64, seconds: u32) -> Result<Vec<f64>> {
     Ok(times)
 }
 
-/// Waits for a response, or until the next request is due. A client that asked again and again would take a core from the
-/// server.
+/// Waits for a response, or until the next request is due. A client that asked again and again would take a
+/// core from the server.
 fn wait(connections: &[Connection], due: Instant) -> Result<()> {
     let open = connections.iter().filter(|connection| connection.due.is_some());
     let mut sockets: Vec<PollFd<'_>> = open

@@ -34,7 +34,8 @@ const NGINX: u16 = 8002;
 const HAPROXY: u16 = 8003;
 const TLS: u16 = 10;
 const HOST: &str = "bench.test";
-/// The ingress accepts a quarter of the open files that a process may have, and a quarter of those from one client.
+/// The ingress accepts a quarter of the open files that a process may have, and a quarter of those from one
+/// client.
 const IDLE_CONNECTIONS: u16 = 4000;
 const IDLE_CLIENTS: u16 = 8;
 

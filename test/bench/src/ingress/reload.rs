@@ -1,5 +1,5 @@
-//! How long a changed Ingress takes among many, from the event to the first response that shows it. nginx reloads a configuration
-//! with as many servers, as ingress-nginx makes it do.
+//! How long a changed Ingress takes among many, from the event to the first response that shows it. nginx
+//! reloads a configuration with as many servers, as ingress-nginx makes it do.
 
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};

@@ -23,7 +23,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every so many changes, a new pod replaces the oldest.
 const ROLLOUT: usize = 20;
-/// What the agent may grow by, in kB, from the second quarter of the changes to the last: the allocator keeps pages.
+/// What the agent may grow by, in kB, from the second quarter of the changes to the last: the allocator keeps
+/// pages.
 const GROWTH_MAX: u64 = 4096;
 
 /// Sends requests on one connection until it is ended.

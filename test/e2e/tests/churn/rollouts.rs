@@ -14,7 +14,8 @@ use crate::count;
 /// Between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a deleted pod still serves. All nodes must learn of its deletion meanwhile, also on a busy machine.
+/// How long a deleted pod still serves. All nodes must learn of its deletion meanwhile, also on a busy
+/// machine.
 const PRE_STOP_SECONDS: u32 = 10;
 /// A node runs 110 pods at most, and a rollout needs room for old and new ones.
 const PODS_PER_NODE: usize = 50;

@@ -1,4 +1,5 @@
-//! A cluster is upgraded node by node under the traffic of the fault run, and keeps working with old and new nodes mixed.
+//! A cluster is upgraded node by node under the traffic of the fault run, and keeps working with old and new
+//! nodes mixed.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -51,8 +52,8 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
     let isolated = start_isolated_pod(&mut trial, &nodes[1]);
 
     for &target in hosts {
-        // Earlier releases leave nothing behind that sends heartbeats or renews the Lease, and their announcers give up a
-        // peer after a fixed 0.7 s, which a busy machine can exceed at any time.
+        // Earlier releases leave nothing behind that sends heartbeats or renews the Lease, and their
+        // announcers give up a peer after a fixed 0.7 s, which a busy machine can exceed at any time.
         let is_earlier = release.commit.is_some();
         let allowance = Allowance {
             interrupted: release.interrupts(target.name),
@@ -82,7 +83,8 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
         );
     }
 
-    // Now that all nodes run this version, nothing may be lost. This also judges the traffic since the last upgrade.
+    // Now that all nodes run this version, nothing may be lost. This also judges the traffic since the last
+    // upgrade.
     trial.suffer(&planned(Kind::Restart, nodes[1]), &Allowance::default());
     for node in &nodes {
         trial.poll(|_| match run_svcnet(node.name, &["status"]) {

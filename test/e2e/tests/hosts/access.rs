@@ -1,4 +1,5 @@
-//! A Kubernetes API server with RBAC: it admits what the rules of a manifest allow, and passes that on to svcnet's own server.
+//! A Kubernetes API server with RBAC: it admits what the rules of a manifest allow, and passes that on to
+//! svcnet's own server.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

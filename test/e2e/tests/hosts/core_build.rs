@@ -336,7 +336,8 @@ fn the_installer_keeps_the_installed_build() {
     let (core, full) = (core_binary(), binary());
     let lab = Lab::up(&["--nodes", "1"]);
     let mut host = Machine::of(&lab, "client");
-    // Without systemd, the script installs the binary and starts nothing. It finds no Cargo.toml beside this link.
+    // Without systemd, the script installs the binary and starts nothing. It finds no Cargo.toml beside this
+    // link.
     host.run(&format!(
         "for dir in /var/lib /opt /usr/local/share; do mount -t tmpfs tmpfs $dir || exit 1; done
         mkdir /run/bin /run/built && cd /run/built && ln -s {} install.sh

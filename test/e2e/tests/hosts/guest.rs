@@ -1,5 +1,5 @@
-//! svcnet under another Kubernetes, installed as `svcnet manifest` says: with the settings of its pods and with the rights of
-//! their service accounts.
+//! svcnet under another Kubernetes, installed as `svcnet manifest` says: with the settings of its pods and
+//! with the rights of their service accounts.
 
 use std::collections::BTreeSet;
 use std::fs;

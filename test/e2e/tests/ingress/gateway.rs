@@ -107,7 +107,8 @@ fn an_http_route_is_served_and_reported() {
     assert_eq!(version.text(), "gateway.networking.k8s.io/v1beta1");
 }
 
-/// The listener for HTTPS starts with its certificate, which the nodes may read because the Gateway refers to it.
+/// The listener for HTTPS starts with its certificate, which the nodes may read because the Gateway refers to
+/// it.
 fn serves_https_with_its_certificate(lab: &Lab) {
     let https = "listeners[?(@.name==\"https\")].conditions";
     assert_eq!(

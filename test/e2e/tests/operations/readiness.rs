@@ -44,7 +44,8 @@ const FAULTS: [Fault; 3] = [
         make: &[
             "sh",
             "-c",
-            // The older of two such routes wins, as when the bridge existed first: the agent adds its own again, behind it.
+            // The older of two such routes wins, as when the bridge existed first: the agent adds its own
+            // again, behind it.
             "net=$(ip -4 -o address show svcnet0 | awk '{print $4}') && pods=${net%.*}.0/24 && \
              ip link add cni0 type bridge && ip address add $net dev cni0 && ip link set cni0 up && \
              ip route delete $pods dev svcnet0 && ip route show $pods dev cni0 | grep -q .",

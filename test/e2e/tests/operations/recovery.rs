@@ -228,7 +228,8 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
         command.stderr(log.unwrap()).spawn().unwrap()
     };
     let mut agent = start();
-    // If the API answers late, its roles start, and it ends when it sees the other host. systemd would start it again.
+    // If the API answers late, its roles start, and it ends when it sees the other host. systemd would start
+    // it again.
     let mut keep_running = || {
         if agent.try_wait().unwrap().is_some() {
             agent = start();

@@ -13,7 +13,8 @@ use crate::containerd::Containerd;
 use crate::image;
 use crate::site::Site;
 
-/// Kernel parameters that a kubelet would change for the whole machine. It sees files with its values in their place.
+/// Kernel parameters that a kubelet would change for the whole machine. It sees files with its values in
+/// their place.
 const KERNEL_PARAMETERS: [(&str, &str); 3] = [
     ("vm/overcommit_memory", "1"),
     ("kernel/panic", "10"),
@@ -48,7 +49,8 @@ impl<'a> Kubelet<'a> {
         });
         fs::write(site.path("kubelet.json"), config.to_string()).unwrap();
         let root = site.path("kubelet");
-        // Mounts below `root` reach the runtime, and those over the kernel parameters stay in the kubelet's namespace.
+        // Mounts below `root` reach the runtime, and those over the kernel parameters stay in the kubelet's
+        // namespace.
         let mut script = String::from("set -e\nmount --make-rprivate /proc\n");
         for (name, value) in KERNEL_PARAMETERS {
             let file = site.path(&name.replace('/', "."));

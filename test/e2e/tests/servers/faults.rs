@@ -41,7 +41,8 @@ async fn until_ready(client: &kube::Client, node: &str) {
     .await;
 }
 
-/// Waits for longer than a Lease lasts, counted in renewals, and checks that the node was never marked as down.
+/// Waits for longer than a Lease lasts, counted in renewals, and checks that the node was never marked as
+/// down.
 async fn assert_stayed_ready(client: &kube::Client, node: &str) {
     for _ in 0..4 {
         let before = renewed(client, node).await;

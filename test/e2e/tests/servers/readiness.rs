@@ -10,7 +10,8 @@ use crate::etcd::Etcd;
 use crate::process::Server;
 use crate::shared::until;
 
-/// Stops one thread with ptrace(2) until standard input is closed. The kernel resumes it if this program is killed.
+/// Stops one thread with ptrace(2) until standard input is closed. The kernel resumes it if this program is
+/// killed.
 const STOP_THREAD: &str = "import ctypes, os, sys
 PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_ALL = 0x4206, 0x4207, 0x40000000
 thread, ptrace = int(sys.argv[1]), ctypes.CDLL(None).ptrace

@@ -38,7 +38,8 @@ fn unpack(archive: &Path, into: &Path) -> PathBuf {
     into.join("data")
 }
 
-/// The release's objects, without the fields that `kubectl get` omits. The first releases have no `more.json`.
+/// The release's objects, without the fields that `kubectl get` omits. The first releases have no
+/// `more.json`.
 fn objects(release: &Path) -> Vec<Value> {
     let more = Some(release.join("more.json")).filter(|file| file.exists());
     let mut objects = Vec::new();
@@ -69,7 +70,8 @@ fn path_of(object: &Value) -> String {
     }
 }
 
-/// Checks that the API serves every value that the sample records. An equal `resourceVersion` shows that an object was not rewritten.
+/// Checks that the API serves every value that the sample records. An equal `resourceVersion` shows that an
+/// object was not rewritten.
 async fn compare(client: &kube::Client, wanted: &[Value]) {
     for object in wanted {
         let path = path_of(object);
@@ -175,8 +177,8 @@ fn assert_tokens_work(server: &Server, release: &Path) {
     }
 }
 
-/// Every line of `resources.txt`, which is `kubectl api-resources -o wide`, is served with at least its short names, verbs and
-/// categories.
+/// Every line of `resources.txt`, which is `kubectl api-resources -o wide`, is served with at least its short
+/// names, verbs and categories.
 fn assert_resources_are_served(server: &Server, release: &Path) {
     let file = release.join("resources.txt");
     if !file.exists() {
@@ -204,8 +206,8 @@ fn assert_resources_are_served(server: &Server, release: &Path) {
     }
 }
 
-/// The part of an object that the data directory has too. The pods and agents stopped after the objects and the snapshot were
-/// recorded, but before the server did.
+/// The part of an object that the data directory has too. The pods and agents stopped after the objects and
+/// the snapshot were recorded, but before the server did.
 fn unchanged_by_shutdown(object: &Value) -> Option<Value> {
     let mut object = object.clone();
     match object.text("kind") {

@@ -136,7 +136,8 @@ impl Browser {
         });
     }
 
-    /// Moves the mouse to the first such element with the text, and clicks. Repeats that if the element has moved meanwhile.
+    /// Moves the mouse to the first such element with the text, and clicks. Repeats that if the element has
+    /// moved meanwhile.
     #[track_caller]
     pub(crate) fn click(&mut self, selector: &str, text: &str) {
         let (selector, text) = (json!(selector), json!(text));

@@ -1,7 +1,7 @@
 //! Measures the page in the browser with 5,000 Services, 10,000 pods and 200 nodes.
 //!
-//! The objects are in a real API server. No agent runs for these nodes, so the browser is given their traffic.
-//! With `SVCNET_E2E_LARGE_DIR`, the server keeps them in that directory for the next run.
+//! The objects are in a real API server. No agent runs for these nodes, so the browser is given their
+//! traffic. With `SVCNET_E2E_LARGE_DIR`, the server keeps them in that directory for the next run.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -18,7 +18,8 @@ const SERVICES: usize = 5000;
 const NODES: usize = 200;
 const NAMESPACES: usize = 50;
 
-/// Defines `actions`, and `measure`, which repeats one and returns the sorted times until the next frame is drawn, in ms.
+/// Defines `actions`, and `measure`, which repeats one and returns the sorted times until the next frame is
+/// drawn, in ms.
 const PREPARE: &str = "{
     const drawn = () => new Promise((done) => requestAnimationFrame(() => setTimeout(done)));
     const go = (hash) => { history.replaceState(null, '', hash); dispatchEvent(new Event('hashchange')); };
@@ -181,7 +182,8 @@ fn a_large_cluster_is_drawn_without_lag() {
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
-/// Other load on the machine lengthens the time until a frame, but not the processor time of the page's thread.
+/// Other load on the machine lengthens the time until a frame, but not the processor time of the page's
+/// thread.
 fn measure(browser: &mut Browser) {
     browser.call("Performance.enable", json!({"timeDomain": "threadTicks"}));
     let busy_seconds = |browser: &mut Browser| {

@@ -15,7 +15,8 @@ use crate::{
     svcnet_on,
 };
 
-/// Counts what leaves a node for the other nodes or for pods, apart from WireGuard, heartbeats and replies of the API.
+/// Counts what leaves a node for the other nodes or for pods, apart from WireGuard, heartbeats and replies of
+/// the API.
 const CLEAR_TEXT: &str = "nft -f - <<EOF
 table inet watch {
   chain out {
@@ -73,7 +74,8 @@ fn assert_nothing_leaves_without_the_device(lab: &Lab, node: &str, pod: &str) {
     );
 }
 
-/// In another mount namespace, as in a new container, the agent replaces the device's process as it does in an upgrade.
+/// In another mount namespace, as in a new container, the agent replaces the device's process as it does in
+/// an upgrade.
 fn upgrade(lab: &Lab, node: &str, is_in_kernel: bool) {
     let holders = || shell(lab, node, "ss -Hlunp 'sport = 51820' | grep -o 'pid=[0-9]*' || :");
     let before = holders();
@@ -184,7 +186,8 @@ fn why_says(lab: &Lab, cause: &str) {
     assert!(!why.ok && why.out.contains(&text), "{why:?}");
 }
 
-/// All nodes of a lab have one clock. So n3, which does not answer, seems to have announced a later time, and its agent corrects that.
+/// All nodes of a lab have one clock. So n3, which does not answer, seems to have announced a later time, and
+/// its agent corrects that.
 fn assert_clock_is_named(lab: &Lab) {
     let announced = lab.value("node/n3", r"{.metadata.annotations.svcnet\.io/wireguard}");
     let mut announced: Value = serde_json::from_str(&announced.unwrap()).unwrap();

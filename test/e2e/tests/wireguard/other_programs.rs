@@ -179,7 +179,8 @@ fn a_laptop_reaches_no_port_of_a_node() {
     };
     let cluster_ips = values("service/both", "{.spec.clusterIPs[*]}");
 
-    // Each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast address, which accepts no TCP.
+    // Each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast address, which
+    // accepts no TCP.
     let mut of_nodes = vec!["10.96.0.10".to_string()];
     for cidr in values("nodes", "{.items[*].spec.podCIDRs[*]}") {
         let cidr: PodCidr = cidr.parse().unwrap();
@@ -238,7 +239,8 @@ fn accepts(lab: &Lab, member: &str, address: &str) -> bool {
     connected.unwrap().is_ok()
 }
 
-/// Sets up the lab's client as flannel does in its default mode `separate`: a device for each family, from the annotations alone.
+/// Sets up the lab's client as flannel does in its default mode `separate`: a device for each family, from
+/// the annotations alone.
 #[test]
 fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "1", "--dual-stack"]].concat());

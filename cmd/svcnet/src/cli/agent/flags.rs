@@ -77,7 +77,8 @@ impl AgentFlags {
         !self.disable.contains(&role)
     }
 
-    /// Rejects flags that this build lacks. Returns a warning if the environment or the file has such settings.
+    /// Rejects flags that this build lacks. Returns a warning if the environment or the file has such
+    /// settings.
     pub(crate) fn check_build(&self, is_server: bool, problems: &mut Problems<'_>) -> Option<String> {
         let is_used = |setting: &str| match setting {
             "ingress" => self.ingress == Some(true),

@@ -218,7 +218,8 @@ impl Agent<'_> {
         Ok(probe_source)
     }
 
-    /// Starts the probes that decide whether the node is ready. Without a pod network they start from the host itself.
+    /// Starts the probes that decide whether the node is ready. Without a pod network they start from the
+    /// host itself.
     fn start_probe(
         &self,
         process: &mut Process,

@@ -1,8 +1,9 @@
-//! What differs between the two builds. `full.rs` and `network_only.rs` define the same items, and the rest of the
-//! command line calls them without knowing which one is compiled.
+//! What differs between the two builds. `full.rs` and `network_only.rs` define the same items, and the rest
+//! of the command line calls them without knowing which one is compiled.
 //!
-//! The core build (`--no-default-features`) omits the lab, the workload controllers, the ingress and the dashboard.
-//! It stores the same objects and parses the same configuration file, so a host can switch in either direction.
+//! The core build (`--no-default-features`) omits the lab, the workload controllers, the ingress and the
+//! dashboard. It stores the same objects and parses the same configuration file, so a host can switch in
+//! either direction.
 
 #[cfg(feature = "full")]
 mod full;
@@ -50,8 +51,8 @@ pub(super) fn require_full(what: &str) -> Result<(), ConfigError> {
     }
 }
 
-/// Rejects flags that this build lacks. The same settings in the environment or the file may be meant for the other
-/// build, so they only produce the returned warning.
+/// Rejects flags that this build lacks. The same settings in the environment or the file may be meant for the
+/// other build, so they only produce the returned warning.
 pub(super) fn check_settings(is_used: impl Fn(&str) -> bool, problems: &mut Problems<'_>) -> Option<String> {
     let mut ignored = Vec::new();
     for setting in MISSING_SETTINGS

@@ -101,16 +101,19 @@ pub(super) struct UpArgs {
     /// is symmetric, so nodes of other sites need a relay; can be repeated
     #[arg(long, value_name = "NAME=NODES[,strict]")]
     pub(super) site: Vec<Site>,
-    /// Add IPv6 addresses for nodes, pods and Services (nodes are in fd00:172:30::/64: n1 is ::11, client ::100)
+    /// Add IPv6 addresses for nodes, pods and Services (nodes are in fd00:172:30::/64: n1 is ::11, client
+    /// ::100)
     #[arg(long)]
     pub(super) dual_stack: bool,
     /// Run real images instead of stand-ins; podman or containerd on this machine pulls and stores them
     #[arg(long, value_enum, value_name = "ENGINE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
     pub(super) containers: Option<Containers>,
-    /// Extra argument for `svcnet server` on n1, as in --server-arg=--service-node-port-range=30000-40000; can be repeated
+    /// Extra argument for `svcnet server` on n1, as in --server-arg=--service-node-port-range=30000-40000;
+    /// can be repeated
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub(super) server_arg: Vec<String>,
-    /// Extra argument for `svcnet agent` on the other nodes, and for the agent inside the server; can be repeated
+    /// Extra argument for `svcnet agent` on the other nodes, and for the agent inside the server; can be
+    /// repeated
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub(super) agent_arg: Vec<String>,
     /// Keep a lab that fails to start, for inspection

@@ -1,8 +1,8 @@
 //! Checks whether the cluster's address ranges conflict with this host's network.
 //!
-//! Packets to the pod and Service ranges go to the cluster. A range that contains the host's gateway, its resolver or
-//! the API server would cut the host off, including the administrator's ssh session. [`overlaps`] finds such conflicts
-//! before anything is set up. It is pure; [`Host::read`] reads its input.
+//! Packets to the pod and Service ranges go to the cluster. A range that contains the host's gateway, its
+//! resolver or the API server would cut the host off, including the administrator's ssh session. [`overlaps`]
+//! finds such conflicts before anything is set up. It is pure; [`Host::read`] reads its input.
 
 mod free;
 mod host;
@@ -80,9 +80,10 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    /// Whether a host that has run with this range before must not start, because the overlay routes the whole Service
-    /// range to the cluster. Other conflicts may be harmless: the host's own route to the address may be more specific,
-    /// a resolver may be a Service, and only the pod networks of existing nodes are routed.
+    /// Whether a host that has run with this range before must not start, because the overlay routes the
+    /// whole Service range to the cluster. Other conflicts may be harmless: the host's own route to the
+    /// address may be more specific, a resolver may be a Service, and only the pod networks of existing nodes
+    /// are routed.
     pub fn breaks_a_running_node(&self) -> bool {
         self.cuts_off
             && self.kind == RangeKind::Services

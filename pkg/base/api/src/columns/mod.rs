@@ -46,8 +46,8 @@ impl IncludeObject {
     }
 }
 
-/// A metav1.Table of objects of one kind. `list_metadata` belongs to the list, or to the object if it is a single one. `now` is in
-/// seconds since the epoch.
+/// A metav1.Table of objects of one kind. `list_metadata` belongs to the list, or to the object if it is a
+/// single one. `now` is in seconds since the epoch.
 pub fn table<'a>(
     kind: &Kind,
     objects: impl IntoIterator<Item = &'a Value>,

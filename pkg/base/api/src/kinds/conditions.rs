@@ -1,5 +1,6 @@
-//! Validates lists of `metav1.Condition`. kube-apiserver does so for PodDisruptionBudgets, and the schemas of the Gateway API have the
-//! same rules. The conditions of Services, ServiceCIDRs and workloads are stored unchecked.
+//! Validates lists of `metav1.Condition`. kube-apiserver does so for PodDisruptionBudgets, and the schemas of
+//! the Gateway API have the same rules. The conditions of Services, ServiceCIDRs and workloads are stored
+//! unchecked.
 
 use std::collections::HashSet;
 
@@ -56,7 +57,8 @@ pub(super) fn validate(conditions: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// All conditions in the status of an object of the Gateway API. Unlike Go's types, its schemas require `message`.
+/// All conditions in the status of an object of the Gateway API. Unlike Go's types, its schemas require
+/// `message`.
 pub(crate) fn validate_gateway_status(status: &Field<'_>) -> Vec<FieldError> {
     let mut lists = vec![status.get("conditions")];
     for name in ["listeners", "parents", "ancestors"] {

@@ -1,4 +1,5 @@
-//! CSIDriver: how kubelets use a storage driver. Defaults and messages are those of kube-apiserver (pkg/apis/storage).
+//! CSIDriver: how kubelets use a storage driver. Defaults and messages are those of kube-apiserver
+//! (pkg/apis/storage).
 
 use std::collections::HashSet;
 

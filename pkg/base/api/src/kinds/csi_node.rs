@@ -1,5 +1,5 @@
-//! CSINode: the storage drivers of a node. Kubelets create it when they start, and exit if they cannot. Messages are those of
-//! kube-apiserver (pkg/apis/storage/validation).
+//! CSINode: the storage drivers of a node. Kubelets create it when they start, and exit if they cannot.
+//! Messages are those of kube-apiserver (pkg/apis/storage/validation).
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,5 +1,5 @@
-//! CustomResourceDefinition. svcnet has none, since its kinds are built in, but kubectl lists them before it reports "no matches for
-//! kind", and aborts a whole `apply` if it cannot.
+//! CustomResourceDefinition. svcnet has none, since its kinds are built in, but kubectl lists them before it
+//! reports "no matches for kind", and aborts a whole `apply` if it cannot.
 
 use crate::columns::{CREATED_AT, NAME};
 use crate::kind::{Column, Kind};

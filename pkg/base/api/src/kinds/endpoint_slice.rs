@@ -170,7 +170,8 @@ fn validate_ports(ports: &Field<'_>) -> Vec<FieldError> {
             errors.push(name.duplicate());
         }
         errors.extend(port.get("protocol").check_known(&PROTOCOLS));
-        // A missing port means all ports. kube-apiserver accepts numbers out of range, which no client can use.
+        // A missing port means all ports. kube-apiserver accepts numbers out of range, which no client can
+        // use.
         let number = port.get("port");
         errors.extend(number.check_port().filter(|_| number.is_set()));
         errors.extend(port.get("appProtocol").check_if_set(names::qualified_name));

@@ -1,5 +1,5 @@
-//! Ingress: HTTP routes into the cluster. Messages and their order are those of kube-apiserver (pkg/apis/networking/validation,
-//! pkg/printers/internalversion).
+//! Ingress: HTTP routes into the cluster. Messages and their order are those of kube-apiserver
+//! (pkg/apis/networking/validation, pkg/printers/internalversion).
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! IngressClass: the controller that implements Ingresses. Messages and their order are those of kube-apiserver
-//! (pkg/apis/networking/validation, pkg/apis/networking/v1/defaults.go).
+//! IngressClass: the controller that implements Ingresses. Messages and their order are those of
+//! kube-apiserver (pkg/apis/networking/validation, pkg/apis/networking/v1/defaults.go).
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! IPAddress: an allocated address of a ServiceCIDR (KEP-1880). Messages are those of kube-apiserver (pkg/apis/networking/validation,
-//! pkg/printers/internalversion).
+//! IPAddress: an allocated address of a ServiceCIDR (KEP-1880). Messages are those of kube-apiserver
+//! (pkg/apis/networking/validation, pkg/printers/internalversion).
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! LimitRange: limits for single containers, pods and claims of a namespace. Messages are those of kube-apiserver
-//! (pkg/apis/core/validation, ValidateLimitRange).
+//! LimitRange: limits for single containers, pods and claims of a namespace. Messages are those of
+//! kube-apiserver (pkg/apis/core/validation, ValidateLimitRange).
 
 use std::collections::HashSet;
 

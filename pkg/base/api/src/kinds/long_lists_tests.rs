@@ -1,5 +1,5 @@
-//! Defaulting and validation of lists about as long as a request can hold. No duration is asserted, but a quadratic check takes minutes
-//! at this length, and the test runner reports the test as slow.
+//! Defaulting and validation of lists about as long as a request can hold. No duration is asserted, but a
+//! quadratic check takes minutes at this length, and the test runner reports the test as slow.
 
 use serde_json::{Value, json};
 

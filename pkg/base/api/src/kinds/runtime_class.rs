@@ -1,5 +1,5 @@
-//! RuntimeClass: a configuration of the container runtime that pods choose by name. Messages are those of kube-apiserver
-//! (pkg/apis/node/validation).
+//! RuntimeClass: a configuration of the container runtime that pods choose by name. Messages are those of
+//! kube-apiserver (pkg/apis/node/validation).
 
 use std::collections::HashSet;
 

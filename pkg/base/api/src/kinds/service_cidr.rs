@@ -1,5 +1,5 @@
-//! ServiceCIDR: the networks that ClusterIPs are allocated from (KEP-1880). Messages are those of kube-apiserver
-//! (pkg/apis/networking/validation).
+//! ServiceCIDR: the networks that ClusterIPs are allocated from (KEP-1880). Messages are those of
+//! kube-apiserver (pkg/apis/networking/validation).
 
 use ipnet::IpNet;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! Selects the L2Advertisements for the address of a Service. Announcers use this, and the commands that explain why an address is
-//! not announced.
+//! Selects the L2Advertisements for the address of a Service. Announcers use this, and the commands that
+//! explain why an address is not announced.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -155,8 +155,8 @@ pub struct Coverage<'a> {
 }
 
 impl<'a> Coverage<'a> {
-    /// Adds the pools and advertisements of one source. Advertisements select pools of their own source only. An address in several
-    /// sources belongs to the one that was added first.
+    /// Adds the pools and advertisements of one source. Advertisements select pools of their own source only.
+    /// An address in several sources belongs to the one that was added first.
     pub fn add(
         &mut self,
         pools: impl IntoIterator<Item = &'a Pool>,

@@ -1,7 +1,7 @@
 //! The configuration of MetalLB before it had custom resources: the ConfigMap `config` in `metallb-system`.
 //!
-//! It is often created from a file (`kubectl create configmap --from-file`), in whatever encoding the editor used. kubectl puts
-//! anything but UTF-8 into `binaryData`.
+//! It is often created from a file (`kubectl create configmap --from-file`), in whatever encoding the editor
+//! used. kubectl puts anything but UTF-8 into `binaryData`.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -104,7 +104,8 @@ impl LegacyConfig {
         }
         let file: File = match serde_saphyr::from_str(text) {
             Ok(file) => file,
-            // YAML forbids tabs in indentation, but editors insert them. The message refers to the original text.
+            // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
+            // text.
             Err(error) => serde_saphyr::from_str(&without_tabs(text))
                 .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string()))?,
         };

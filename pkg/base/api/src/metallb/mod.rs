@@ -1,5 +1,5 @@
-//! MetalLB's configuration of LoadBalancer addresses: `IPAddressPool` and `L2Advertisement` (metallb.io/v1beta1) as types for
-//! `kube::Api`, address ranges, and the old ConfigMap.
+//! MetalLB's configuration of LoadBalancer addresses: `IPAddressPool` and `L2Advertisement`
+//! (metallb.io/v1beta1) as types for `kube::Api`, address ranges, and the old ConfigMap.
 
 mod conflict;
 pub mod layer2;

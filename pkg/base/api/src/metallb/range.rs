@@ -46,7 +46,8 @@ impl AddressRange {
     }
 
     pub fn contains(self, address: IpAddr) -> bool {
-        // All IPv4 addresses come before IPv6 in the order of IpAddr, so those of the other family are never in between.
+        // All IPv4 addresses come before IPv6 in the order of IpAddr, so those of the other family are never
+        // in between.
         self.first <= address && address <= self.last
     }
 

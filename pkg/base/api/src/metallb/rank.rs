@@ -1,15 +1,15 @@
 //! Decides which objects of metallb.io have an effect, and which of several pools an address belongs to.
 //!
-//! As in MetalLB, only objects in `metallb-system` do: write access to another namespace must not be enough to assign addresses of
-//! the network. The API server annotates objects in other namespaces. Those without the annotation were created before it
-//! existed, and stay in effect until they are moved.
+//! As in MetalLB, only objects in `metallb-system` do: write access to another namespace must not be enough
+//! to assign addresses of the network. The API server annotates objects in other namespaces. Those without
+//! the annotation were created before it existed, and stay in effect until they are moved.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::wellknown::NAMESPACE_METALLB;
 
-/// Annotation of an IPAddressPool or L2Advertisement that has no effect because it is not in `metallb-system`. The API server sets
-/// it, and clients cannot remove it.
+/// Annotation of an IPAddressPool or L2Advertisement that has no effect because it is not in
+/// `metallb-system`. The API server sets it, and clients cannot remove it.
 pub const ANNOTATION_IGNORED: &str = "svcnet.io/ignored";
 
 /// Whether an object has an effect, depending on its namespace.
@@ -39,8 +39,9 @@ impl NamespaceEffect {
     }
 }
 
-/// Precedence of pools: an address belongs to the first one that contains it. Pools in `metallb-system` come first, so that Services
-/// keep their addresses when a pool is moved there. After that, older pools come first.
+/// Precedence of pools: an address belongs to the first one that contains it. Pools in `metallb-system` come
+/// first, so that Services keep their addresses when a pool is moved there. After that, older pools come
+/// first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rank {
     standing: NamespaceEffect,

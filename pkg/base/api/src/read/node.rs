@@ -53,7 +53,8 @@ pub fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
     conditions.find(|condition| condition.type_ == type_)
 }
 
-/// The condition `Ready`: `True`, `False`, or `Unknown` once neither kubelet nor agent renews the node's Lease.
+/// The condition `Ready`: `True`, `False`, or `Unknown` once neither kubelet nor agent renews the node's
+/// Lease.
 pub fn ready(node: &Node) -> Option<&NodeCondition> {
     condition(node, "Ready")
 }

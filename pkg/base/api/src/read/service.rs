@@ -11,8 +11,8 @@ use crate::types::{Family, Protocol, legacy};
 /// Default timeout of ClientIP affinity (`DefaultClientIPServiceAffinitySeconds`).
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 
-/// For cloud load balancers (`v1.AnnotationLoadBalancerSourceRangesKey`), which svcnet replaces. kube-proxy ignores it, but svcnet
-/// must not expose a Service that its author has restricted.
+/// For cloud load balancers (`v1.AnnotationLoadBalancerSourceRangesKey`), which svcnet replaces. kube-proxy
+/// ignores it, but svcnet must not expose a Service that its author has restricted.
 const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,8 +101,8 @@ pub fn load_balancer_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     load_balancer_ips_if(service, |_| true)
 }
 
-/// The announced addresses that proxies handle. With `ipMode: Proxy` an external load balancer terminates connections, so they must
-/// not bypass it.
+/// The announced addresses that proxies handle. With `ipMode: Proxy` an external load balancer terminates
+/// connections, so they must not bypass it.
 pub fn proxied_load_balancer_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     load_balancer_ips_if(service, |ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
 }

@@ -1,5 +1,5 @@
-//! Fields of PersistentVolumeClaims, PersistentVolumes and StorageClasses, and the rules by which they match. The scheduler, the
-//! binder and the nodes share them, so that they agree on where the data of a claim is.
+//! Fields of PersistentVolumeClaims, PersistentVolumes and StorageClasses, and the rules by which they match.
+//! The scheduler, the binder and the nodes share them, so that they agree on where the data of a claim is.
 
 use std::collections::BTreeMap;
 
@@ -197,7 +197,8 @@ impl Claim {
         failed.map(|(mismatch, _)| mismatch)
     }
 
-    /// Whether a volume is reserved for this claim and can serve it. A reservation overrides class and selector.
+    /// Whether a volume is reserved for this claim and can serve it. A reservation overrides class and
+    /// selector.
     pub fn accepts_reserved(&self, volume: &Volume) -> bool {
         let (wanted, offered) = (&self.storage, &volume.storage);
         volume.is_for(self)

@@ -1,4 +1,5 @@
-//! Compares objects with their schema: reports errors like a strict kube-apiserver, and removes fields like a lenient one.
+//! Compares objects with their schema: reports errors like a strict kube-apiserver, and removes fields like a
+//! lenient one.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,14 +16,14 @@ const YEAR_ZERO_SECONDS: i64 = -62_167_219_200;
 pub struct Check {
     /// Paths of unknown fields, as in `spec.ports[0].foo`.
     pub unknown: Vec<String>,
-    /// The first value of a wrong type: `json: cannot unmarshal string into Go struct field …`. An error even with
-    /// `fieldValidation=Ignore`.
+    /// The first value of a wrong type: `json: cannot unmarshal string into Go struct field …`. An error even
+    /// with `fieldValidation=Ignore`.
     pub type_error: Option<String>,
 }
 
 impl Check {
-    /// `Warning` headers with `fieldValidation=Warn`: `unknown field "spec.foo"`. `duplicates` are messages of
-    /// [`decode`](super::decode).
+    /// `Warning` headers with `fieldValidation=Warn`: `unknown field "spec.foo"`. `duplicates` are messages
+    /// of [`decode`](super::decode).
     pub fn warnings(&self, duplicates: &[String]) -> Vec<String> {
         let unknown = self
             .unknown
@@ -114,7 +115,8 @@ pub(super) fn zero(type_: Type) -> Value {
     }
 }
 
-/// Whether Go can decode a time. jiff alone also accepts other forms of ISO 8601, and one such time would fail every list of a Go client.
+/// Whether Go can decode a time. jiff alone also accepts other forms of ISO 8601, and one such time would
+/// fail every list of a Go client.
 fn is_rfc_3339(text: &str) -> bool {
     let has_shape = |text: &str, shape: &str| {
         let fits = |(given, wanted): (u8, u8)| given == wanted || wanted == b'0' && given.is_ascii_digit();

@@ -9,8 +9,8 @@ use super::check::zero;
 use super::model::{SchemaNode, Type};
 use crate::kind::Kind;
 
-/// By Go struct, the fields that are neither pointers nor omitted when empty. Not listed are `spec` and `status`, the required fields of
-/// a status, and those that have defaults or that validation requires.
+/// By Go struct, the fields that are neither pointers nor omitted when empty. Not listed are `spec` and
+/// `status`, the required fields of a status, and those that have defaults or that validation requires.
 const NEVER_OMITTED: [(&str, &[&str]); 11] = [
     ("ContainerStatus", &["lastState", "state"]),
     ("ControllerRevision", &["revision"]),
@@ -37,7 +37,8 @@ const NEVER_OMITTED: [(&str, &[&str]); 11] = [
 /// pods.
 const UNTOUCHED: [&str; 4] = ["JobTemplateSpec", "ObjectMeta", "PodSpec", "PodTemplateSpec"];
 
-/// Adds the fields that Go never omits, and converts times to UTC with Go's precision. Returns whether the object has changed.
+/// Adds the fields that Go never omits, and converts times to UTC with Go's precision. Returns whether the
+/// object has changed.
 pub fn complete(kind: &Kind, object: &mut Value) -> bool {
     let (Some(root), Value::Object(fields)) = (SchemaNode::root(kind), object) else {
         return false;

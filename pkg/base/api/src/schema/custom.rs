@@ -6,8 +6,8 @@ use super::SOURCES;
 use super::openapi::definition;
 use crate::kind::Kind;
 
-/// `openAPIV3Schema`, for kinds that other API servers know only as custom ones. `None` if the kind has no schema, or refers to
-/// other definitions, which a CustomResourceDefinition cannot.
+/// `openAPIV3Schema`, for kinds that other API servers know only as custom ones. `None` if the kind has no
+/// schema, or refers to other definitions, which a CustomResourceDefinition cannot.
 pub fn custom_schema(kind: &Kind) -> Option<Value> {
     let source = SOURCES
         .iter()

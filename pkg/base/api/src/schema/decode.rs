@@ -26,7 +26,8 @@ pub fn decode(body: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     Ok((value, duplicates))
 }
 
-/// `Service in version "v1" cannot be handled as a Service: …`, with the errors of [`Check`](super::Check) or of the parser.
+/// `Service in version "v1" cannot be handled as a Service: …`, with the errors of [`Check`](super::Check) or
+/// of the parser.
 pub fn encode_error(kind: &Kind, why: &str) -> ApiError {
     let Kind { kind, version, .. } = kind;
     ApiError::bad_request(format!(

@@ -1,8 +1,8 @@
-//! The schemas of all kinds: Kubernetes' own OpenAPI documents. Clients read them (`openapi`), strategic merge patches follow them
-//! (`model`), and clients' objects are checked against them (`check`, `decode`).
+//! The schemas of all kinds: Kubernetes' own OpenAPI documents. Clients read them (`openapi`), strategic
+//! merge patches follow them (`model`), and clients' objects are checked against them (`check`, `decode`).
 //!
-//! `openapi/regenerate` extracts the schemas from published packages into `openapi/`. `build.rs` compresses them into the binary, which
-//! inflates them on first use.
+//! `openapi/regenerate` extracts the schemas from published packages into `openapi/`. `build.rs` compresses
+//! them into the binary, which inflates them on first use.
 
 mod check;
 mod complete;

@@ -1,4 +1,5 @@
-//! The schemas without descriptions, as a graph for walks over objects. Built from all group versions when the first object is checked.
+//! The schemas without descriptions, as a graph for walks over objects. Built from all group versions when
+//! the first object is checked.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
@@ -122,7 +123,8 @@ impl SchemaNode {
         self.type_() == Type::IntOrString
     }
 
-    /// `x-kubernetes-patch-merge-key`: the field that identifies the items of a list in a strategic merge patch.
+    /// `x-kubernetes-patch-merge-key`: the field that identifies the items of a list in a strategic merge
+    /// patch.
     pub fn merge_key(self) -> Option<&'static str> {
         self.slot.merge_key.as_deref()
     }

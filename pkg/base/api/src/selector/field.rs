@@ -60,7 +60,8 @@ impl FieldSelector {
         self.terms.is_empty()
     }
 
-    /// The value that the selector requires for a field. With one for `metadata.name`, a list is a single lookup.
+    /// The value that the selector requires for a field. With one for `metadata.name`, a list is a single
+    /// lookup.
     pub fn required(&self, field: &str) -> Option<&str> {
         self.terms
             .iter()

@@ -52,8 +52,8 @@ impl LabelSelector {
         Self::default()
     }
 
-    /// Selects objects with all of the labels, like `spec.selector` of a Service. An empty selector there means that the Service has
-    /// none, which the caller has to check.
+    /// Selects objects with all of the labels, like `spec.selector` of a Service. An empty selector there
+    /// means that the Service has none, which the caller has to check.
     pub fn from_labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         let requirement = |(key, value): (&String, &String)| Requirement {
             key: key.clone(),
@@ -207,7 +207,8 @@ impl FromIterator<Requirement> for LabelSelector {
 impl TryFrom<&meta::LabelSelector> for LabelSelector {
     type Error = SelectorError;
 
-    /// An empty `metav1.LabelSelector` selects everything. A missing one selects nothing, which the caller has to check.
+    /// An empty `metav1.LabelSelector` selects everything. A missing one selects nothing, which the caller
+    /// has to check.
     fn try_from(selector: &meta::LabelSelector) -> Result<Self, SelectorError> {
         let labels = selector.match_labels.iter().flatten();
         let mut requirements = Vec::new();

@@ -69,7 +69,8 @@ macro_rules! cidr {
 cidr!(PodCidr, "a network like 10.244.1.0/24");
 cidr!(ServiceCidr, "a network like 10.96.0.0/12");
 
-/// The host with this number, counted from 1 in both families. [`IpNet::hosts`] starts at the network's own address for IPv6.
+/// The host with this number, counted from 1 in both families. [`IpNet::hosts`] starts at the network's own
+/// address for IPv6.
 pub fn nth_host(net: IpNet, number: u32) -> Option<IpAddr> {
     let address: IpAddr = match net.network() {
         IpAddr::V4(a) => a
@@ -93,15 +94,15 @@ impl PodCidr {
         }
     }
 
-    /// The last address, which no pod has: the node's relays connect from it to pods on other nodes. `None` if the network is too
-    /// small.
+    /// The last address, which no pod has: the node's relays connect from it to pods on other nodes. `None`
+    /// if the network is too small.
     pub fn relay(self) -> Option<IpAddr> {
         let last = self.0.broadcast();
         (last != self.0.network() && last != self.gateway()).then_some(last)
     }
 
-    /// The highest address that a pod could have: the node's agent sends and answers probes of the pod network with it. `None` if the
-    /// network is too small.
+    /// The highest address that a pod could have: the node's agent sends and answers probes of the pod
+    /// network with it. `None` if the network is too small.
     pub fn agent(self) -> Option<IpAddr> {
         let address = match self.relay()? {
             IpAddr::V4(last) => IpAddr::V4(u32::from(last).saturating_sub(1).into()),

@@ -1,5 +1,5 @@
-//! The schedules of CronJobs, as in `*/5 1-3 * jan mon`, `@daily` and `@every 90m`. Syntax and messages are those of the Go package
-//! `robfig/cron` (ParseStandard), which Kubernetes uses.
+//! The schedules of CronJobs, as in `*/5 1-3 * jan mon`, `@daily` and `@every 90m`. Syntax and messages are
+//! those of the Go package `robfig/cron` (ParseStandard), which Kubernetes uses.
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;

@@ -1,7 +1,8 @@
-//! Addresses and networks in older fields (`ParseIPSloppy` and `ParseCIDRSloppy` of k8s.io/utils/net, `IsValidIPForLegacyField`).
+//! Addresses and networks in older fields (`ParseIPSloppy` and `ParseCIDRSloppy` of k8s.io/utils/net,
+//! `IsValidIPForLegacyField`).
 //!
-//! Kubernetes accepts leading zeros in octets and prefix lengths there, and treats IPv4-mapped IPv6 addresses as IPv4. The server
-//! warns about these notations, and rejects them in newer fields.
+//! Kubernetes accepts leading zeros in octets and prefix lengths there, and treats IPv4-mapped IPv6 addresses
+//! as IPv4. The server warns about these notations, and rejects them in newer fields.
 
 use std::borrow::Cow;
 use std::net::IpAddr;

@@ -1,4 +1,5 @@
-//! The resources that a pod requests of its node, of any name: CPU, memory, ephemeral storage, huge pages and devices.
+//! The resources that a pod requests of its node, of any name: CPU, memory, ephemeral storage, huge pages and
+//! devices.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ pub struct PodWithRequests {
 
 /// Amounts by resource name: thousandths of a core for `cpu`, and whole units for all others.
 ///
-/// A quantity saturates at `u64::MAX` and sums have 128 bits, so subtracting an amount restores the exact sum before its addition.
+/// A quantity saturates at `u64::MAX` and sums have 128 bits, so subtracting an amount restores the exact sum
+/// before its addition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResourceAmounts(BTreeMap<String, u128>);
 
@@ -111,8 +113,8 @@ impl ResourceAmounts {
         }
         peak.combine(&running, u128::max);
 
-        // Pod-level requests replace those of the containers. They default to the limits where no container has a request, and
-        // always for huge pages, which cannot be overcommitted.
+        // Pod-level requests replace those of the containers. They default to the limits where no container
+        // has a request, and always for huge pages, which cannot be overcommitted.
         let is_huge_pages = |name: &str| name.starts_with("hugepages-");
         let mut pod_level = Self::of_json(&spec["resources"]["limits"]).0;
         pod_level.retain(|name, _| is_huge_pages(name) || peak.get(name).is_none());

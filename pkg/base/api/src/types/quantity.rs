@@ -1,4 +1,5 @@
-//! The canonical form of resource quantities such as `500m`, `1Gi` or `12e6` (k8s.io/apimachinery, pkg/api/resource).
+//! The canonical form of resource quantities such as `500m`, `1Gi` or `12e6` (k8s.io/apimachinery,
+//! pkg/api/resource).
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Time zones by IANA name.
 //!
-//! The host's database takes precedence, because the host's updates keep it current. Minimal hosts and images have none, so the binary
-//! contains a compressed copy, which `build.rs` writes.
+//! The host's database takes precedence, because the host's updates keep it current. Minimal hosts and images
+//! have none, so the binary contains a compressed copy, which `build.rs` writes.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 

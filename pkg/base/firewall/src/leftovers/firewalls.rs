@@ -89,7 +89,8 @@ fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> 
     })
 }
 
-/// svcnet cannot add rules to legacy iptables: that means writing a whole table, which races with other programs.
+/// svcnet cannot add rules to legacy iptables: that means writing a whole table, which races with other
+/// programs.
 fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Option<Leftover> {
     let DropPolicy { chain, accepted, .. } = policy;
     let is_closed = |net: &&IpNet| {

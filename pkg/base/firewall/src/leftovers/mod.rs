@@ -131,8 +131,8 @@ fn cni_network(settings: &Settings, files: &[(String, String)]) -> Option<Leftov
 }
 
 fn conflicting_link(settings: &Settings, link: &ObservedLink) -> Option<Leftover> {
-    /// Prefixes of links of flannel, the CNI plugin bridge, kubenet, kube-router, Calico, Cilium and Weave. Other links may be
-    /// the host's own.
+    /// Prefixes of links of flannel, the CNI plugin bridge, kubenet, kube-router, Calico, Cilium and Weave.
+    /// Other links may be the host's own.
     const NETWORKS: [&str; 8] = [
         "cni",
         "cbr",

@@ -90,8 +90,8 @@ fn chains(settings: &Settings) -> Result<Vec<ObservedChain>, nft::Error> {
     Ok(observed)
 }
 
-/// The chains with a rule that mentions a pod network or one of svcnet's links. Tables of iptables are skipped: they may be long,
-/// and svcnet has its own chains there.
+/// The chains with a rule that mentions a pod network or one of svcnet's links. Tables of iptables are
+/// skipped: they may be long, and svcnet has its own chains there.
 fn chains_naming_pods(
     socket: &mut Socket,
     table: &Table,

@@ -204,8 +204,9 @@ fn write(table: &Table, family: Family, option: libc::c_int, request: &[u8]) -> 
         Family::Ip6 => libc::IPPROTO_IPV6,
     };
     let length = libc::socklen_t::try_from(request.len()).map_err(io::Error::other)?;
-    // SAFETY: the kernel reads `length` bytes of `request`, which is that long and lives through the call. It writes as many
-    // counters as the table had entries to the buffer that `replace` allocates for them, which outlives this call.
+    // SAFETY: the kernel reads `length` bytes of `request`, which is that long and lives through the call. It
+    // writes as many counters as the table had entries to the buffer that `replace` allocates for them, which
+    // outlives this call.
     let outcome = unsafe {
         libc::setsockopt(
             table.socket.as_raw_fd(),

@@ -127,7 +127,8 @@ impl Layout {
     }
 }
 
-/// The last entry of a chain is its policy. `hook_entry` and `underflow` are the offsets of the first and the last one.
+/// The last entry of a chain is its policy. `hook_entry` and `underflow` are the offsets of the first and the
+/// last one.
 fn policies(family: Family, info: &[u8], entries: &[u8]) -> Vec<DropPolicy> {
     // -NF_DROP - 1, -NF_ACCEPT - 1
     const DROP: i32 = -1;
@@ -180,7 +181,8 @@ fn read(socket: &Socket, family: Family, option: libc::c_int, buffer: &mut [u8])
         Family::Ip6 => libc::IPPROTO_IPV6,
     };
     let mut length = libc::socklen_t::try_from(buffer.len()).map_err(io::Error::other)?;
-    // SAFETY: the kernel reads and writes at most `length` bytes of `buffer`, which is that long and lives through the call.
+    // SAFETY: the kernel reads and writes at most `length` bytes of `buffer`, which is that long and lives
+    // through the call.
     let outcome = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),

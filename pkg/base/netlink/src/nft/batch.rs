@@ -1,7 +1,7 @@
 //! Batches, which the kernel applies as one transaction.
 //!
-//! Calls append to the bytes that are sent: 400,000 elements take about 40 MB, and no second copy exists. Element lists are
-//! split into messages below 64 KiB, the limit of an attribute.
+//! Calls append to the bytes that are sent: 400,000 elements take about 40 MB, and no second copy exists.
+//! Element lists are split into messages below 64 KiB, the limit of an attribute.
 
 use std::fmt;
 
@@ -151,8 +151,8 @@ impl Batch {
         self.new_table(table, 0, comment);
     }
 
-    /// Creates a table that only this socket can change. The kernel removes it when the socket closes, even if the process is
-    /// killed.
+    /// Creates a table that only this socket can change. The kernel removes it when the socket closes, even
+    /// if the process is killed.
     pub fn add_owned_table(&mut self, table: &Table, comment: Option<&str>) {
         const NFT_TABLE_F_OWNER: u32 = 0x2;
         self.new_table(table, NFT_TABLE_F_OWNER, comment);
@@ -255,8 +255,8 @@ impl Batch {
         self.element(Message::NewSetElem, table, set, element);
     }
 
-    /// Adds ranges, given by first and last key, to a set of intervals whose key has one field. The ranges must be sorted and
-    /// must not touch.
+    /// Adds ranges, given by first and last key, to a set of intervals whose key has one field. The ranges
+    /// must be sorted and must not touch.
     pub fn add_ranges<'a>(
         &mut self,
         table: &Table,

@@ -1,5 +1,5 @@
-//! The elements of a table as the kernel holds them: desired and observed elements are compared as bytes, and nothing has
-//! to be parsed back into types.
+//! The elements of a table as the kernel holds them: desired and observed elements are compared as bytes, and
+//! nothing has to be parsed back into types.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -49,7 +49,8 @@ impl Contents {
         matches!(self.0.get(&slot(map, key)), Some(Value::Data(data)) if data == value.as_bytes())
     }
 
-    /// The changes that turn `held` into this. Deletions come first: the kernel replaces a value by deleting and adding.
+    /// The changes that turn `held` into this. Deletions come first: the kernel replaces a value by deleting
+    /// and adding.
     pub fn changes_from(&self, held: &Self) -> Vec<Change> {
         let deleted = held
             .0

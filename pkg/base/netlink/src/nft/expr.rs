@@ -8,8 +8,8 @@ use super::object::{Family, Verdict};
 use super::rule::Rule;
 use crate::attr::Writer;
 
-/// Number of a register of four bytes. Wider values fill adjacent registers, and so do the fields of a concatenation, each
-/// padded to whole registers: `nft list ruleset` recognises it by that layout.
+/// Number of a register of four bytes. Wider values fill adjacent registers, and so do the fields of a
+/// concatenation, each padded to whole registers: `nft list ruleset` recognises it by that layout.
 pub(super) type Reg = u32;
 
 /// `NFT_REG32_00`: where matches, keys and values start.
@@ -131,7 +131,8 @@ impl Rule {
         })
     }
 
-    /// Looks up the key in the registers from [`REG`] on: in a set, or in a map that loads its value into `into`.
+    /// Looks up the key in the registers from [`REG`] on: in a set, or in a map that loads its value into
+    /// `into`.
     pub(super) fn lookup(self, set: &str, into: Option<Reg>, invert: bool) -> Self {
         self.expr("lookup", |w| {
             w.text(1, set).be32(2, REG);
@@ -155,8 +156,8 @@ impl Rule {
         })
     }
 
-    /// Writes an address into the IP header, at the offset of its family. The kernel corrects the checksums of the transport
-    /// header and of IPv4's own.
+    /// Writes an address into the IP header, at the offset of its family. The kernel corrects the checksums
+    /// of the transport header and of IPv4's own.
     pub(super) fn set_address(self, address: IpAddr, ipv4_offset: u32, ipv6_offset: u32) -> Self {
         self.immediate(Concat::new().ip(address).as_bytes())
             .store_address(Family::of(address), ipv4_offset, ipv6_offset)

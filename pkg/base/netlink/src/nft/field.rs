@@ -12,8 +12,8 @@ pub enum Field {
     Saddr,
     /// `ip daddr` or `ip6 daddr`.
     Daddr,
-    /// `meta l4proto`. Not in the key of a set of ranges: nft 1.0.6 converts its byte order there, which Linux 7.3 refuses, so that
-    /// a saved ruleset does not load again. See [`Self::CtProtocol`].
+    /// `meta l4proto`. Not in the key of a set of ranges: nft 1.0.6 converts its byte order there, which
+    /// Linux 7.3 refuses, so that a saved ruleset does not load again. See [`Self::CtProtocol`].
     L4Proto,
     /// `ct protocol`: the transport protocol of a tracked connection.
     CtProtocol,
@@ -27,7 +27,8 @@ pub enum Field {
     OriginalSaddr,
     /// `ct reply ip saddr`: the server, after translation.
     ReplySaddr,
-    /// `ct reply proto-src`: the server's port, after translation. `nft` prints it only after a match on the protocol.
+    /// `ct reply proto-src`: the server's port, after translation. `nft` prints it only after a match on the
+    /// protocol.
     ReplySport,
     /// `iifname`
     InLink,
@@ -45,7 +46,8 @@ pub enum Field {
     RandomBelow(u32),
     /// One of `modulus` numbers from `offset` on.
     Choice { by: ChosenBy, modulus: u32, offset: u32 },
-    /// `jhash ip saddr . ip daddr . meta l4proto . th dport mod 2147483647 seed S`; [`client_hash`] computes the same.
+    /// `jhash ip saddr . ip daddr . meta l4proto . th dport mod 2147483647 seed S`; [`client_hash`] computes
+    /// the same.
     ClientHash { seed: u32 },
 }
 

@@ -52,8 +52,8 @@ impl Socket {
         Ok(rules.iter().any(|rule| jumps_to(rule, guest.name)))
     }
 
-    /// Creates or corrects the chain, and inserts a jump at the top of the base chain unless it has one. Returns whether
-    /// anything changed.
+    /// Creates or corrects the chain, and inserts a jump at the top of the base chain unless it has one.
+    /// Returns whether anything changed.
     pub fn ensure_guest(&mut self, guest: &GuestChain) -> Result<bool, Error> {
         if self.holds_guest(guest)? {
             return Ok(false);

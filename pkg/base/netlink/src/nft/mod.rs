@@ -1,8 +1,8 @@
 //! nf_tables over raw netlink, without the program `nft` and without its library.
 //!
-//! Numbers and layouts are those of `include/uapi/linux/netfilter/nf_tables.h` and `nfnetlink.h` (Linux 5.10 and later;
-//! tested on 6.1 and 6.18). User data follows libnftnl 1.2 and nft 1.0.6, so that `nft list ruleset` and
-//! `nft -j list ruleset` print everything in full.
+//! Numbers and layouts are those of `include/uapi/linux/netfilter/nf_tables.h` and `nfnetlink.h` (Linux 5.10
+//! and later; tested on 6.1 and 6.18). User data follows libnftnl 1.2 and nft 1.0.6, so that `nft list
+//! ruleset` and `nft -j list ruleset` print everything in full.
 //!
 //! - [`Table`], [`Chain`], [`Set`] and [`Rule`] are values. Matches and statements are methods of [`Rule`].
 //! - [`Batch`] is a transaction, which [`Socket::commit`] applies completely or not at all.
@@ -13,9 +13,10 @@
 //!
 //! Callers must know four surprises of the kernel and of `nft`:
 //! - To replace the value of a map's element, delete and add it in one batch.
-//! - When a jump or goto is added to a verdict map, the kernel walks *every* verdict map of the table: keep them small.
-//! - `nft` 1.0.6 aborts, for every table of the host, on a concatenation that contains the result of a map lookup
-//!   (`netlink_parse_concat_expr`), and so on a `dynset` that stores one.
+//! - When a jump or goto is added to a verdict map, the kernel walks *every* verdict map of the table: keep
+//!   them small.
+//! - `nft` 1.0.6 aborts, for every table of the host, on a concatenation that contains the result of a map
+//!   lookup (`netlink_parse_concat_expr`), and so on a `dynset` that stores one.
 //! - A dump of a hash set that is still growing, in the second after a large batch, can miss elements.
 
 mod active;

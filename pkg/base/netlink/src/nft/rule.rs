@@ -1,5 +1,5 @@
-//! Rules, spelled as in `nft`: each method appends a match or statement as the expressions that `nft` compiles it to, so
-//! that `nft list ruleset` prints the same words.
+//! Rules, spelled as in `nft`: each method appends a match or statement as the expressions that `nft`
+//! compiles it to, so that `nft list ruleset` prints the same words.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -64,10 +64,11 @@ impl Rule {
         self.load_at(family, fields, REG).0
     }
 
-    /// `update @MAP { KEY timeout T : DATA }`: adds an element, or restarts the timeout of an existing one, whose data stays.
+    /// `update @MAP { KEY timeout T : DATA }`: adds an element, or restarts the timeout of an existing one,
+    /// whose data stays.
     ///
-    /// nft 1.0.6 cannot load a rule again whose key has more than 16 bytes: it aborts (`netlink_gen_map_stmt`). Keys of
-    /// [`Self::update_set`] may be longer.
+    /// nft 1.0.6 cannot load a rule again whose key has more than 16 bytes: it aborts
+    /// (`netlink_gen_map_stmt`). Keys of [`Self::update_set`] may be longer.
     pub fn update(self, family: Family, map: &str, key: &[Field], timeout_ms: u64, data: &[Field]) -> Self {
         self.change_element(family, map, (NFT_DYNSET_OP_UPDATE, Some(timeout_ms)), key, data)
     }
@@ -77,7 +78,8 @@ impl Rule {
         self.change_element(family, set, (NFT_DYNSET_OP_UPDATE, Some(timeout_ms)), key, &[])
     }
 
-    /// `delete @MAP { KEY : DATA }`: deletes the element of that key, if there is one. Its data does not matter.
+    /// `delete @MAP { KEY : DATA }`: deletes the element of that key, if there is one. Its data does not
+    /// matter.
     pub fn delete(self, family: Family, map: &str, key: &[Field], data: &[Field]) -> Self {
         self.change_element(family, map, (NFT_DYNSET_OP_DELETE, None), key, data)
     }
@@ -354,7 +356,8 @@ impl Rule {
         self.numbers("masq", &[])
     }
 
-    /// `snat to ADDRESS fully-random`. Unlike `masquerade`, it keeps a connection whose route moves to another link.
+    /// `snat to ADDRESS fully-random`. Unlike `masquerade`, it keeps a connection whose route moves to
+    /// another link.
     pub fn snat(self, address: IpAddr) -> Self {
         // NFT_NAT_SNAT, NF_NAT_RANGE_PROTO_RANDOM_FULLY
         let attributes = [

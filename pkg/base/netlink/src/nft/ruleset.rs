@@ -76,10 +76,11 @@ impl Ruleset {
         &self.chains
     }
 
-    /// The table's comment: its owner, and a fingerprint of the declaration. It changes with svcnet's version and settings.
+    /// The table's comment: its owner, and a fingerprint of the declaration. It changes with svcnet's version
+    /// and settings.
     pub fn signature(&self) -> String {
-        // DefaultHasher::new() is SipHash with fixed keys: every process of one build gets the same number. Another build may
-        // differ, which costs one rewrite of the table.
+        // DefaultHasher::new() is SipHash with fixed keys: every process of one build gets the same number.
+        // Another build may differ, which costs one rewrite of the table.
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
         format!("{} #{:016x}", self.comment, hasher.finish())

@@ -1,5 +1,5 @@
-//! User data that `nft` stores with objects in order to print them. The kernel does not interpret it. Layout as in libnftnl's
-//! `udata.h`: type and length of one byte each, then the value.
+//! User data that `nft` stores with objects in order to print them. The kernel does not interpret it. Layout
+//! as in libnftnl's `udata.h`: type and length of one byte each, then the value.
 
 use std::borrow::Cow;
 
@@ -55,8 +55,8 @@ impl TypeOf {
         Self::NdTarget,
     ];
 
-    /// What `nft` prints, the expression, and its numbers: those of a header field are `enum proto_desc_id` of nft and the index
-    /// in that description.
+    /// What `nft` prints, the expression, and its numbers: those of a header field are `enum proto_desc_id`
+    /// of nft and the index in that description.
     fn parts(self) -> (Cow<'static, str>, u32, Vec<u32>) {
         match self {
             Self::IpSaddr => ("ip saddr".into(), EXPR_PAYLOAD, vec![12, 11]),

@@ -45,7 +45,8 @@ impl Arp {
         }
     }
 
-    /// Announces an address to all hosts. Some update their cache from requests only, others from replies only: send both.
+    /// Announces an address to all hosts. Some update their cache from requests only, others from replies
+    /// only: send both.
     pub fn gratuitous(operation: Operation, address: Ipv4Addr, mac: Mac) -> Self {
         Self {
             destination: BROADCAST,

@@ -1,5 +1,5 @@
-//! Echo requests (RFC 792, RFC 4443), and sockets that measure a path: their packets are never fragmented, and they ignore the
-//! path MTU that the kernel has learned (`IP_PMTUDISC_PROBE`, ip(7)).
+//! Echo requests (RFC 792, RFC 4443), and sockets that measure a path: their packets are never fragmented,
+//! and they ignore the path MTU that the kernel has learned (`IP_PMTUDISC_PROBE`, ip(7)).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,7 +20,8 @@ const REPLY_LENGTH: usize = 60 + ICMP_LENGTH + TOKEN_LENGTH;
 /// `IP_PMTUDISC_PROBE`, for both families.
 const PROBE: libc::c_int = 3;
 
-/// An ICMP echo request of `length` bytes whose data begin with the token. The checksum of IPv6 includes the addresses.
+/// An ICMP echo request of `length` bytes whose data begin with the token. The checksum of IPv6 includes the
+/// addresses.
 pub fn request(id: u16, token: [u8; TOKEN_LENGTH], length: usize, ends: (IpAddr, IpAddr)) -> Vec<u8> {
     let mut message = vec![0; length.max(ICMP_LENGTH + TOKEN_LENGTH)];
     message[0] = if ends.1.is_ipv4() { 8 } else { 128 };
@@ -85,8 +86,8 @@ impl EchoSocket {
         let socket = Socket::new(domain, Type::RAW.nonblocking().cloexec(), Some(protocol))?;
         socket.attach_filter(&replies_to(v6, id))?;
         never_fragment(&socket, v6)?;
-        // SAFETY: the socket owns its file descriptor, always returns the same one, and stays in the AsyncFd until both are
-        // dropped.
+        // SAFETY: the socket owns its file descriptor, always returns the same one, and stays in the AsyncFd
+        // until both are dropped.
         let socket = unsafe { AsyncFd::register(socket) }.map_err(io::Error::from)?;
         Ok(Self { socket, v6 })
     }
@@ -152,8 +153,8 @@ fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
     }
 }
 
-/// A classic BPF program that accepts echo replies with this ID. A raw IPv4 socket receives the IP header too, an IPv6 one does
-/// not.
+/// A classic BPF program that accepts echo replies with this ID. A raw IPv4 socket receives the IP header
+/// too, an IPv6 one does not.
 fn replies_to(v6: bool, id: u16) -> Vec<SockFilter> {
     const HEADER_LENGTH_TO_X: u16 = 0xb1;
     const ZERO_TO_X: u16 = 0x01;

@@ -1,5 +1,6 @@
-//! Raw frames on a link: ARP (RFC 826, RFC 5227) and IPv6 neighbour discovery (RFC 4861), for programs that answer in place of
-//! the kernel, and echo requests. Sockets deliver only frames of their protocol that are addressed to this host.
+//! Raw frames on a link: ARP (RFC 826, RFC 5227) and IPv6 neighbour discovery (RFC 4861), for programs that
+//! answer in place of the kernel, and echo requests. Sockets deliver only frames of their protocol that are
+//! addressed to this host.
 
 pub mod arp;
 pub mod echo;
@@ -37,7 +38,8 @@ fn checksum(parts: &[&[u8]]) -> u16 {
     !u16::try_from(sum).unwrap_or_default()
 }
 
-/// The checksum of an ICMPv6 message with its pseudo-header (RFC 8200, section 8.1); 0 if the message holds a valid one.
+/// The checksum of an ICMPv6 message with its pseudo-header (RFC 8200, section 8.1); 0 if the message holds a
+/// valid one.
 pub(crate) fn icmpv6_checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
     let ends = [source.octets(), destination.octets()];

@@ -149,7 +149,8 @@ impl Ndp {
     }
 }
 
-/// The multicast group for solicitations of an address: ff02::1:ff00:0 with its last 24 bits (RFC 4291, 2.7.1).
+/// The multicast group for solicitations of an address: ff02::1:ff00:0 with its last 24 bits (RFC 4291,
+/// 2.7.1).
 pub fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b] = address.segments();
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | (a & 0xff), b)

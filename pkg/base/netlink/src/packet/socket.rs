@@ -52,8 +52,8 @@ impl LinkSocket {
         self.index
     }
 
-    /// Waits for a frame, truncates it to the buffer, and returns its length. It keeps waiting while the link is down, and forever
-    /// after the link is deleted.
+    /// Waits for a frame, truncates it to the buffer, and returns its length. It keeps waiting while the link
+    /// is down, and forever after the link is deleted.
     pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
         use std::io::Read as _;
         loop {
@@ -103,8 +103,8 @@ impl Protocol {
     }
 }
 
-// Values of `skb->pkt_type`: 0 for frames to this host, 1 broadcast, 2 multicast, 3 to other hosts (or of VLANs without a link
-// here), 4 outgoing.
+// Values of `skb->pkt_type`: 0 for frames to this host, 1 broadcast, 2 multicast, 3 to other hosts (or of
+// VLANs without a link here), 4 outgoing.
 const PACKET_BROADCAST: u32 = 1;
 const PACKET_MULTICAST: u32 = 2;
 /// SKF_AD_OFF + SKF_AD_PKTTYPE: `skb->pkt_type` in classic BPF.
@@ -112,8 +112,8 @@ const PACKET_TYPE_AT: u32 = 0xffff_f000 + 4;
 const HALF: u16 = 0x28;
 const BYTE: u16 = 0x30;
 
-/// A classic BPF program that accepts a frame if its packet type is at most `type_max` and the field at each offset has one of
-/// the values.
+/// A classic BPF program that accepts a frame if its packet type is at most `type_max` and the field at each
+/// offset has one of the values.
 fn filter(type_max: u32, fields: &[(u16, u32, &[u32])]) -> Vec<SockFilter> {
     const JUMP_GREATER: u16 = 0x25;
     const JUMP_EQUAL: u16 = 0x15;
@@ -142,8 +142,8 @@ fn filter(type_max: u32, fields: &[(u16, u32, &[u32])]) -> Vec<SockFilter> {
 
 fn link_address(index: u32, protocol: Protocol) -> io::Result<SockAddr> {
     let index = i32::try_from(index).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-    // SAFETY: the storage is zeroed and, as `sockaddr_storage`, large and aligned enough for every address family;
-    // the family and the length that are left in it are those of a `sockaddr_ll`.
+    // SAFETY: the storage is zeroed and, as `sockaddr_storage`, large and aligned enough for every address
+    // family; the family and the length that are left in it are those of a `sockaddr_ll`.
     let ((), address) = unsafe {
         SockAddr::try_init(|storage, length| {
             let link = &mut *storage.cast::<libc::sockaddr_ll>();

@@ -1,5 +1,5 @@
-//! A TLS verifier that accepts any certificate for which the peer has the key. Used for pods, whose certificates are signed by CAs
-//! that svcnet does not know.
+//! A TLS verifier that accepts any certificate for which the peer has the key. Used for pods, whose
+//! certificates are signed by CAs that svcnet does not know.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,17 +1,18 @@
-//! Verifies certificates on a host whose clock may be wrong: a small board without a battery starts in 1970, or at the
-//! time of its last shutdown, and cannot set its clock while it is offline.
+//! Verifies certificates on a host whose clock may be wrong: a small board without a battery starts in 1970,
+//! or at the time of its last shutdown, and cannot set its clock while it is offline.
 //!
-//! The cluster's CA backdates certificates and never postdates them. So if one of its certificates is "not valid yet",
-//! the clock is behind, and the certificate's validity has already begun. It is then verified as of that moment, with
-//! all other checks: signature, names, purpose and expiry.
+//! The cluster's CA backdates certificates and never postdates them. So if one of its certificates is "not
+//! valid yet", the clock is behind, and the certificate's validity has already begun. It is then verified as
+//! of that moment, with all other checks: signature, names, purpose and expiry.
 //!
-//! This accepts only certificates that a host with a correct clock would accept too, except for expired ones, as on any
-//! host whose clock is behind. It applies only to svcnet's own CAs. With another CA in the kubeconfig, a certificate
-//! that is not valid yet is rejected with a message about the clock.
+//! This accepts only certificates that a host with a correct clock would accept too, except for expired ones,
+//! as on any host whose clock is behind. It applies only to svcnet's own CAs. With another CA in the
+//! kubeconfig, a certificate that is not valid yet is rejected with a message about the clock.
 //!
-//! If an API server's certificate seems expired, this host's clock is ahead or the server's is behind, since a server renews
-//! it by its own clock. It is accepted too: its key is stored next to the CA's key, so its expiry protects nothing. Whether an
-//! expired client certificate is accepted is up to the server ([`Extensions`]).
+//! If an API server's certificate seems expired, this host's clock is ahead or the server's is behind, since
+//! a server renews it by its own clock. It is accepted too: its key is stored next to the CA's key, so its
+//! expiry protects nothing. Whether an expired client certificate is accepted is up to the server
+//! ([`Extensions`]).
 
 use std::fmt::Debug;
 use std::sync::{Arc, Once};
@@ -38,8 +39,8 @@ pub(crate) fn behind() -> String {
     format!("this host's clock says {today}, before the certificate becomes valid: set the clock")
 }
 
-/// Verifies at the current time, or if the clock is behind, at the beginning of the certificate's validity. A certificate that
-/// `is_extended` is verified at the end of its validity once that has passed.
+/// Verifies at the current time, or if the clock is behind, at the beginning of the certificate's validity. A
+/// certificate that `is_extended` is verified at the end of its validity once that has passed.
 fn leniently<T>(
     now: UnixTime,
     is_extended: impl Fn() -> bool,

@@ -1,8 +1,8 @@
 //! Creates API clients from kubeconfigs.
 //!
-//! Unlike kube's default client, they notice within seconds when the server is unreachable, resolve names without the C
-//! library (for the static binary), use any of several servers, do not log each failed attempt, present a renewed
-//! certificate without a restart, and work while this host's clock is behind.
+//! Unlike kube's default client, they notice within seconds when the server is unreachable, resolve names
+//! without the C library (for the static binary), use any of several servers, do not log each failed attempt,
+//! present a renewed certificate without a restart, and work while this host's clock is behind.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

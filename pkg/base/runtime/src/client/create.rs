@@ -7,7 +7,8 @@ use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Creates an object, and returns its metadata. `object` needs neither `apiVersion` nor `kind`, and may have fields that `K` lacks.
+/// Creates an object, and returns its metadata. `object` needs neither `apiVersion` nor `kind`, and may have
+/// fields that `K` lacks.
 pub async fn create<K: Resource<DynamicType = ()>>(
     client: &kube::Client,
     mut object: Value,

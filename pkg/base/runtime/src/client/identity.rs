@@ -1,5 +1,5 @@
-//! Presents the client certificate of a kubeconfig, which is read again for each connection, so that a renewed one
-//! needs no restart.
+//! Presents the client certificate of a kubeconfig, which is read again for each connection, so that a
+//! renewed one needs no restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! Reads kubeconfigs in every form that kubectl accepts: saved by any editor, with base64 over several lines, with
-//! empty fields, and with tokens and certificates in separate files.
+//! Reads kubeconfigs in every form that kubectl accepts: saved by any editor, with base64 over several lines,
+//! with empty fields, and with tokens and certificates in separate files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,8 +33,8 @@ pub enum Error {
     Field { field: &'static str, why: &'static str },
 }
 
-/// Reads a kubeconfig and the certificates and keys of its current context, which are then in the `…-data` fields.
-/// Other file names are made absolute.
+/// Reads a kubeconfig and the certificates and keys of its current context, which are then in the `…-data`
+/// fields. Other file names are made absolute.
 pub fn read(path: &Path) -> Result<Kubeconfig, Error> {
     let text = svcnet_text::read(path)?;
     let dir = path.parent().unwrap_or(Path::new(""));

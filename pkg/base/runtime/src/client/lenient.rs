@@ -1,8 +1,8 @@
 //! Decodes everything that an API server can store.
 //!
-//! Go's decoder accepts more than the Rust types do: null for any value, a condition without a time, and the last day of
-//! the year 9999. An object that fails to decode is normalized to what Go would make of it, and decoded again. Valid
-//! objects cost nothing extra.
+//! Go's decoder accepts more than the Rust types do: null for any value, a condition without a time, and the
+//! last day of the year 9999. An object that fails to decode is normalized to what Go would make of it, and
+//! decoded again. Valid objects cost nothing extra.
 
 use std::future::Future;
 
@@ -43,8 +43,8 @@ pub async fn request<K: DeserializeOwned>(
 
 /// Reads that use the lenient decoder.
 pub trait Lenient<K: Clone> {
-    /// Like `Api::list`, but one object cannot fail the list: an undecodable one is logged and left out. Callers must
-    /// therefore not delete anything because the list lacks it.
+    /// Like `Api::list`, but one object cannot fail the list: an undecodable one is logged and left out.
+    /// Callers must therefore not delete anything because the list lacks it.
     fn list_leniently(
         &self,
         params: &ListParams,

@@ -1,8 +1,9 @@
 //! Limits the nesting of the JSON in lists and watches.
 //!
-//! serde_json fails beyond 128 levels, whereas Go accepts 10,000, and any client can store them in a schemaless field such
-//! as `managedFields[].fieldsV1`. One such object would fail every list of its kind. No field that svcnet reads is that
-//! deep, so the arrays and objects at the limit are emptied before the text is parsed.
+//! serde_json fails beyond 128 levels, whereas Go accepts 10,000, and any client can store them in a
+//! schemaless field such as `managedFields[].fieldsV1`. One such object would fail every list of its kind. No
+//! field that svcnet reads is that deep, so the arrays and objects at the limit are emptied before the text
+//! is parsed.
 
 use std::borrow::Cow;
 

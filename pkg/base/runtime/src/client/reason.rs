@@ -34,7 +34,8 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// Removes what kube and rustls add for developers: the API's whole response after its message, and links to documentation.
+/// Removes what kube and rustls add for developers: the API's whole response after its message, and links to
+/// documentation.
 pub fn short(mut text: String) -> String {
     if let Some((before, answer)) = text.split_once("ApiError: ") {
         let message = answer.split(" (Status {").next().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Resolves the host names of API servers without the C library, because a static binary cannot use the host's NSS
-//! modules.
+//! Resolves the host names of API servers without the C library, because a static binary cannot use the
+//! host's NSS modules.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -132,8 +132,8 @@ fn lookup_hosts_file(text: &str, host: &str) -> Vec<SocketAddr> {
     lines.collect()
 }
 
-/// Sockets for link-local name servers, because the resolver's configuration has no field for the link. All resolvers use this
-/// type, so that the binary contains hickory's code only once.
+/// Sockets for link-local name servers, because the resolver's configuration has no field for the link. All
+/// resolvers use this type, so that the binary contains hickory's code only once.
 #[derive(Clone, Default)]
 pub struct Scoped {
     tokio: TokioRuntimeProvider,

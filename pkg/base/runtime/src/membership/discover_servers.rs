@@ -1,5 +1,6 @@
-//! Discovers the servers of a cluster from the endpoints of the Service `kubernetes`, so that an agent can fail over to servers
-//! that its kubeconfig does not name. They are stored next to the kubeconfig, where clients read them, also after a restart.
+//! Discovers the servers of a cluster from the endpoints of the Service `kubernetes`, so that an agent can
+//! fail over to servers that its kubeconfig does not name. They are stored next to the kubeconfig, where
+//! clients read them, also after a restart.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -13,7 +14,8 @@ use crate::backoff::Backoff;
 use crate::client::servers;
 use crate::{Change, Context, Scope};
 
-/// Subscribes to EndpointSlices, and returns the task that stores the servers for a node's kubeconfig until shutdown.
+/// Subscribes to EndpointSlices, and returns the task that stores the servers for a node's kubeconfig until
+/// shutdown.
 pub fn discover_servers(
     context: &Context,
     kubeconfig: &Path,

@@ -1,9 +1,10 @@
 //! Distinguishes hosts with the same name, such as cloned machines.
 //!
-//! A clone has the host name, /etc/machine-id and data directory of its original. It differs in its boot (the kernel's
-//! boot_id, and the network namespace for containers that share a kernel) and in its MAC address, which must be unique
-//! on a network. A host keeps its MAC address over a reboot or a new installation, and its boot when its link or
-//! address changes. So two identities belong to the same host if either part is equal.
+//! A clone has the host name, /etc/machine-id and data directory of its original. It differs in its boot (the
+//! kernel's boot_id, and the network namespace for containers that share a kernel) and in its MAC address,
+//! which must be unique on a network. A host keeps its MAC address over a reboot or a new installation, and
+//! its boot when its link or address changes. So two identities belong to the same host if either part is
+//! equal.
 
 use std::fmt;
 use std::fmt::Write as _;

@@ -1,8 +1,8 @@
 //! Joins a cluster with a token.
 //!
-//! The token contains the hash of the cluster's CA certificate. The server sends that certificate with its own, and
-//! the client closes the connection unless the hash matches and the CA has signed the server's certificate. So the
-//! client only talks to servers of the cluster that created the token.
+//! The token contains the hash of the cluster's CA certificate. The server sends that certificate with its
+//! own, and the client closes the connection unless the hash matches and the CA has signed the server's
+//! certificate. So the client only talks to servers of the cluster that created the token.
 
 use std::error::Error;
 use std::fmt::Write as _;

@@ -1,7 +1,8 @@
-//! Renews a node's certificate through the API before it expires. The old certificate authenticates the request.
+//! Renews a node's certificate through the API before it expires. The old certificate authenticates the
+//! request.
 //!
-//! The server's clock decides when a certificate expires, so it also decides when the renewal is due. This host's clock may be
-//! wrong.
+//! The server's clock decides when a certificate expires, so it also decides when the renewal is due. This
+//! host's clock may be wrong.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -228,8 +229,8 @@ mod tests {
         assert_eq!(read(&path), read(&wanted));
     }
 
-    /// Checks a certificate that is valid between two years, against a server whose clock shows `date` and that issues the
-    /// same certificate again. Returns the number of renewals.
+    /// Checks a certificate that is valid between two years, against a server whose clock shows `date` and
+    /// that issues the same certificate again. Returns the number of renewals.
     async fn renewals(valid: std::ops::Range<i32>, date: &'static str) -> usize {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::default();

@@ -1,8 +1,8 @@
-//! Finds nodes that have the same address, such as machines behind separate NATs: each VirtualBox machine of Vagrant
-//! is 10.0.2.15.
+//! Finds nodes that have the same address, such as machines behind separate NATs: each VirtualBox machine of
+//! Vagrant is 10.0.2.15.
 //!
-//! The node of a server keeps the address, because agents reach the server there. Otherwise, the node that registered first does. All
-//! nodes evaluate the same Nodes, so they agree.
+//! The node of a server keeps the address, because agents reach the server there. Otherwise, the node that
+//! registered first does. All nodes evaluate the same Nodes, so they agree.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Limits on open connections.
 //!
 //! A client can open connections without sending anything. Without limits, it could use up the process's file
-//! descriptors, which DNS over TCP, the CNI socket and the API need too. So each kind of listener has a limit, and each
-//! client address may use at most a quarter of it.
+//! descriptors, which DNS over TCP, the CNI socket and the API need too. So each kind of listener has a
+//! limit, and each client address may use at most a quarter of it.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -14,7 +14,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 const FILES_MAX: u64 = 1 << 20;
 const HEALTH_MAX: usize = 1024;
 
-/// The limit of open file descriptors. The first call raises the soft limit, usually 1,024, to the hard limit.
+/// The limit of open file descriptors. The first call raises the soft limit, usually 1,024, to the hard
+/// limit.
 pub fn files_max() -> usize {
     static FILES: LazyLock<usize> = LazyLock::new(|| {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));

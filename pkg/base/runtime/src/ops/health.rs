@@ -55,7 +55,8 @@ impl Health {
         component
     }
 
-    /// Whether all components are ready, and the text of `/readyz`: `[+]proxy ok`, `[-]dns failed: no address yet`.
+    /// Whether all components are ready, and the text of `/readyz`: `[+]proxy ok`, `[-]dns failed: no address
+    /// yet`.
     pub fn report(&self) -> (bool, String) {
         let components = self.lock();
         let mut text = String::new();

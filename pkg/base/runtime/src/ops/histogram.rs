@@ -1,8 +1,8 @@
 //! Histograms for code that records hundreds of thousands of values a second.
 //!
-//! Histograms of the `metrics` crate keep every value until the next upkeep. Here, each thread counts in plain numbers
-//! ([`Pending`]) and adds them to the shared histogram in batches. There is one histogram for each name and set of
-//! labels.
+//! Histograms of the `metrics` crate keep every value until the next upkeep. Here, each thread counts in
+//! plain numbers ([`Pending`]) and adds them to the shared histogram in batches. There is one histogram for
+//! each name and set of labels.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -26,7 +26,8 @@ struct Buckets {
 pub struct Histogram(Arc<Buckets>);
 
 impl Histogram {
-    /// Returns the histogram with this name and these labels. `bounds` are the ascending upper bounds of the buckets.
+    /// Returns the histogram with this name and these labels. `bounds` are the ascending upper bounds of the
+    /// buckets.
     pub fn new(name: &'static str, labels: &[(&str, &str)], bounds: &'static [f64]) -> Self {
         let labels: Vec<String> = labels
             .iter()

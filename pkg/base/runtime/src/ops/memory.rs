@@ -1,7 +1,7 @@
 //! Returns free memory to the kernel.
 //!
-//! After startup or a large list, the C library keeps the memory that was needed for it. So the process checks its size
-//! regularly, and returns free memory when the size has grown and become stable.
+//! After startup or a large list, the C library keeps the memory that was needed for it. So the process
+//! checks its size regularly, and returns free memory when the size has grown and become stable.
 
 use std::time::Duration;
 

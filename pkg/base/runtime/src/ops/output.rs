@@ -1,7 +1,8 @@
 //! Writes to standard output and standard error without blocking the process.
 //!
-//! `println!` and `eprintln!` panic if the pipe is closed and block if it is full, which must not stop a node's network
-//! or delay its shutdown. So a separate thread writes the lines, and drops them if too many are queued.
+//! `println!` and `eprintln!` panic if the pipe is closed and block if it is full, which must not stop a
+//! node's network or delay its shutdown. So a separate thread writes the lines, and drops them if too many
+//! are queued.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};

@@ -25,8 +25,8 @@ pub struct Peer {
     pub to: SocketAddr,
 }
 
-/// Serves the routes until the future is dropped. Unlike `axum::serve`, it limits the number of connections and the
-/// time for requests.
+/// Serves the routes until the future is dropped. Unlike `axum::serve`, it limits the number of connections
+/// and the time for requests.
 pub async fn serve(listener: TcpListener, router: Router) {
     let connections = Connections::health();
     loop {

@@ -22,7 +22,8 @@ pub enum LogFormat {
 #[error("telemetry is already set up")]
 pub struct AlreadySetUp;
 
-/// Logs to standard error. `filter` is a level such as `info`, or `tracing` directives such as `svcnet_proxy=debug`.
+/// Logs to standard error. `filter` is a level such as `info`, or `tracing` directives such as
+/// `svcnet_proxy=debug`.
 pub fn log_to_stderr(filter: &str, format: LogFormat) -> Result<(), AlreadySetUp> {
     let filter = EnvFilter::try_new(directives(filter)).unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt()
@@ -36,8 +37,8 @@ pub fn log_to_stderr(filter: &str, format: LogFormat) -> Result<(), AlreadySetUp
     .map_err(|_| AlreadySetUp)
 }
 
-/// A level applies to svcnet's crates, whose names start with `svcnet`. Libraries log warnings, except those whose
-/// warnings svcnet reports itself.
+/// A level applies to svcnet's crates, whose names start with `svcnet`. Libraries log warnings, except those
+/// whose warnings svcnet reports itself.
 fn directives(filter: &str) -> String {
     let svcnet = if filter.contains('=') { "info," } else { "" };
     format!("warn,kube_client=error,kube_runtime=error,svcnet={svcnet}{filter}")

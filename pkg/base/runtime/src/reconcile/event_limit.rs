@@ -1,4 +1,5 @@
-//! Limits the rate of Events about each object, with the parameters of client-go's `EventSourceObjectSpamFilter`.
+//! Limits the rate of Events about each object, with the parameters of client-go's
+//! `EventSourceObjectSpamFilter`.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,8 +1,8 @@
 //! Kubernetes Events, which report to users what a role did or could not do. `kubectl describe` shows them.
 //!
-//! Roles do not wait for them. An Event is lost if the queue is full, if the server rejects it, or if the server is down for some
-//! seconds. A repeated Event increments the count of the first one. Each object gets a burst of 25 Events of each type, and then one
-//! every five minutes.
+//! Roles do not wait for them. An Event is lost if the queue is full, if the server rejects it, or if the
+//! server is down for some seconds. A repeated Event increments the count of the first one. Each object gets
+//! a burst of 25 Events of each type, and then one every five minutes.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

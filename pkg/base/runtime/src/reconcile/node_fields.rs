@@ -26,8 +26,8 @@ pub struct NodePart<D, O> {
 }
 
 impl<D: Clone, O: Clone> NodePart<D, O> {
-    /// Writes the strategic merge patches that `plan` returns, until a sender is dropped. Stops if the API does not allow
-    /// it, as with the permissions of kube-proxy.
+    /// Writes the strategic merge patches that `plan` returns, until a sender is dropped. Stops if the API
+    /// does not allow it, as with the permissions of kube-proxy.
     pub async fn keep(mut self, client: kube::Client, node: &str, plan: impl Fn(&D, &O) -> Option<Value>) {
         let nodes = Api::<Node>::all(client);
         let mut backoff = Backoff::default();

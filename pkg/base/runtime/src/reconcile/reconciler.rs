@@ -1,8 +1,9 @@
-//! The loop of a role that keeps something in its desired state: nftables tables, links, an object of the API.
+//! The loop of a role that keeps something in its desired state: nftables tables, links, an object of the
+//! API.
 //!
-//! A role implements how to apply an event to its model and how to sync. [`reconcile`] waits for the initial lists,
-//! coalesces bursts of events, retries with back-off, logs a failure and its recovery once, and updates the role's
-//! readiness.
+//! A role implements how to apply an event to its model and how to sync. [`reconcile`] waits for the initial
+//! lists, coalesces bursts of events, retries with back-off, logs a failure and its recovery once, and
+//! updates the role's readiness.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Watches objects as JSON text. kube's watch generates about 100 kB of code for each type of objects, so all kinds share
-//! this type.
+//! Watches objects as JSON text. kube's watch generates about 100 kB of code for each type of objects, so all
+//! kinds share this type.
 
 use std::borrow::Cow;
 

@@ -68,7 +68,8 @@ impl<V> Default for Index<V> {
 impl<V: PartialEq> Index<V> {
     /// Applies a change and returns the differences, removed objects first.
     ///
-    /// `reduce` turns an object into its entry, or returns `None` for an object that is irrelevant to the role.
+    /// `reduce` turns an object into its entry, or returns `None` for an object that is irrelevant to the
+    /// role.
     pub fn take<K>(&mut self, change: Change<K>, reduce: impl Fn(&K) -> Option<V>) -> Vec<Update<V>>
     where
         K: Resource,
@@ -76,7 +77,8 @@ impl<V: PartialEq> Index<V> {
         self.take_with(change, |object, _| reduce(object))
     }
 
-    /// Like [`take`](Self::take), for entries that depend on the one before, such as the last valid state of an object.
+    /// Like [`take`](Self::take), for entries that depend on the one before, such as the last valid state of
+    /// an object.
     pub fn take_with<K>(
         &mut self,
         change: Change<K>,

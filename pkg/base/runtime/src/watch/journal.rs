@@ -1,11 +1,11 @@
 //! Stores the last known objects of one kind, so that a node can boot without its server.
 //!
-//! Each line is an event: `+`, the object's key and the object as JSON, or `-` and the key. A list replaces the file
-//! (written to another name, then renamed); single changes are appended. The file is compacted when most of its lines
-//! are outdated.
+//! Each line is an event: `+`, the object's key and the object as JSON, or `-` and the key. A list replaces
+//! the file (written to another name, then renamed); single changes are appended. The file is compacted when
+//! most of its lines are outdated.
 //!
-//! Lines that do not parse are ignored, such as the last one after a crash. The next list from the server corrects the
-//! file, so it is never synced to disk.
+//! Lines that do not parse are ignored, such as the last one after a crash. The next list from the server
+//! corrects the file, so it is never synced to disk.
 //!
 //! Only root may read it, because other users of the host may have no access to the API.
 

@@ -1,4 +1,5 @@
-//! The kinds that roles watch. The code for watching each kind is compiled here once, instead of in each role's crate.
+//! The kinds that roles watch. The code for watching each kind is compiled here once, instead of in each
+//! role's crate.
 
 use std::any::Any;
 use std::path::Path;
@@ -81,7 +82,8 @@ impl Watched for PodWithRequests {
     }
 }
 
-/// The kinds of the Gateway API. They share one type, whose fields the ingress reads itself, to keep the binary small.
+/// The kinds of the Gateway API. They share one type, whose fields the ingress reads itself, to keep the
+/// binary small.
 impl Watched for DynamicObject {
     const ABSENCE: Option<&'static str> = Some(
         "some kinds of the Gateway API have no effect: the API does not serve them in their current versions, or this user \

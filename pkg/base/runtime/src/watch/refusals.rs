@@ -1,5 +1,5 @@
-//! The kinds that this user may not watch, for `svcnet status`: roles continue with the last known objects, so nothing else
-//! shows that these are outdated.
+//! The kinds that this user may not watch, for `svcnet status`: roles continue with the last known objects,
+//! so nothing else shows that these are outdated.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! Removes the fields of watched objects that no role reads, as soon as an object is decoded. They may contain
-//! passwords, and take up most of the memory.
+//! Removes the fields of watched objects that no role reads, as soon as an object is decoded. They may
+//! contain passwords, and take up most of the memory.
 
 use k8s_openapi::Metadata;
 use k8s_openapi::api::core::v1::Node;

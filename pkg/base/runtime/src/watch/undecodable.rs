@@ -1,7 +1,7 @@
 //! Watched objects that even the [lenient](crate::client::lenient) decoder rejects.
 //!
-//! Such an object is unknown, not deleted. Its changes are skipped, so subscribers keep its last good state. A list
-//! contains that state if there is a journal, and otherwise a [placeholder](is_placeholder).
+//! Such an object is unknown, not deleted. Its changes are skipped, so subscribers keep its last good state.
+//! A list contains that state if there is a journal, and otherwise a [placeholder](is_placeholder).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! Objects of any kind with all their fields, for controllers that copy labels, annotations and templates to other objects.
+//! Objects of any kind with all their fields, for controllers that copy labels, annotations and templates to
+//! other objects.
 
 use std::borrow::Cow;
 

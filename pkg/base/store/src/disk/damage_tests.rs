@@ -1,5 +1,5 @@
-//! Seeded random histories and damage, compared with a model and with sled itself. `SVCNET_STORE_SEEDS` sets the number of
-//! histories.
+//! Seeded random histories and damage, compared with a model and with sled itself. `SVCNET_STORE_SEEDS` sets
+//! the number of histories.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! Power failures, simulated on copies of the files: synced data is there, and any part of the rest may be missing.
+//! Power failures, simulated on copies of the files: synced data is there, and any part of the rest may be
+//! missing.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,9 +1,9 @@
 //! The format of objects in etcd.
 //!
-//! An object contains its revision, which etcd only returns after the write. So the stored value is the [`Template`]: a byte
-//! for the format (1), the position of the revision (4 bytes, big endian), and the bytes around it. Readers insert the
-//! revision that etcd returns with each value. Objects of encrypted collections are encrypted as a whole, and authenticated
-//! with their key.
+//! An object contains its revision, which etcd only returns after the write. So the stored value is the
+//! [`Template`]: a byte for the format (1), the position of the revision (4 bytes, big endian), and the bytes
+//! around it. Readers insert the revision that etcd returns with each value. Objects of encrypted collections
+//! are encrypted as a whole, and authenticated with their key.
 
 use std::sync::Arc;
 

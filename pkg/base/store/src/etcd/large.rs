@@ -1,12 +1,14 @@
 //! Transactions with more operations than etcd allows: a Service with 130 node ports has 131.
 //!
-//! etcd limits the comparisons and operations of a transaction (`--max-txn-ops`, 128 by default), but counts those of nested
-//! transactions separately. So the operations go into nested transactions without conditions. Conditions cannot, as a nested
-//! transaction that fails does not undo the others. Instead of one comparison per object, there is one per collection: that
-//! nothing in it was written after the revision in memory, where everything is as expected. If another server has written to
-//! the collection in the meantime, the transaction is repeated with the new state.
+//! etcd limits the comparisons and operations of a transaction (`--max-txn-ops`, 128 by default), but counts
+//! those of nested transactions separately. So the operations go into nested transactions without conditions.
+//! Conditions cannot, as a nested transaction that fails does not undo the others. Instead of one comparison
+//! per object, there is one per collection: that nothing in it was written after the revision in memory,
+//! where everything is as expected. If another server has written to the collection in the meantime, the
+//! transaction is repeated with the new state.
 //!
-//! The result is the same as with many operations at the top level, so servers of earlier releases see no difference.
+//! The result is the same as with many operations at the top level, so servers of earlier releases see no
+//! difference.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +37,8 @@ pub(super) fn is_large(writes: &[Write]) -> bool {
     writes.iter().map(|write| 1 + write.guards.len()).sum::<usize>() > OPERATIONS_MAX
 }
 
-/// Whether the comparison of its collection covers a write. It does not notice a record that another server has deleted,
-/// which only matters if the write replaces one.
+/// Whether the comparison of its collection covers a write. It does not notice a record that another server
+/// has deleted, which only matters if the write replaces one.
 fn is_covered(write: &Write) -> bool {
     matches!(
         (&write.change, write.expect),

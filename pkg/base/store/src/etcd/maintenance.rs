@@ -20,7 +20,8 @@ use crate::memory::Shared;
 /// Interval of compactions, and so the minimum time for which a revision is kept (kube-apiserver's
 /// `--etcd-compaction-interval`).
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// How long a record outlives its server, in seconds. Pods are routed to a failed server for that long, so it equals a node's Lease.
+/// How long a record outlives its server, in seconds. Pods are routed to a failed server for that long, so it
+/// equals a node's Lease.
 const PRESENCE_TTL_SECS: i64 = 6;
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to register at another member before the record expires.

@@ -10,21 +10,22 @@
 //! | PREFIX `/m/…` | [`SharedValues`], such as the cluster's keys |
 //!
 //! # Reads
-//! Every server has all objects in memory, filled by one list at start and one watch afterwards ([`watcher`]). Revisions are
-//! etcd's, plus an offset if the store was restored from a snapshot ([`revisions`]). Memory lags slightly behind:
-//! [`Etcd::sync`] asks etcd for its revision (linearized, one request for all concurrent callers) and returns when memory
-//! has reached it.
+//! Every server has all objects in memory, filled by one list at start and one watch afterwards
+//! ([`watcher`]). Revisions are etcd's, plus an offset if the store was restored from a snapshot
+//! ([`revisions`]). Memory lags slightly behind: [`Etcd::sync`] asks etcd for its revision (linearized, one
+//! request for all concurrent callers) and returns when memory has reached it.
 //!
 //! # Writes
-//! A transaction compares the revisions of the object and of those it relies on, and puts or deletes. It is acknowledged
-//! when etcd has it on the disks of a quorum, and memory has it too. If the connection breaks in between, the result is
-//! unknown, which the caller learns ([`CommitError::Unknown`]), as a blind retry could apply the write twice.
+//! A transaction compares the revisions of the object and of those it relies on, and puts or deletes. It is
+//! acknowledged when etcd has it on the disks of a quorum, and memory has it too. If the connection breaks in
+//! between, the result is unknown, which the caller learns ([`CommitError::Unknown`]), as a blind retry could
+//! apply the write twice.
 //!
 //! # What will not scale
 //! As for the embedded store, all objects are in the memory of each server.
 //!
-//! The etcd client is hand-written: a dozen messages over HTTP/2, which svcnet has anyway. The crate `etcd-client` needs
-//! `protoc` to build.
+//! The etcd client is hand-written: a dozen messages over HTTP/2, which svcnet has anyway. The crate
+//! `etcd-client` needs `protoc` to build.
 
 mod channel;
 mod codec;
@@ -68,10 +69,11 @@ pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(8);
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long closing waits for cleanup. Leases expire by themselves later.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// If memory does not reach a revision within this time, another user of the etcd may have written it, and the store writes
-/// a value to pass it.
+/// If memory does not reach a revision within this time, another user of the etcd may have written it, and
+/// the store writes a value to pass it.
 const PROGRESS_AFTER: Duration = Duration::from_millis(100);
-/// How long a full etcd is reported after it has refused a write. The controllers' Lease is written more often.
+/// How long a full etcd is reported after it has refused a write. The controllers' Lease is written more
+/// often.
 const FULL_REPORTED_FOR: Duration = Duration::from_secs(5);
 /// Part of etcd's message while its NOSPACE alarm is raised.
 const NO_SPACE: &str = "space exceeded";

@@ -1,9 +1,9 @@
 //! Restores a snapshot to an etcd.
 //!
-//! The objects are written in many transactions. During this, a mark in etcd prevents servers from opening the incomplete
-//! store. Objects get new revisions, far above those of the snapshot and of the previous store
-//! ([`revisions`](super::revisions)). So clients with an older revision are behind the history of all servers, and list
-//! again.
+//! The objects are written in many transactions. During this, a mark in etcd prevents servers from opening
+//! the incomplete store. Objects get new revisions, far above those of the snapshot and of the previous store
+//! ([`revisions`](super::revisions)). So clients with an older revision are behind the history of all
+//! servers, and list again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ use crate::value::Template;
 
 /// The mark, among the values that servers share.
 const MARK: &str = "restoring";
-/// Limits of one transaction: below etcd's defaults of 128 operations (`--max-txn-ops`) and 1.5 MiB (`--max-request-bytes`),
-/// except for a single larger object.
+/// Limits of one transaction: below etcd's defaults of 128 operations (`--max-txn-ops`) and 1.5 MiB
+/// (`--max-request-bytes`), except for a single larger object.
 const OPERATIONS_MAX: usize = 100;
 const BYTES_MAX: usize = 1 << 20;
 const PAGE: i64 = 1000;
@@ -40,8 +40,8 @@ pub(super) async fn is_in_progress(channel: &Channel, codec: &Codec) -> Result<b
     Ok(!values::read_op(channel, codec, MARK).await?.kvs.is_empty())
 }
 
-/// Writes the objects of a snapshot to an etcd. `template` removes the revision from the bytes of an object. Existing
-/// objects are refused, or deleted with `force`. Fails while a server runs on this etcd.
+/// Writes the objects of a snapshot to an etcd. `template` removes the revision from the bytes of an object.
+/// Existing objects are refused, or deleted with `force`. Fails while a server runs on this etcd.
 pub async fn restore_etcd(
     snapshot: &Path,
     config: &EtcdConfig,

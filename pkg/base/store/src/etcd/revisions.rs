@@ -1,5 +1,6 @@
-//! Revisions as clients see them: those of etcd plus an offset, which grows when a snapshot is restored. A new etcd counts
-//! from one again, and clients would mistake such a number for a revision that they have seen.
+//! Revisions as clients see them: those of etcd plus an offset, which grows when a snapshot is restored. A
+//! new etcd counts from one again, and clients would mistake such a number for a revision that they have
+//! seen.
 
 use super::channel::{CallError, Channel};
 use super::codec::Codec;
@@ -69,7 +70,8 @@ mod tests {
         assert_eq!((none.seen(7), none.to_etcd(7)), (7, 7));
         let moved = none.reach(1000, 10);
         assert_eq!((moved.seen(11), moved.to_etcd(1001)), (1001, 11));
-        // A snapshot of this store is restored to a third one, and an older one to this, whose offset does not decrease.
+        // A snapshot of this store is restored to a third one, and an older one to this, whose offset does
+        // not decrease.
         assert_eq!(moved.reach(500, 12), moved);
         assert_eq!(moved.reach(5000, 12).seen(13), 5001);
         assert_eq!(Revisions::parse(moved.stored().as_bytes()), Some(moved));

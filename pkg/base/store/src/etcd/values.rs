@@ -1,5 +1,5 @@
-//! Values that all servers of an etcd share and that are not objects, such as the cluster's keys. They are read and written
-//! one at a time, before the store is open.
+//! Values that all servers of an etcd share and that are not objects, such as the cluster's keys. They are
+//! read and written one at a time, before the store is open.
 
 use anyhow::anyhow;
 use bytes::Bytes;

@@ -31,7 +31,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// How long a watch may be idle before a progress request is sent, and the timeout of that request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a watch may lag behind a write that another member has acknowledged. Readers wait for it ([`SYNC_TIMEOUT`]).
+/// How long a watch may lag behind a write that another member has acknowledged. Readers wait for it
+/// ([`SYNC_TIMEOUT`]).
 const LAG_MAX: Duration = Duration::from_secs(3);
 /// gRPC's `OUT_OF_RANGE`: etcd has compacted the requested revision.
 const OUT_OF_RANGE: u32 = 11;
@@ -297,8 +298,8 @@ impl EtcdWatcher {
         }
     }
 
-    /// Writes a value that this watch will see after all earlier changes. etcd's own `WatchProgressRequest` is no
-    /// alternative: before 3.4.25 and 3.5.8, its answer may overtake events (etcd issue 15220).
+    /// Writes a value that this watch will see after all earlier changes. etcd's own `WatchProgressRequest`
+    /// is no alternative: before 3.4.25 and 3.5.8, its answer may overtake events (etcd issue 15220).
     fn tick(&self) {
         let (channel, key) = (self.channel.clone(), self.codec.value_key("tick"));
         let put = PutRequest {

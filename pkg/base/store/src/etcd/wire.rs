@@ -1,5 +1,5 @@
-//! The messages of etcd's API that the store uses (`etcdserverpb/rpc.proto` and `mvccpb/kv.proto` of etcd 3.4), with the
-//! same field numbers. Unused fields are omitted, as protocol buffers skip unknown ones.
+//! The messages of etcd's API that the store uses (`etcdserverpb/rpc.proto` and `mvccpb/kv.proto` of etcd
+//! 3.4), with the same field numbers. Unused fields are omitted, as protocol buffers skip unknown ones.
 
 #![allow(
     missing_docs,

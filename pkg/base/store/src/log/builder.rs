@@ -1,7 +1,7 @@
 //! Writes a log that contains each record once.
 //!
-//! Inserting the records through sled would write each about four times, as it consolidates and splits pages, and would hold
-//! a lock that all databases of the process share.
+//! Inserting the records through sled would write each about four times, as it consolidates and splits pages,
+//! and would hold a lock that all databases of the process share.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -102,7 +102,8 @@ impl Builder {
         records.map(|(key, record)| (key, record))
     }
 
-    /// Writes the index and syncs all files. Returns the number of pages, which free pages raise to `pages_min`.
+    /// Writes the index and syncs all files. Returns the number of pages, which free pages raise to
+    /// `pages_min`.
     pub(crate) fn finish(mut self, pages_min: PageId) -> io::Result<PageId> {
         let leaves = std::mem::take(&mut self.leaves).into_iter();
         let mut level: Vec<_> = leaves.map(|(low, leaf)| (low, leaf.page)).collect();
@@ -136,8 +137,8 @@ impl Builder {
         Ok(self.page_count)
     }
 
-    /// Distributes items evenly over at least one node. `first` is the low key and page of the first node, and `following`
-    /// those of the last one's sibling.
+    /// Distributes items evenly over at least one node. `first` is the low key and page of the first node,
+    /// and `following` those of the last one's sibling.
     fn split<T>(
         &mut self,
         first: (Vec<u8>, PageId),
@@ -188,7 +189,8 @@ impl Builder {
         Ok(())
     }
 
-    /// Begins a new segment unless a message with such a body fits, and leaves space for the padding after it.
+    /// Begins a new segment unless a message with such a body fits, and leaves space for the padding after
+    /// it.
     fn reserve(&mut self, body_len: usize) -> io::Result<()> {
         if self.segment.len() + MESSAGE_HEADER_MAX + body_len < MESSAGE_START_MAX {
             return Ok(());

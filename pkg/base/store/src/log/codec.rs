@@ -1,4 +1,5 @@
-//! The encoding of sled 0.34 (its `serialization.rs` and `pagecache/logger.rs`). Decoders return `None` for invalid bytes.
+//! The encoding of sled 0.34 (its `serialization.rs` and `pagecache/logger.rs`). Decoders return `None` for
+//! invalid bytes.
 
 use super::{Lsn, PageId, Record};
 

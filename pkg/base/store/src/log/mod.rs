@@ -1,14 +1,14 @@
 //! sled's files, read and written without sled.
 //!
-//! sled cannot open a database without changing it. Its recovery ends the log at the first unreadable message, zeroes the
-//! segments after it and deletes their large items. It also has no way to compact a database. So the store reads the files
-//! itself before sled may touch them, and writes compact logs itself.
+//! sled cannot open a database without changing it. Its recovery ends the log at the first unreadable
+//! message, zeroes the segments after it and deletes their large items. It also has no way to compact a
+//! database. So the store reads the files itself before sled may touch them, and writes compact logs itself.
 //!
 //! # Format (sled 0.34)
-//! The file `db` consists of segments of 512 KiB, which are reused in any order. Each has a header with its position in the log
-//! (the log sequence number, LSN), followed by messages with a CRC-32. A message replaces a page of a B-link tree (a *node*),
-//! changes one key of it (a *link*), or frees it. Bodies of more than 128 KiB are files `blobs/LSN`. The file `snap.LSN` is the
-//! page table as of the last start.
+//! The file `db` consists of segments of 512 KiB, which are reused in any order. Each has a header with its
+//! position in the log (the log sequence number, LSN), followed by messages with a CRC-32. A message replaces
+//! a page of a B-link tree (a *node*), changes one key of it (a *link*), or frees it. Bodies of more than 128
+//! KiB are files `blobs/LSN`. The file `snap.LSN` is the page table as of the last start.
 //!
 //! | module | purpose |
 //! |---|---|

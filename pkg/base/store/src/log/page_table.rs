@@ -1,6 +1,8 @@
-//! Computes the page table as sled's recovery does (`pagecache/snapshot.rs`, `iterator.rs`), without writing anything.
+//! Computes the page table as sled's recovery does (`pagecache/snapshot.rs`, `iterator.rs`), without writing
+//! anything.
 //!
-//! It must stop and skip exactly where sled does: the result says what would remain after sled has opened the files.
+//! It must stop and skip exactly where sled does: the result says what would remain after sled has opened the
+//! files.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -144,7 +146,8 @@ impl PageTable {
     fn apply(&mut self, kind: Kind, page: PageId, pointer: Pointer) {
         match (kind, self.pages.get_mut(&page)) {
             (Kind::Link | Kind::BlobLink, Some(Page::Present(pointers))) => pointers.push(pointer),
-            // The page's earlier messages were in a segment that has been reused. A later message replaces it.
+            // The page's earlier messages were in a segment that has been reused. A later message replaces
+            // it.
             (Kind::Link | Kind::BlobLink, _) => {}
             (Kind::Free, _) => _ = self.pages.insert(page, Page::Free(pointer)),
             _ => _ = self.pages.insert(page, Page::Present(vec![pointer])),

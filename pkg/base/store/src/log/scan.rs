@@ -1,8 +1,9 @@
 //! Finds every readable message in a damaged log.
 //!
-//! A message contains the number of its segment, so its LSN is known without the segment's header. After damage, the scan
-//! tries each offset until a checksum matches. An object cannot pose as a message, because JSON contains no control characters,
-//! and ciphertext cannot be chosen. A single flipped bit is located through the checksum and corrected.
+//! A message contains the number of its segment, so its LSN is known without the segment's header. After
+//! damage, the scan tries each offset until a checksum matches. An object cannot pose as a message, because
+//! JSON contains no control characters, and ciphertext cannot be chosen. A single flipped bit is located
+//! through the checksum and corrected.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +16,8 @@ use super::{LogFiles, Lsn, PageId};
 
 /// The unit in which a disk fails to read.
 const BLOCK_LEN: usize = 4096;
-/// Larger damage looks like one flipped bit with a probability of the number of bits in 2^32: below 1% at this length.
+/// Larger damage looks like one flipped bit with a probability of the number of bits in 2^32: below 1% at
+/// this length.
 const CORRECTED_LEN_MAX: usize = 4 << 20;
 /// The generator polynomial of CRC-32, with its bits reversed.
 const POLYNOMIAL: u32 = 0xEDB8_8320;
@@ -23,7 +25,8 @@ const POLYNOMIAL: u32 = 0xEDB8_8320;
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     pub(crate) messages: BTreeMap<Lsn, Scanned>,
-    /// The parts of the log between these messages, in ascending order. They are damaged, or sled has reused their segments.
+    /// The parts of the log between these messages, in ascending order. They are damaged, or sled has reused
+    /// their segments.
     pub(crate) gaps: Vec<Range<Lsn>>,
     /// The LSN after the last message.
     pub(crate) end: Lsn,
@@ -91,7 +94,8 @@ fn scan_segment(mut bytes: Vec<u8>, messages: &mut BTreeMap<Lsn, Scanned>) {
     }
 }
 
-/// Flips the bit that makes the bytes begin with a valid message of the segment. Returns whether there is such a bit.
+/// Flips the bit that makes the bytes begin with a valid message of the segment. Returns whether there is
+/// such a bit.
 fn correct_message(bytes: &mut [u8], segment: u64) -> bool {
     if let Some(message) = Message::decode(bytes) {
         let syndrome = message.syndrome();

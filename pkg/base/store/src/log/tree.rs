@@ -28,7 +28,8 @@ pub(crate) fn records(files: &LogFiles, table: &PageTable) -> Result<Records, Re
             match node.items {
                 Items::Leaf(items) => records.extend(items),
                 Items::Index(items) => {
-                    // After a crash, a child may be part of its sibling already. sled then completes the merge.
+                    // After a crash, a child may be part of its sibling already. sled then completes the
+                    // merge.
                     node.merging_child.map(|child| tree.node(child)).transpose()?;
                     children.extend(items.into_iter().filter(|(_, c)| Some(*c) != node.merging_child));
                 }

@@ -1,9 +1,10 @@
 //! Salvages a damaged store into a snapshot, without changing it.
 //!
-//! The result has the last readable version of each object ([`replay`]). If it matches the checksum of the last acknowledged
-//! batch, nothing is lost. Otherwise every object that may differ from its acknowledged state is reported, and so is every range
-//! of names from which objects may be missing. The report errs on the side of listing too much: a segment that sled has reused
-//! cannot be told from one that the disk has lost.
+//! The result has the last readable version of each object ([`replay`]). If it matches the checksum of the
+//! last acknowledged batch, nothing is lost. Otherwise every object that may differ from its acknowledged
+//! state is reported, and so is every range of names from which objects may be missing. The report errs on
+//! the side of listing too much: a segment that sled has reused cannot be told from one that the disk has
+//! lost.
 
 mod replay;
 
@@ -32,8 +33,8 @@ pub struct Salvaged {
     pub contents: Contents,
     /// Empty if the snapshot has exactly the acknowledged state.
     pub findings: Vec<Finding>,
-    /// How many objects the store had after its last acknowledged write, and how many were found. `None` if that write is
-    /// unreadable or unknown.
+    /// How many objects the store had after its last acknowledged write, and how many were found. `None` if
+    /// that write is unreadable or unknown.
     pub expected_and_found: Option<(u64, u64)>,
 }
 

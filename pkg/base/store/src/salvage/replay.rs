@@ -1,8 +1,8 @@
 //! Replays the readable messages of a damaged log, and tracks how far each range of keys can be trusted.
 //!
-//! A leaf states the whole content of its range of keys, including the absence of deleted keys, and its links update it. So a
-//! range is current if its leaf is the page's last one and no later message of that page can be missing. Damage before that
-//! leaf does not affect the range.
+//! A leaf states the whole content of its range of keys, including the absence of deleted keys, and its links
+//! update it. So a range is current if its leaf is the page's last one and no later message of that page can
+//! be missing. Damage before that leaf does not affect the range.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -211,8 +211,8 @@ impl Replay<'_> {
         Some(())
     }
 
-    /// The key of a link, and whether it is a guess. A lost message may have changed the page's prefix, which is then any
-    /// prefix of its low key.
+    /// The key of a link, and whether it is a guess. A lost message may have changed the page's prefix, which
+    /// is then any prefix of its low key.
     fn complete_key(
         &self,
         link: Origin,

@@ -14,7 +14,8 @@ use svcnet_netlink::wireguard::{Change, Device};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Other releases must understand `Identity`. They try `Read` and `HandOver`, and send changes only to a process of their own program.
+/// Other releases must understand `Identity`. They try `Read` and `HandOver`, and send changes only to a
+/// process of their own program.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     Identity,

@@ -90,7 +90,8 @@ impl Server {
         })
     }
 
-    /// Returns when the link is deleted, or after another process has taken over. The other threads exit with the process.
+    /// Returns when the link is deleted, or after another process has taken over. The other threads exit with
+    /// the process.
     pub fn run(self) -> io::Result<()> {
         let server = Arc::new(self);
         let (sender, stops) = mpsc::channel();

@@ -192,8 +192,8 @@ fn pseudo_header(packet: &[u8], start: usize) -> u64 {
     u64::from(sum(&packet[addresses], 0)) + u64::from(TCP) + (packet.len() - start) as u64
 }
 
-/// The ones' complement sum of 16-bit words (RFC 1071). It adds 32 bits at a time in the host's byte order, which the compiler
-/// vectorizes.
+/// The ones' complement sum of 16-bit words (RFC 1071). It adds 32 bits at a time in the host's byte order,
+/// which the compiler vectorizes.
 fn sum(bytes: &[u8], initial: u64) -> u16 {
     let fold = |mut sum: u64| {
         while sum > 0xffff {

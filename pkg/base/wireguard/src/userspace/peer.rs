@@ -17,7 +17,8 @@ const TYPE_INITIATION: u8 = 1;
 const TYPE_RESPONSE: u8 = 2;
 const TYPE_COOKIE: u8 = 3;
 const TYPE_DATA: u8 = 4;
-/// Limits of the packets that wait for a handshake. They cover the replacement of a key at the full rate of a TCP connection.
+/// Limits of the packets that wait for a handshake. They cover the replacement of a key at the full rate of a
+/// TCP connection.
 const HELD_BYTES_MAX: usize = 4 << 20;
 const HELD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -85,7 +86,8 @@ impl Peer {
         protocol.time_since_last_handshake().map(|_| protocol)
     }
 
-    /// Encrypts packets, of which only the last may be shorter than the first. Without a session, they wait for one.
+    /// Encrypts packets, of which only the last may be shorter than the first. Without a session, they wait
+    /// for one.
     pub(super) fn seal(&mut self, packet: &[u8], sealed: &mut EncryptedBatch, socket: &Socket) {
         let Some(session) = self.session() else {
             if self.held_bytes + packet.len() <= HELD_BYTES_MAX {
@@ -132,7 +134,8 @@ impl Peer {
         sealed.send(socket, self.endpoint);
     }
 
-    /// Handles a datagram for the tunnel of that index, or a handshake initiation. Returns the packet in it, and its source.
+    /// Handles a datagram for the tunnel of that index, or a handshake initiation. Returns the packet in it,
+    /// and its source.
     pub(super) fn open<'a>(
         &mut self,
         index: Option<u32>,
@@ -150,7 +153,8 @@ impl Peer {
                 .decapsulate(Some(from.remote.ip()), datagram, buffer)
             {
                 TunnResult::Err(_) => return None,
-                // Anyone who knows a public key can cause or forge a cookie, so it must not move the endpoint.
+                // Anyone who knows a public key can cause or forge a cookie, so it must not move the
+                // endpoint.
                 TunnResult::Done if kind == TYPE_COOKIE => return None,
                 TunnResult::Done => None,
                 TunnResult::WriteToNetwork(reply) => {

@@ -1,8 +1,9 @@
 //! Replaces the process of a device without losing a packet.
 //!
-//! The new process gets the tun device, the UDP socket and the configuration of the old one, so the link and its routes stay.
-//! boringtun cannot export sessions, so the new process starts a handshake with each peer and holds outgoing packets until that
-//! completes. Meanwhile peers still use the old sessions: it forwards their datagrams to the old process, which decrypts them.
+//! The new process gets the tun device, the UDP socket and the configuration of the old one, so the link and
+//! its routes stay. boringtun cannot export sessions, so the new process starts a handshake with each peer
+//! and holds outgoing packets until that completes. Meanwhile peers still use the old sessions: it forwards
+//! their datagrams to the old process, which decrypts them.
 //!
 //! Other releases speak this protocol too. Fields may only be added, with a default.
 

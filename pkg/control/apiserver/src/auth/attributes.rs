@@ -15,7 +15,8 @@ pub(crate) const LOG: &str = "log";
 pub(super) const POD_SESSIONS: [&str; 3] = ["attach", "exec", "portforward"];
 pub(super) const READS: [&str; 3] = ["get", "list", "watch"];
 
-/// A request for a resource. The resource need not be served: reviews ask about `nodes/metrics` and about the kinds of add-ons.
+/// A request for a resource. The resource need not be served: reviews ask about `nodes/metrics` and about the
+/// kinds of add-ons.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Attributes<'a> {
     pub(crate) verb: &'a str,

@@ -10,7 +10,8 @@ use super::node::{self, NodeAuthorizer};
 use super::rbac::{self, PolicyRule, Rbac};
 use crate::config::IngressSecrets;
 
-/// The prefix of the cluster API, which `nonResourceURLs` do not cover: a monitoring role that may get `*` must not get the store.
+/// The prefix of the cluster API, which `nonResourceURLs` do not cover: a monitoring role that may get `*`
+/// must not get the store.
 const CLUSTER_API: &str = "/svcnet/";
 
 #[derive(Debug)]
@@ -27,14 +28,17 @@ impl Authorizer {
         }
     }
 
-    /// Indexes pods as they change, until the store is closed. Decisions do not depend on this, only their latency does.
+    /// Indexes pods as they change, until the store is closed. Decisions do not depend on this, only their
+    /// latency does.
     pub(crate) async fn follow_pods(&self) {
         self.nodes.follow_pods().await;
     }
 
-    /// Whether the user has the permission. The error is the reason for the denial, if there is a specific one.
+    /// Whether the user has the permission. The error is the reason for the denial, if there is a specific
+    /// one.
     pub(crate) fn decide(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), String> {
-        // `svcnet why` works on every node. Unlike a Pod on the host's network, an agent forwards to no other port of its host.
+        // `svcnet why` works on every node. Unlike a Pod on the host's network, an agent forwards to no other
+        // port of its host.
         let queries_agents = matches!(user.role, Role::Node(_) | Role::Controller);
         if queries_agents && agent_of(wanted).is_some() {
             return Ok(());
@@ -57,7 +61,8 @@ impl Authorizer {
         }
 
         let mut wanted = *wanted;
-        // A WebSocket into a pod starts with a GET, but is not a read (pkg/registry/core/pod/rest/subresources.go).
+        // A WebSocket into a pod starts with a GET, but is not a read
+        // (pkg/registry/core/pod/rest/subresources.go).
         if POD_SESSIONS.contains(&wanted.subresource) {
             wanted.verb = "create";
         }

@@ -1,4 +1,5 @@
-//! Impersonation (`kubectl --as`): the caller needs the verb `impersonate` for the user, and for each group, uid and extra value.
+//! Impersonation (`kubectl --as`): the caller needs the verb `impersonate` for the user, and for each group,
+//! uid and extra value.
 
 use http::HeaderMap;
 use percent_encoding::percent_decode_str;

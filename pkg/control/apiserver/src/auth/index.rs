@@ -1,8 +1,9 @@
-//! Secondary indexes of stored objects, so that the cost of authorizing a request does not grow with the number of objects.
+//! Secondary indexes of stored objects, so that the cost of authorizing a request does not grow with the
+//! number of objects.
 //!
-//! An index is built by its first lookup. Every lookup first applies the changes that the store has committed since the previous one,
-//! so it reflects all acknowledged writes, and an index that is never used costs nothing. For a collection that changes all the time,
-//! [`Index::follow`] does that work in the background.
+//! An index is built by its first lookup. Every lookup first applies the changes that the store has committed
+//! since the previous one, so it reflects all acknowledged writes, and an index that is never used costs
+//! nothing. For a collection that changes all the time, [`Index::follow`] does that work in the background.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,9 @@
 //! Authentication and authorization.
 //!
-//! A request passes `authenticate`, then `impersonation`, then the [`Authorizer`], which evaluates RBAC rules (`rbac`) and the
-//! relations between nodes and objects (`node`). Reviews (`kubectl auth can-i`) use the same authorizer. A write is checked a second
-//! time with its object ([`Authorizer::admit`]), for NodeRestriction and for escalation through roles and bindings.
+//! A request passes `authenticate`, then `impersonation`, then the [`Authorizer`], which evaluates RBAC rules
+//! (`rbac`) and the relations between nodes and objects (`node`). Reviews (`kubectl auth can-i`) use the same
+//! authorizer. A write is checked a second time with its object ([`Authorizer::admit`]), for NodeRestriction
+//! and for escalation through roles and bindings.
 
 mod attributes;
 mod authenticate;

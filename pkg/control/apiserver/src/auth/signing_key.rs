@@ -1,7 +1,8 @@
-//! The key that signs the tokens of ServiceAccounts (JWT, RFC 7519, with ES256), and its public half for other services.
+//! The key that signs the tokens of ServiceAccounts (JWT, RFC 7519, with ES256), and its public half for
+//! other services.
 //!
-//! The first server of a cluster makes the key. It is a record, so that all servers have it and snapshots contain it, encrypted with a
-//! secret that only the cluster's servers can derive.
+//! The first server of a cluster makes the key. It is a record, so that all servers have it and snapshots
+//! contain it, encrypted with a secret that only the cluster's servers can derive.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -35,8 +36,8 @@ pub(crate) struct SigningKey {
 }
 
 impl SigningKey {
-    /// Loads the cluster's key, or makes it. One that this cluster's servers cannot decrypt, because it comes from the snapshot of
-    /// another cluster, is replaced.
+    /// Loads the cluster's key, or makes it. One that this cluster's servers cannot decrypt, because it comes
+    /// from the snapshot of another cluster, is replaced.
     pub(crate) async fn open(records: &Records, authority: &Authority) -> Result<Self, CommitError> {
         let secret = authority.derived_secret(RECORD);
         loop {

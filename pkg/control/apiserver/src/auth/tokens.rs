@@ -224,8 +224,8 @@ impl Tokens {
         Ok(())
     }
 
-    /// Whether the credential that the user authenticated with is still valid. A request that issues another one checks this after it has
-    /// read its body: its client could delay the body until after a revocation.
+    /// Whether the credential that the user authenticated with is still valid. A request that issues another
+    /// one checks this after it has read its body: its client could delay the body until after a revocation.
     pub(crate) fn is_current(&self, user: &User) -> bool {
         let recorded = user.token.as_ref().filter(|held| held.claims.is_none());
         !self.is_revoked(user) && recorded.is_none_or(|held| self.records.get::<Token>(&held.id).is_some())

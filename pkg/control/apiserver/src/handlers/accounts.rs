@@ -27,10 +27,11 @@ use crate::server::Server;
 const DEFAULT_TTL_SECONDS: i64 = 3600;
 const TTL_SECONDS_MIN: i64 = 600;
 const TTL_SECONDS_MAX: i64 = 1 << 32;
-/// kube-apiserver extends a pod's token of exactly this lifetime to a year, for programs that read the file only once
-/// (`--service-account-extend-token-expiration`). The kubelet still replaces it hourly.
+/// kube-apiserver extends a pod's token of exactly this lifetime to a year, for programs that read the file
+/// only once (`--service-account-extend-token-expiration`). The kubelet still replaces it hourly.
 const EXTENDED_TTL_SECONDS: (i64, i64) = (3607, 365 * 24 * 3600);
-/// How often a watch or session checks the pod or Secret that its token is bound to. These change too often to check at each change.
+/// How often a watch or session checks the pod or Secret that its token is bound to. These change too often
+/// to check at each change.
 const BOUND_OBJECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The claim with the number of the latest revocation of the pod's node.
 const ISSUED_AFTER: &str = "svcnet.io/issued-after";

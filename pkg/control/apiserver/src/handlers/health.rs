@@ -73,7 +73,8 @@ async fn store_failure(store: &Store) -> Option<String> {
             tracing::debug!(reason = %error, "the datastore is not ready");
             return Some("etcd is unavailable: see the server's log".to_string());
         }
-        // No record has this revision, so nothing is written. But the writer has to respond, and it checks the free space.
+        // No record has this revision, so nothing is written. But the writer has to respond, and it checks
+        // the free space.
         _ = Records::new(store, TOKEN_COLLECTION)
             .delete("readyz", u64::MAX)
             .await;

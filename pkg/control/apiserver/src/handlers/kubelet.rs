@@ -15,7 +15,8 @@ const NO_KUBELET_WARNING: &str = "svcnet runs no containers: this Pod stays Pend
                             --with-kubelet`), or by containerd, CRI-O or podman, whose Pods appear by themselves. To run a process as a pod: `svcnet pod run NAME`, in a \
                             lab `svcnet lab pod run NAME --node n2`";
 
-/// Whether the client is a kubelet: `kubelet/v1.33.2 (linux/amd64) kubernetes/…`. An agent of the same node has the same identity.
+/// Whether the client is a kubelet: `kubelet/v1.33.2 (linux/amd64) kubernetes/…`. An agent of the same node
+/// has the same identity.
 pub(super) fn is_client(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kubelet/"))

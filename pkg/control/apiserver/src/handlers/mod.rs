@@ -46,8 +46,8 @@ pub(crate) fn frontend(server: &Arc<Server>) -> Frontend {
     }
 }
 
-/// The routes of the API server. From the outside in, a request passes `pipeline` (audit and encoding), `authenticate`, and
-/// either `limit` or `authorize_path`.
+/// The routes of the API server. From the outside in, a request passes `pipeline` (audit and encoding),
+/// `authenticate`, and either `limit` or `authorize_path`.
 pub(crate) fn router(server: &Arc<Server>) -> Router {
     let limited = Router::new()
         .route("/api/{version}/{*path}", any(objects::handle))

@@ -476,7 +476,8 @@ impl Call {
         ))
     }
 
-    /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body they are in the query.
+    /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body
+    /// they are in the query.
     fn deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
         let mut request = self.request(&self.options(false)?);
         let given = match body {

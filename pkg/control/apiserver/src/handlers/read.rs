@@ -69,7 +69,8 @@ impl Selection {
         self.labels.matches_object(object) && self.fields.matches(object) && !is_hidden
     }
 
-    /// Whether a stored object matches. For label selectors, which are the most frequent, only its labels are parsed.
+    /// Whether a stored object matches. For label selectors, which are the most frequent, only its labels are
+    /// parsed.
     pub(crate) fn matches_bytes(&self, bytes: &Bytes) -> bool {
         if self.is_everything() {
             return true;
@@ -335,8 +336,8 @@ pub(crate) fn number(query: &Query, name: &str) -> Result<Option<u64>, ApiError>
     query.get(name).map(parse).transpose()
 }
 
-/// The revision that a list must have exactly ("Resource versions", Kubernetes API concepts). Otherwise the current one is
-/// served, which is not older than any that a client has seen.
+/// The revision that a list must have exactly ("Resource versions", Kubernetes API concepts). Otherwise the
+/// current one is served, which is not older than any that a client has seen.
 fn exact_revision(registry: &Registry, query: &Query) -> Result<Option<u64>, ApiError> {
     let revision = reached_revision(registry, query)?;
     // A paginated list has exactly the specified revision, unless the client requests otherwise.

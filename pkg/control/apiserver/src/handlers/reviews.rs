@@ -352,7 +352,8 @@ fn may_resource(server: &Server, user: &User, asked: &Value) -> Result<(), Strin
     }
 }
 
-/// Also applies NodeRestriction, so that `kubectl auth can-i` matches what the node can do to the stored object.
+/// Also applies NodeRestriction, so that `kubectl auth can-i` matches what the node can do to the stored
+/// object.
 fn may_write_as_node(
     server: &Server,
     user: &User,

@@ -1,5 +1,5 @@
-//! The options of a write in its query: `dryRun`, `fieldManager`, `fieldValidation`, `force` (metav1.CreateOptions and others;
-//! validated as in apimachinery, pkg/apis/meta/v1/validation).
+//! The options of a write in its query: `dryRun`, `fieldManager`, `fieldValidation`, `force`
+//! (metav1.CreateOptions and others; validated as in apimachinery, pkg/apis/meta/v1/validation).
 
 use http::HeaderMap;
 use http::header::USER_AGENT;

@@ -26,12 +26,14 @@ fn ranges(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     accept.unwrap_or_default().split(',')
 }
 
-/// The first representation in the `Accept` header that is served. Clients that prefer protobuf get plain JSON.
+/// The first representation in the `Accept` header that is served. Clients that prefer protobuf get plain
+/// JSON.
 pub(crate) fn form(headers: &HeaderMap) -> Form {
     ranges(headers).find_map(range).unwrap_or(Form::Plain)
 }
 
-/// Refuses a request whose client accepts nothing that is served. Clients that prefer protobuf accept JSON too.
+/// Refuses a request whose client accepts nothing that is served. Clients that prefer protobuf accept JSON
+/// too.
 pub(crate) fn acceptable(headers: &HeaderMap) -> Result<(), ApiError> {
     let known = |range: &str| {
         let media = range.split(';').next().unwrap_or_default().trim();

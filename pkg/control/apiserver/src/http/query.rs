@@ -27,8 +27,8 @@ impl Query {
         self.0.iter().any(|(n, _)| n == name)
     }
 
-    /// Whether a boolean parameter is set: every value but `false` and `0` sets it, even an empty one (apimachinery,
-    /// pkg/runtime/conversion.go).
+    /// Whether a boolean parameter is set: every value but `false` and `0` sets it, even an empty one
+    /// (apimachinery, pkg/runtime/conversion.go).
     pub(crate) fn flag(&self, name: &str) -> bool {
         let given = self.0.iter().find(|(n, _)| n == name);
         given.is_some_and(|(_, value)| value != "0" && !value.eq_ignore_ascii_case("false"))

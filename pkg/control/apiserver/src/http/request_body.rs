@@ -55,9 +55,10 @@ pub(crate) fn media_type(headers: &HeaderMap) -> &str {
     }
 }
 
-/// The body of a request. If the response is sent before the body was read, the rest is read and dropped. Otherwise the stream
-/// would be reset right after the response (RFC 9113, section 8.1), or the connection closed while the client still sends (RFC
-/// 9112, section 9.6), and some clients, such as curl, would lose the response.
+/// The body of a request. If the response is sent before the body was read, the rest is read and dropped.
+/// Otherwise the stream would be reset right after the response (RFC 9113, section 8.1), or the connection
+/// closed while the client still sends (RFC 9112, section 9.6), and some clients, such as curl, would lose
+/// the response.
 #[derive(Debug)]
 pub(super) struct RequestBody(Option<Incoming>);
 

@@ -11,14 +11,15 @@ use super::errors::not_found;
 use super::{ErrorResponse, Query};
 use crate::auth::{Attributes, PROXY};
 
-/// The verb of `OPTIONS` requests to the subresource `proxy`. Kubernetes has none for them, so in practice only `*` grants it.
+/// The verb of `OPTIONS` requests to the subresource `proxy`. Kubernetes has none for them, so in practice
+/// only `*` grants it.
 pub(crate) const VERB_OPTIONS: &str = "options";
 
 /// The objects of a request, and what it does to them (k8s.io/apiserver, pkg/endpoints/request).
 #[derive(Debug, Clone)]
 pub(crate) struct RequestInfo {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`; [`VERB_OPTIONS`]; empty if the path does
-    /// not allow the method.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`; [`VERB_OPTIONS`];
+    /// empty if the path does not allow the method.
     pub(crate) verb: &'static str,
     pub(crate) kind: &'static Kind,
     /// Empty for kinds without a namespace, and for all namespaces.

@@ -76,7 +76,8 @@ pub(crate) fn unsupported(known: &[&str]) -> ApiError {
     )
 }
 
-/// Decodes an object of a kind, checks it against the schema, and drops unknown fields. Also returns warnings.
+/// Decodes an object of a kind, checks it against the schema, and drops unknown fields. Also returns
+/// warnings.
 pub(crate) fn object(
     kind: &'static Kind,
     media: &str,

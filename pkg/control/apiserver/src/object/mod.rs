@@ -1,4 +1,5 @@
-//! Objects in JSON: decoding, patches, field ownership, warnings, and the form in which they are stored. No I/O.
+//! Objects in JSON: decoding, patches, field ownership, warnings, and the form in which they are stored. No
+//! I/O.
 
 pub(crate) mod binding;
 pub(crate) mod decode;

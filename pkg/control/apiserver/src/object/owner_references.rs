@@ -12,7 +12,8 @@ pub(crate) enum DuplicateSource {
     InPatched,
 }
 
-/// Removes duplicates, and returns the warning if there were any. References to one owner that differ in content stay.
+/// Removes duplicates, and returns the warning if there were any. References to one owner that differ in
+/// content stay.
 pub(crate) fn dedup(object: &mut Value, found: DuplicateSource) -> Option<String> {
     let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?;
     let owners = owners.as_array_mut()?;

@@ -41,7 +41,8 @@ const RENEW_PART: i64 = 3;
 /// Prefix of the second group in the certificate of a previously revoked subject. The revocation number
 /// follows it.
 const GROUP_ISSUED_AFTER: &str = "svcnet:issued-after:";
-/// The OID of the attribute O. rcgen keeps one value for each `DnType`, so the second group uses a custom one.
+/// The OID of the attribute O. rcgen keeps one value for each `DnType`, so the second group uses a custom
+/// one.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 
 pub(crate) struct Authority {
@@ -58,8 +59,8 @@ pub(crate) struct Authority {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VerifiedBy {
     Server,
-    /// Kubelets and kubectl, whose clocks may be right while the server's is not. The key never leaves the directory that has
-    /// the CA's key, so a long validity risks nothing.
+    /// Kubelets and kubectl, whose clocks may be right while the server's is not. The key never leaves the
+    /// directory that has the CA's key, so a long validity risks nothing.
     Peers,
 }
 
@@ -233,8 +234,8 @@ impl Authority {
         self.sign(&client(name, after, period), &request.public_key)
     }
 
-    /// The certificate and key stored under this name. A new certificate is issued if it is missing, near its expiry, signed by
-    /// another CA, for another user, or not issued after the revocation `after`.
+    /// The certificate and key stored under this name. A new certificate is issued if it is missing, near its
+    /// expiry, signed by another CA, for another user, or not issued after the revocation `after`.
     pub(crate) fn client_pair(
         &self,
         file: &str,

@@ -1,14 +1,16 @@
 //! The time by which certificates are issued and expire, on a host whose clock may be wrong.
 //!
-//! A node renews its certificate when a third of its lifetime is left. If the server's clock jumps over that third, the node
-//! never had the chance. So the server records each large jump forward, and a node's certificate keeps the time that it had left
-//! before the jump. A long shutdown of the server looks the same, and has the same effect on nodes.
+//! A node renews its certificate when a third of its lifetime is left. If the server's clock jumps over that
+//! third, the node never had the chance. So the server records each large jump forward, and a node's
+//! certificate keeps the time that it had left before the jump. A long shutdown of the server looks the same,
+//! and has the same effect on nodes.
 //!
-//! A clock before [`PRESENT_MIN`] counts as that date, so setting it is such a jump. Earlier releases dated certificates the same
-//! way, but recorded nothing: the first start of this version counts as the moment at which the clock was set.
+//! A clock before [`PRESENT_MIN`] counts as that date, so setting it is such a jump. Earlier releases dated
+//! certificates the same way, but recorded nothing: the first start of this version counts as the moment at
+//! which the clock was set.
 //!
-//! A clock that is behind never lowers the latest known time, unless it is plausible and stays there: then the later time was
-//! the wrong one.
+//! A clock that is behind never lowers the latest known time, unless it is plausible and stays there: then
+//! the later time was the wrong one.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -25,7 +27,8 @@ const HOUR: i64 = 60 * 60;
 pub(super) const PRESENT_MIN: i64 = 1_767_225_600;
 /// A larger difference between the clock and the elapsed time, in seconds, means that the clock was set.
 const STEP_MIN: u64 = 60;
-/// How long a plausible clock must stay behind the latest known time to replace it. NTP corrects a stale clock sooner.
+/// How long a plausible clock must stay behind the latest known time to replace it. NTP corrects a stale
+/// clock sooner.
 const TRUST_AFTER: Duration = Duration::from_secs(60 * 60);
 const JUMPS_MAX: usize = 16;
 

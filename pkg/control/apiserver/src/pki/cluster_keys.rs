@@ -106,8 +106,8 @@ impl Keys {
 }
 
 impl ClusterKeys {
-    /// Fetches the datastore's keys into the data directory. If the datastore has none, it gets those of the data directory,
-    /// or new ones. `given` is the token that the server was started with.
+    /// Fetches the datastore's keys into the data directory. If the datastore has none, it gets those of the
+    /// data directory, or new ones. `given` is the token that the server was started with.
     pub(crate) async fn join(
         config: &EtcdConfig,
         data_dir: &Path,
@@ -147,8 +147,9 @@ impl ClusterKeys {
         decrypt_with_any(self.shared_secrets().await?, sealed)?.context(refused)
     }
 
-    /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to the datastore, because
-    /// restored Secrets may need it. Returns false if another server has changed the keys meanwhile.
+    /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to
+    /// the datastore, because restored Secrets may need it. Returns false if another server has changed the
+    /// keys meanwhile.
     async fn take(&self, secret: &str, mut keys: Keys, before: &Bytes) -> anyhow::Result<bool> {
         let [certificate, _, ring] = Keys::paths(&self.data_dir);
         if files::read(&certificate)?.is_some_and(|ours| ours != keys.ca_certificate) {

@@ -1,4 +1,5 @@
-//! The cluster's certificates and keys: the CA, the server's certificate, those of its clients, and the join token.
+//! The cluster's certificates and keys: the CA, the server's certificate, those of its clients, and the join
+//! token.
 
 mod authority;
 mod clock;

@@ -1,5 +1,5 @@
-//! Conflicts of LoadBalancer address pools with other addresses of the cluster: the checks of MetalLB's webhook, and those
-//! against ranges that this server knows.
+//! Conflicts of LoadBalancer address pools with other addresses of the cluster: the checks of MetalLB's
+//! webhook, and those against ranges that this server knows.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,8 +17,8 @@ use crate::object;
 /// Maximum number of conflicts that one response reports.
 const CONFLICTS_MAX: usize = 100;
 
-/// The ranges of a pool that are not free, with their users. A pool whose addresses do not change is not checked again, so that
-/// its labels can be changed.
+/// The ranges of a pool that are not free, with their users. A pool whose addresses do not change is not
+/// checked again, so that its labels can be changed.
 pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let addresses = |pool: &Value| pool["spec"]["addresses"].clone();
     let unchanged = old.is_some_and(|old| addresses(old) == addresses(new));

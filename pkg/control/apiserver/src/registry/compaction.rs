@@ -1,7 +1,8 @@
-//! Expires old revisions for lists, as etcd's compaction does in Kubernetes: continue tokens, and lists at an exact revision.
+//! Expires old revisions for lists, as etcd's compaction does in Kubernetes: continue tokens, and lists at an
+//! exact revision.
 //!
-//! The store's history, which is bounded by size, stays available to watches. A watch of a kind that rarely changes can therefore
-//! resume at any age, as it can from kube-apiserver's watch cache.
+//! The store's history, which is bounded by size, stays available to watches. A watch of a kind that rarely
+//! changes can therefore resume at any age, as it can from kube-apiserver's watch cache.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use super::Registry;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
-/// A superseded revision can be listed for at least this many intervals: five minutes, kube-apiserver's default
-/// `--etcd-compaction-interval`.
+/// A superseded revision can be listed for at least this many intervals: five minutes, kube-apiserver's
+/// default `--etcd-compaction-interval`.
 const SAMPLES_KEPT: usize = 5;
 
 /// Advances the oldest revision that can be listed, until shutdown.

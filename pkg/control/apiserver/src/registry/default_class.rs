@@ -1,5 +1,5 @@
-//! The default class of new objects, which an annotation of the class marks (kube-apiserver's admission plugins
-//! `DefaultIngressClass` and `DefaultStorageClass`).
+//! The default class of new objects, which an annotation of the class marks (kube-apiserver's admission
+//! plugins `DefaultIngressClass` and `DefaultStorageClass`).
 
 use std::cmp::Reverse;
 

@@ -89,7 +89,8 @@ pub(super) fn later(time: Timestamp, by: SignedDuration) -> Timestamp {
     time.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
-/// Whether a kubelet is responsible for a pod. That depends on what the node last reported, not on whether it is reachable.
+/// Whether a kubelet is responsible for a pod. That depends on what the node last reported, not on whether it
+/// is reachable.
 fn has_kubelet(pod: &Value, node: &Value) -> bool {
     let metadata = &pod["metadata"];
     // The first release did not annotate the Pods that its CNI daemon registered.
@@ -98,7 +99,8 @@ fn has_kubelet(pod: &Value, node: &Value) -> bool {
     !is_foreign && is_kubelet(text(node, "/status/nodeInfo/kubeletVersion"))
 }
 
-/// Whether the server deletes a terminating pod without a confirmation. `node` is `None` if the Node does not exist.
+/// Whether the server deletes a terminating pod without a confirmation. `node` is `None` if the Node does not
+/// exist.
 fn is_overdue(pod: &Value, node: Option<&Value>, now: Timestamp) -> bool {
     let Some(deadline) = deletion_time(pod).filter(|_| grace_period(pod) > 0) else {
         return false;

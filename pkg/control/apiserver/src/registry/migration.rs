@@ -1,5 +1,6 @@
-//! Adds the fields that Go never omits to objects that earlier releases stored. Reads return the stored bytes, so the server rewrites
-//! such objects once, when it starts. Defaults, generations and templates do not change.
+//! Adds the fields that Go never omits to objects that earlier releases stored. Reads return the stored
+//! bytes, so the server rewrites such objects once, when it starts. Defaults, generations and templates do
+//! not change.
 //!
 //! The status is left to the object's next write. Otherwise an upgrade would rewrite most Pods and Nodes.
 

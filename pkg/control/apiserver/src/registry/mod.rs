@@ -1,5 +1,5 @@
-//! The registry of objects. A write passes defaulting, field ownership, admission and validation before it is committed. No step
-//! knows a kind by name: its special cases are fields of [`Kind`].
+//! The registry of objects. A write passes defaulting, field ownership, admission and validation before it is
+//! committed. No step knows a kind by name: its special cases are fields of [`Kind`].
 
 mod address_pools;
 pub(crate) mod compaction;
@@ -65,7 +65,8 @@ pub(crate) fn collection_specs() -> Vec<CollectionSpec> {
         volatile: kind.volatile,
         encrypted: kind.encrypted,
     };
-    // The volatile ones are used only with a shared datastore: they are never on this host's disk, nor in a snapshot.
+    // The volatile ones are used only with a shared datastore: they are never on this host's disk, nor in a
+    // snapshot.
     let own = [
         (TOKEN_COLLECTION, false),
         (shared_allocations::COLLECTION, true),

@@ -8,7 +8,8 @@ use svcnet_store::Key;
 use super::{Registry, WriteRequest};
 use crate::object;
 
-/// Checks the namespace of a new object. The write is committed only if the namespace is still at the returned revision.
+/// Checks the namespace of a new object. The write is committed only if the namespace is still at the
+/// returned revision.
 pub(super) fn guard(registry: &Registry, request: &WriteRequest) -> Result<Vec<(Key, u64)>, ApiError> {
     let kind = by_resource("", "v1", "namespaces").filter(|_| !request.namespace.is_empty());
     let Some(kind) = kind else {

@@ -1,4 +1,5 @@
-//! Warnings and audit annotations of admission, which the handler reads after the write has succeeded or failed.
+//! Warnings and audit annotations of admission, which the handler reads after the write has succeeded or
+//! failed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -14,7 +14,8 @@ use crate::object::pod_security::{self, PREFIX, Policy, Standard, Survey};
 const SURVEY_PODS_MAX: usize = 3000;
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Admits a valid object. Warnings and audit annotations go to the request's notes, also when the object is denied.
+/// Admits a valid object. Warnings and audit annotations go to the request's notes, also when the object is
+/// denied.
 pub(super) async fn admit(
     registry: &Registry,
     request: &WriteRequest,

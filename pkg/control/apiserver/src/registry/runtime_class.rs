@@ -1,5 +1,5 @@
-//! Applies the RuntimeClass of a new Pod: its overhead, node selector and tolerations (kube-apiserver's admission plugin
-//! `RuntimeClass`).
+//! Applies the RuntimeClass of a new Pod: its overhead, node selector and tolerations (kube-apiserver's
+//! admission plugin `RuntimeClass`).
 
 use std::collections::HashSet;
 
@@ -11,8 +11,8 @@ use svcnet_api::{ApiError, Fields as _};
 use super::{Registry, WriteRequest};
 use crate::object;
 
-/// Removing tolerations that others cover compares all pairs. Longer lists lose only exact duplicates, which has the same effect on
-/// scheduling.
+/// Removing tolerations that others cover compares all pairs. Longer lists lose only exact duplicates, which
+/// has the same effect on scheduling.
 const PAIRWISE_MAX: usize = 100;
 
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {

@@ -1,5 +1,5 @@
-//! The ServiceAccount of a new Pod, whose token the kubelet puts into the containers (kube-apiserver's admission plugin
-//! `ServiceAccount`).
+//! The ServiceAccount of a new Pod, whose token the kubelet puts into the containers (kube-apiserver's
+//! admission plugin `ServiceAccount`).
 
 use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;

@@ -1,8 +1,9 @@
 //! Addresses and ports that the servers of a shared datastore allocate.
 //!
-//! The allocators are admission hooks with their state in memory. A single server stores nothing but the objects. Servers that
-//! share a datastore also store a record for each allocated address or port, in the same transaction as its object: if two
-//! servers pick the same one, one transaction fails, and its server picks another.
+//! The allocators are admission hooks with their state in memory. A single server stores nothing but the
+//! objects. Servers that share a datastore also store a record for each allocated address or port, in the
+//! same transaction as its object: if two servers pick the same one, one transaction fails, and its server
+//! picks another.
 //!
 //! The allocators follow the records. If they lag behind, a write only needs another try.
 

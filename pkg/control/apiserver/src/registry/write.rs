@@ -344,7 +344,8 @@ impl Registry {
         Err(ApiError::invalid(request.kind, &request.name, &errors))
     }
 
-    /// Commits a write along with its allocations and quota charges. Its reservations are kept if it succeeds, and released if it fails.
+    /// Commits a write along with its allocations and quota charges. Its reservations are kept if it
+    /// succeeds, and released if it fails.
     pub(super) async fn commit(
         &self,
         request: &WriteRequest,

@@ -68,7 +68,8 @@ async fn an_event_is_the_same_in_both_groups() {
         .map(|e| &e["note"])
         .collect();
     assert_eq!(notes, [&json!("bound to n1"), &json!("old")]);
-    // Generated clients refuse an Event without a time. With the time that it gets here, it can be written back.
+    // Generated clients refuse an Event without a time. With the time that it gets here, it can be written
+    // back.
     let (_, mut old) = server.get(&format!("{NEWER}/b")).await;
     let created = old["metadata"]["creationTimestamp"].as_str().unwrap();
     assert_eq!(old["eventTime"], created.replace('Z', ".000000Z"));

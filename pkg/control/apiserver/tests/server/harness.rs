@@ -272,8 +272,8 @@ impl Running {
         Watch::new(response.into_body())
     }
 
-    /// The complete lines of the audit log. The server may be writing: text after the last line feed is an incomplete
-    /// line.
+    /// The complete lines of the audit log. The server may be writing: text after the last line feed is an
+    /// incomplete line.
     pub fn audited(&self) -> Vec<Value> {
         let text = std::fs::read(self.path(AUDIT_LOG)).unwrap_or_default();
         let whole = text
@@ -287,7 +287,8 @@ impl Running {
             .collect()
     }
 
-    /// Waits for the line of the only request with this user agent. Parses no other lines: tests make hundreds of requests.
+    /// Waits for the line of the only request with this user agent. Parses no other lines: tests make
+    /// hundreds of requests.
     pub async fn audited_request(&self, user_agent: &str) -> Value {
         let (start, field) = (
             Instant::now(),
@@ -324,8 +325,8 @@ impl Running {
     }
 }
 
-/// The oldest and the newest kubectl of this machine. Other versions are in the directory of the one on the PATH, as
-/// `kubectl.1.NN`.
+/// The oldest and the newest kubectl of this machine. Other versions are in the directory of the one on the
+/// PATH, as `kubectl.1.NN`.
 pub fn kubectls() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)

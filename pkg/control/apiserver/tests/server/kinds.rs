@@ -213,7 +213,8 @@ async fn every_kind_is_explained() {
     let resources: Vec<&str> = resources.split_whitespace().collect();
     assert!(resources.len() >= 18, "{resources:?}");
     for kubectl in &asked {
-        // The oldest version takes a second to read the document of all groups: one kind of each is enough there.
+        // The oldest version takes a second to read the document of all groups: one kind of each is enough
+        // there.
         let mut groups = std::collections::HashSet::new();
         let is_newest = all.last().is_none_or(|newest| newest == kubectl);
         let group = |resource: &str| resource.split_once('.').map(|(_, group)| group.to_string());

@@ -1,5 +1,5 @@
-//! The life of a workload's object, as Kubernetes' Conformance tests go through it: each kind has the same verbs, and a status that
-//! is read and written apart.
+//! The life of a workload's object, as Kubernetes' Conformance tests go through it: each kind has the same
+//! verbs, and a status that is read and written apart.
 
 use http::Method;
 use serde_json::{Value, json};

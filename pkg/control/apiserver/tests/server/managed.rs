@@ -34,7 +34,8 @@ async fn apply(server: &Running, manager: &str, more: &str, part: Value) -> (u16
         .await
 }
 
-/// Manager, operation and subresource of each entry, sorted by name: their own order depends on the second of the write.
+/// Manager, operation and subresource of each entry, sorted by name: their own order depends on the second of
+/// the write.
 fn owners(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"]
         .as_array()

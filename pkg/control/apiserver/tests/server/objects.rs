@@ -516,7 +516,8 @@ async fn an_idle_server_is_small() {
     let line = status.lines().find(|l| l.starts_with("RssAnon:")).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     println!("resident without files: {kib} KiB");
-    // Resident program text depends on the profile and the page cache. This only detects gross errors, the benchmark measures.
+    // Resident program text depends on the profile and the page cache. This only detects gross errors, the
+    // benchmark measures.
     assert!(kib < 12 << 10, "{kib} KiB");
     server.stop().await;
 }

@@ -1,4 +1,5 @@
-//! The order of list items after a strategic merge patch. The reference is `kubectl patch --local`, which runs kube-apiserver's code.
+//! The order of list items after a strategic merge patch. The reference is `kubectl patch --local`, which
+//! runs kube-apiserver's code.
 
 use http::Method;
 use rand::rngs::StdRng;

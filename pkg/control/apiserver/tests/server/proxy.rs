@@ -1,4 +1,5 @@
-//! `services/NAME/proxy` and `pods/NAME/proxy`: who may use them, and what they lead to. The lab's tests reach pods through them.
+//! `services/NAME/proxy` and `pods/NAME/proxy`: who may use them, and what they lead to. The lab's tests
+//! reach pods through them.
 
 use http::Method;
 use serde_json::json;

@@ -355,7 +355,8 @@ async fn an_expired_page_token_can_continue_at_the_current_revision() {
     server.stop().await;
 }
 
-/// Clients cannot parse lists that nest deeper than 128 levels: one such object would block every informer of its kind.
+/// Clients cannot parse lists that nest deeper than 128 levels: one such object would block every informer of
+/// its kind.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_nest_too_deep_are_refused() {
     let server = Running::start().await;

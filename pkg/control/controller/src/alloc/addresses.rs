@@ -31,7 +31,8 @@ impl AddressAllocator {
             return Err(AddressRangeError::TooLarge(net));
         }
         let size = 1u64.checked_shl(u32::from(bits)).unwrap_or(u64::MAX);
-        // Neither the network's own address nor the broadcast address is allocated. IPv6 has no broadcast address.
+        // Neither the network's own address nor the broadcast address is allocated. IPv6 has no broadcast
+        // address.
         let end = if matches!(net, IpNet::V4(_)) {
             size.saturating_sub(1)
         } else {
@@ -91,8 +92,8 @@ impl AddressAllocator {
     }
 }
 
-/// Number of addresses at the start of a range that are only assigned on request: `min(max(16, size/16), 256)` (KEP-3070),
-/// but none if that is the whole range.
+/// Number of addresses at the start of a range that are only assigned on request: `min(max(16, size/16),
+/// 256)` (KEP-3070), but none if that is the whole range.
 fn static_band(size: u64) -> u64 {
     if size <= 16 { 0 } else { (size / 16).clamp(16, 256) }
 }

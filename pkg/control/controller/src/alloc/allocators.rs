@@ -100,8 +100,8 @@ impl Failure {
 }
 
 impl Allocators {
-    /// Allocates what `new` needs and `old` does not have. Changes of immutable numbers are ignored: validation rejects
-    /// them later, while "already allocated" would depend on other Services.
+    /// Allocates what `new` needs and `old` does not have. Changes of immutable numbers are ignored:
+    /// validation rejects them later, while "already allocated" would depend on other Services.
     pub(super) fn take(
         &mut self,
         new: &mut ServiceFields,

@@ -1,5 +1,5 @@
-//! Sets defaults for the address families of a Service (`ipFamilyPolicy` and `ipFamilies`) and checks them, as
-//! kube-apiserver does (pkg/registry/core/service/storage/alloc.go).
+//! Sets defaults for the address families of a Service (`ipFamilyPolicy` and `ipFamilies`) and checks them,
+//! as kube-apiserver does (pkg/registry/core/service/storage/alloc.go).
 
 use serde_json::{Value, json};
 use svcnet_api::types::legacy;
@@ -8,8 +8,8 @@ use svcnet_api::{FieldError, FieldPath};
 use super::fields::{FamilyPolicy, HEADLESS, ServiceFields};
 use crate::family::Family;
 
-/// Sets policy and families of a Service that is not an ExternalName. `configured` are the cluster's families, the default
-/// one first.
+/// Sets policy and families of a Service that is not an ExternalName. `configured` are the cluster's
+/// families, the default one first.
 pub(super) fn resolve(
     new: &mut ServiceFields,
     old: Option<&ServiceFields>,
@@ -35,7 +35,8 @@ pub(super) fn resolve(
     if new.families.is_empty() {
         new.families.push(default);
     }
-    // Without a selector the endpoints may be outside the cluster, and have both families even if it has only one.
+    // Without a selector the endpoints may be outside the cluster, and have both families even if it has only
+    // one.
     if is_dual
         && (is_external || configured.len() == 2)
         && let [only] = new.families[..]

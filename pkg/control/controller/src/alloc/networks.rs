@@ -1,5 +1,6 @@
-//! Allocates ClusterIPs from all service networks: those of the command line, and those of ServiceCIDR objects, which may
-//! change while the cluster runs (KEP-1880). Networks may overlap, but each address is allocated once.
+//! Allocates ClusterIPs from all service networks: those of the command line, and those of ServiceCIDR
+//! objects, which may change while the cluster runs (KEP-1880). Networks may overlap, but each address is
+//! allocated once.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -47,8 +48,8 @@ impl Network {
 pub(super) struct Networks {
     /// The networks in order of creation, starting with those of the command line.
     networks: Vec<Network>,
-    /// The number of Services with each address: stored Services may share one. Includes addresses outside all
-    /// networks, because a network that contains them may be added.
+    /// The number of Services with each address: stored Services may share one. Includes addresses outside
+    /// all networks, because a network that contains them may be added.
     held: HashMap<IpAddr, u32>,
     reserved: Vec<IpAddr>,
 }
@@ -157,7 +158,8 @@ impl Networks {
         Ok(())
     }
 
-    /// Allocates any address of a family, from the first network with a free one. The search starts at `random`.
+    /// Allocates any address of a family, from the first network with a free one. The search starts at
+    /// `random`.
     pub(super) fn take_any(&mut self, family: Family, random: u64) -> Result<IpAddr, RangeRejection> {
         let mut open = self
             .networks
@@ -337,8 +339,8 @@ mod tests {
     }
 
     proptest! {
-        /// While overlapping networks come and go, no address is allocated twice, each is in an open network, and a range is
-        /// full only when all of its addresses are allocated.
+        /// While overlapping networks come and go, no address is allocated twice, each is in an open network,
+        /// and a range is full only when all of its addresses are allocated.
         #[test]
         fn no_address_is_allocated_twice(steps in steps()) {
             let mut all = networks("10.0.0.0/29");

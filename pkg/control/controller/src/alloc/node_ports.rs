@@ -24,8 +24,8 @@ impl NodePortAllocator {
         }
     }
 
-    /// Reserves the ports that a node's own programs listen on: a Service with such a port would get the program's
-    /// traffic on that node. They are only assigned on request.
+    /// Reserves the ports that a node's own programs listen on: a Service with such a port would get the
+    /// program's traffic on that node. They are only assigned on request.
     pub(super) fn reserve_host_ports(&mut self, node: &str, ports: Vec<u16>) {
         if self.reported.get(node).map_or(&[][..], Vec::as_slice) == ports {
             return;
@@ -92,8 +92,8 @@ impl NodePortAllocator {
     }
 }
 
-/// Number of ports at the start of the range that are only given on request: `min(max(16, size/32), 128)` (KEP-3668), but
-/// none in a range of 16 or fewer.
+/// Number of ports at the start of the range that are only given on request: `min(max(16, size/32), 128)`
+/// (KEP-3668), but none in a range of 16 or fewer.
 fn static_band(size: u32) -> u64 {
     if size <= 16 {
         0

@@ -1,5 +1,5 @@
-//! Allocates the numbers of a range, each once. The lower band is for requests of specific numbers, the upper band for all
-//! others (KEP-3070, KEP-3668).
+//! Allocates the numbers of a range, each once. The lower band is for requests of specific numbers, the upper
+//! band for all others (KEP-3070, KEP-3668).
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;

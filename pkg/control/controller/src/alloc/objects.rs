@@ -1,15 +1,15 @@
-//! Objects other than Services that affect the ranges: ServiceCIDRs extend them, IPAddresses of other owners take addresses,
-//! and Nodes report ports that their own programs listen on.
+//! Objects other than Services that affect the ranges: ServiceCIDRs extend them, IPAddresses of other owners
+//! take addresses, and Nodes report ports that their own programs listen on.
 //!
 //! IPAddresses of Services are ignored here: a controller derives them from the Services.
 //!
-//! A ServiceCIDR is used as soon as it is written. It has its finalizer and its Ready condition from the start. A controller
-//! removes the finalizer, and the allocator rejects that while an address needs the range. The networks of the flag are
-//! always used. The object `kubernetes` contains them too, and does not follow a change of the flag, so that Services in the
-//! old range still have a ServiceCIDR.
+//! A ServiceCIDR is used as soon as it is written. It has its finalizer and its Ready condition from the
+//! start. A controller removes the finalizer, and the allocator rejects that while an address needs the
+//! range. The networks of the flag are always used. The object `kubernetes` contains them too, and does not
+//! follow a change of the flag, so that Services in the old range still have a ServiceCIDR.
 //!
-//! A Node reports all open ports (`svcnet.io/host-ports`), as agents do not know the range. These ports are only assigned on
-//! request.
+//! A Node reports all open ports (`svcnet.io/host-ports`), as agents do not know the range. These ports are
+//! only assigned on request.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,9 @@
-//! Allocates ClusterIPs and node ports as part of writing a Service. They are reserved before the write, and released if
-//! it fails.
+//! Allocates ClusterIPs and node ports as part of writing a Service. They are reserved before the write, and
+//! released if it fails.
 //!
-//! At any time, the allocator has exactly the numbers of the stored Services, and those that pending writes have taken or
-//! will release. After a restart it is rebuilt from the store ([`Admission::restore`]), and never stored itself.
+//! At any time, the allocator has exactly the numbers of the stored Services, and those that pending writes
+//! have taken or will release. After a restart it is rebuilt from the store ([`Admission::restore`]), and
+//! never stored itself.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -97,8 +98,8 @@ impl fmt::Display for RestoreWarning {
 }
 
 impl ServiceAllocator {
-    /// `reserved` addresses are only assigned on request: those of the Services `kubernetes` and `kube-dns`, which
-    /// must get them even if the range is full otherwise.
+    /// `reserved` addresses are only assigned on request: those of the Services `kubernetes` and `kube-dns`,
+    /// which must get them even if the range is full otherwise.
     pub fn new(
         service_cidrs: &CidrList,
         node_ports: NodePortRange,
@@ -119,8 +120,8 @@ impl ServiceAllocator {
         })
     }
 
-    /// The new warnings about stored Services since the last call. They are already logged, and the controllers report
-    /// them in Events.
+    /// The new warnings about stored Services since the last call. They are already logged, and the
+    /// controllers report them in Events.
     pub fn take_warnings(&self) -> Vec<Restored> {
         std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -129,7 +130,8 @@ impl ServiceAllocator {
         self.allocators.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Allocates what `new` needs and `old` does not have. Defaults have already copied the numbers of `old` into `new`.
+    /// Allocates what `new` needs and `old` does not have. Defaults have already copied the numbers of `old`
+    /// into `new`.
     fn allocate(
         &self,
         new: &mut ServiceFields,

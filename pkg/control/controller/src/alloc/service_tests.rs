@@ -427,8 +427,8 @@ fn writes() -> impl Strategy<Value = Vec<Write>> {
 }
 
 proptest! {
-    /// After any writes, refusals and rollbacks, no number is allocated twice, and the state equals one that is rebuilt from
-    /// the stored objects.
+    /// After any writes, refusals and rollbacks, no number is allocated twice, and the state equals one that
+    /// is rebuilt from the stored objects.
     #[test]
     fn live_state_is_restored_state(steps in writes()) {
         let live = allocator(DUAL, "30000-30011");

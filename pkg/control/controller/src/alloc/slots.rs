@@ -1,7 +1,7 @@
 //! A compact set of numbers below a fixed size that finds a free number fast.
 //!
-//! Up to [`DENSE_MAX`] it is a bitmap (128 KiB for a /12 of service addresses), searched 64 numbers at a time. Larger ranges
-//! (IPv6) are hash sets: they never fill up, so probing finds a free number at once.
+//! Up to [`DENSE_MAX`] it is a bitmap (128 KiB for a /12 of service addresses), searched 64 numbers at a
+//! time. Larger ranges (IPv6) are hash sets: they never fill up, so probing finds a free number at once.
 
 use std::collections::HashSet;
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! Endpoints of a Service whose selector was removed: detects which slices were created from the selector, and whether a
-//! user has edited the Endpoints since.
+//! Endpoints of a Service whose selector was removed: detects which slices were created from the selector,
+//! and whether a user has edited the Endpoints since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,8 +20,8 @@ pub(super) fn slices_of<'a>(service: &Service, slices: &BTreeMap<&str, Versioned
     all.filter(|(_, slice)| is_former(slice)).collect()
 }
 
-/// Whether a user has written the Endpoints: no slice from the selector remains, or the Endpoints are newer than the slices
-/// and have other addresses or ports.
+/// Whether a user has written the Endpoints: no slice from the selector remains, or the Endpoints are newer
+/// than the slices and have other addresses or ports.
 pub(super) fn is_edited(
     service: &Service,
     version: &Version,

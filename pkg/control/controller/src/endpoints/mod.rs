@@ -230,9 +230,9 @@ impl EndpointsController {
             .collect()
     }
 
-    /// Users write the Endpoints and slices. Kubernetes mirrors the Endpoints even while slices from the removed selector
-    /// exist, so that old and edited addresses serve together (kubernetes#111929). Here the mirror replaces those slices,
-    /// and only once a user has edited the Endpoints.
+    /// Users write the Endpoints and slices. Kubernetes mirrors the Endpoints even while slices from the
+    /// removed selector exist, so that old and edited addresses serve together (kubernetes#111929). Here the
+    /// mirror replaces those slices, and only once a user has edited the Endpoints.
     fn without_selector(&self, key: &ObjectKey, service: &Service) -> Desired {
         // The API server writes both the Endpoints and the slice of its own Service.
         if key.namespace == "default" && key.name == "kubernetes" {

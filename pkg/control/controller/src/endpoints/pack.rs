@@ -1,8 +1,9 @@
 //! Distributes endpoints over slices of limited length so that a change rewrites as few slices as possible
 //! (k8s.io/endpointslice, reconciler.go).
 //!
-//! Endpoints stay in their slice. New ones go first into slices that are written anyway, then together into the fullest
-//! slice with enough space, or else into new slices. Slices are never merged, as that would rewrite many to save a few.
+//! Endpoints stay in their slice. New ones go first into slices that are written anyway, then together into
+//! the fullest slice with enough space, or else into new slices. Slices are never merged, as that would
+//! rewrite many to save a few.
 
 use std::collections::BTreeMap;
 

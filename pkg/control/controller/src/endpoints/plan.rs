@@ -323,8 +323,8 @@ impl<'a> Slices<'a> {
     }
 }
 
-/// A name like those that the API server generates, but deterministic: if the response to a creation is lost, the slice
-/// is not created again under another name.
+/// A name like those that the API server generates, but deterministic: if the response to a creation is lost,
+/// the slice is not created again under another name.
 fn free_name(service: &str, owner: &str, family: Family, taken: &HashSet<String>) -> String {
     let base: String = service.chars().take(NAME_BASE_MAX).collect();
     let mut number = 0u64;

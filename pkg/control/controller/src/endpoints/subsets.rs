@@ -1,5 +1,5 @@
-//! The subsets of an Endpoints object in canonical form: addresses that serve the same ports together, in a fixed order
-//! (k8s.io/kubernetes, pkg/api/v1/endpoints: RepackSubsets), up to the limit of one object.
+//! The subsets of an Endpoints object in canonical form: addresses that serve the same ports together, in a
+//! fixed order (k8s.io/kubernetes, pkg/api/v1/endpoints: RepackSubsets), up to the limit of one object.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,8 @@ pub(super) fn repack(serving: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subs
     subsets
 }
 
-/// Keeps at most [`ADDRESSES_MAX`] addresses, ready ones first, from each subset in proportion. True if there were more.
+/// Keeps at most [`ADDRESSES_MAX`] addresses, ready ones first, from each subset in proportion. True if there
+/// were more.
 pub(super) fn truncate(subsets: &mut Vec<Subset>) -> bool {
     let ready: usize = subsets.iter().map(|subset| subset.ready.len()).sum();
     let not_ready: usize = subsets.iter().map(|subset| subset.not_ready.len()).sum();

@@ -1,6 +1,7 @@
-//! Topology hints for Services with the annotation `service.kubernetes.io/topology-mode: Auto`: each zone gets endpoints in
-//! proportion to the CPUs of its nodes, and no endpoint gets more than 20 % of load above its share (k8s.io/endpointslice,
-//! topologycache). Existing hints within that limit stay, so that one more pod or node does not change all of them.
+//! Topology hints for Services with the annotation `service.kubernetes.io/topology-mode: Auto`: each zone
+//! gets endpoints in proportion to the CPUs of its nodes, and no endpoint gets more than 20 % of load above
+//! its share (k8s.io/endpointslice, topologycache). Existing hints within that limit stay, so that one more
+//! pod or node does not change all of them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -83,7 +84,8 @@ impl NodeZone {
     }
 }
 
-/// svcnet's servers run workloads like other nodes, so the label that they set on their own Nodes does not count.
+/// svcnet's servers run workloads like other nodes, so the label that they set on their own Nodes does not
+/// count.
 fn is_excluded(node: &Node) -> bool {
     let roles = node.annotations().get(ANNOTATION_ROLES);
     let is_server = roles.is_some_and(|roles| roles.split(',').any(|role| role == ROLE_SERVER));

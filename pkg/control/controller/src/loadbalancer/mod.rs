@@ -1,7 +1,8 @@
-//! Assigns LoadBalancer addresses from the pools to `status.loadBalancer.ingress`. The announcer announces them.
+//! Assigns LoadBalancer addresses from the pools to `status.loadBalancer.ingress`. The announcer announces
+//! them.
 //!
-//! The status of Services is the source of truth. The table of addresses in use is rebuilt from it at startup and
-//! whenever the pools change. A Service keeps its address as long as the configuration allows.
+//! The status of Services is the source of truth. The table of addresses in use is rebuilt from it at startup
+//! and whenever the pools change. A Service keeps its address as long as the configuration allows.
 
 mod addresses;
 mod apply;
@@ -189,7 +190,8 @@ impl LoadBalancerController {
         }
     }
 
-    /// Whether another controller wrote the status: it has addresses, but neither from our pools nor our annotation.
+    /// Whether another controller wrote the status: it has addresses, but neither from our pools nor our
+    /// annotation.
     fn is_foreign(&self, service: &LbService) -> bool {
         let in_pool = |address: &IpAddr| self.pools.of(*address).is_some();
         self.is_guest
@@ -337,8 +339,8 @@ fn allocate(
     Err(refusal.to_string())
 }
 
-/// Allocates from the first pool that has an address of every family. A Service that only prefers two families gets one
-/// if no pool has both, of its first family if possible.
+/// Allocates from the first pool that has an address of every family. A Service that only prefers two
+/// families gets one if no pool has both, of its first family if possible.
 fn allocate_from(
     all: &mut Addresses,
     key: &ObjectKey,

@@ -73,8 +73,8 @@ impl Pool {
         self.allocation.is_some()
     }
 
-    /// The rank of this pool for a Service that requests none, lowest first. Pools for all Services come last. `None`
-    /// if the pool is not used automatically.
+    /// The rank of this pool for a Service that requests none, lowest first. Pools for all Services come
+    /// last. `None` if the pool is not used automatically.
     pub(super) fn priority(&self, requester: &Requester<'_>) -> Option<u64> {
         let priority = match &self.allocation {
             None => u64::MAX,

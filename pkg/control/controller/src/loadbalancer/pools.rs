@@ -174,8 +174,8 @@ impl PoolSet {
         &self.warnings
     }
 
-    /// Warns about addresses of a Service that a node also has. The Service keeps them: it may have been first, and
-    /// a node must not be able to take them over.
+    /// Warns about addresses of a Service that a node also has. The Service keeps them: it may have been
+    /// first, and a node must not be able to take them over.
     pub(super) fn warnings_for(&self, key: &ObjectKey, service: &LbService) -> Vec<Warning> {
         let is_ours = matches!(service.request, Request::Address(_));
         let addresses = service.record.addresses.iter().filter(|_| is_ours);

@@ -1,5 +1,5 @@
-//! Counts the addresses in use of each pool, for the status of IPAddressPools and for MetalLB's metrics, on which alerts
-//! for full pools are based.
+//! Counts the addresses in use of each pool, for the status of IPAddressPools and for MetalLB's metrics, on
+//! which alerts for full pools are based.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;

@@ -117,7 +117,8 @@ async fn empty(
     }
 }
 
-/// Whether a deleted object still exists: because of its finalizers, or for the grace period of a running pod.
+/// Whether a deleted object still exists: because of its finalizers, or for the grace period of a running
+/// pod.
 fn is_held(object: &DynamicObject) -> bool {
     let metadata = &object.metadata;
     let has_grace_period = metadata.deletion_grace_period_seconds.unwrap_or_default() > 0;

@@ -1,4 +1,5 @@
-//! The conditions of a namespace that is being deleted (pkg/controller/namespace/deletion, status_condition_utils.go).
+//! The conditions of a namespace that is being deleted (pkg/controller/namespace/deletion,
+//! status_condition_utils.go).
 
 use std::collections::BTreeMap;
 

@@ -19,8 +19,8 @@ use super::reception::Reception;
 
 /// How long a node is considered up without a renewal if its Lease has no duration.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
-/// How long a node may take to create its first Lease. Leases exist only in memory, so every agent recreates its own after
-/// a server restart.
+/// How long a node may take to create its first Lease. Leases exist only in memory, so every agent recreates
+/// its own after a server restart.
 const FIRST_LEASE_WITHIN: Duration = Duration::from_secs(20);
 /// How long nodes may take to renew their Leases once the server recovers. They retry every two seconds, with
 /// a timeout of four.
@@ -30,13 +30,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(1500);
 /// The controllers renew their Lease every 2 s. A store stall must be detected before it costs a node two
 /// renewals.
 const STORE_STALL_MIN: Duration = Duration::from_millis(3500);
-/// The number of nodes whose simultaneous silence is suspicious. A single other node is more likely to have failed.
+/// The number of nodes whose simultaneous silence is suspicious. A single other node is more likely to have
+/// failed.
 const MASS_SILENCE_MIN: usize = 2;
 /// A node's deadline is no longer extended once its Lease has been expired for this long, counting only time
 /// in which this process and the store were working.
 const EXTENSION_MAX: Duration = Duration::from_secs(18);
-/// Replaces that limit while this host receives no packets. It is finite because all other hosts may have failed, and equals
-/// Kubernetes' default toleration of an unreachable node.
+/// Replaces that limit while this host receives no packets. It is finite because all other hosts may have
+/// failed, and equals Kubernetes' default toleration of an unreachable node.
 const PARTITION_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,8 +174,8 @@ impl Liveness {
         }
     }
 
-    /// Gives all nodes time to renew their Leases after a failure of the server. Nodes that are down stay down
-    /// until they do.
+    /// Gives all nodes time to renew their Leases after a failure of the server. Nodes that are down stay
+    /// down until they do.
     pub(super) fn server_failed(&mut self, now: Instant) {
         self.nodes
             .values_mut()

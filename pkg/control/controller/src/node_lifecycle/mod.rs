@@ -1,5 +1,5 @@
-//! Marks a node as unknown when its Lease expires, and its pods as not ready, so that Services stop using them. When the
-//! Lease is renewed again, the controller restores only the conditions that it has changed.
+//! Marks a node as unknown when its Lease expires, and its pods as not ready, so that Services stop using
+//! them. When the Lease is renewed again, the controller restores only the conditions that it has changed.
 
 mod apply;
 mod liveness;
@@ -34,8 +34,8 @@ const REASON_UNKNOWN: &str = "NodeStatusUnknown";
 /// Reason of the Ready condition of a node that never had a Lease.
 const REASON_NEVER_UPDATED: &str = "NodeStatusNeverUpdated";
 const REASON_READY: &str = "KubeletReady";
-/// How long the agent of a deleted Node may take to register it again before its pods are marked as not ready. A running
-/// agent does so immediately, and its pods keep serving.
+/// How long the agent of a deleted Node may take to register it again before its pods are marked as not
+/// ready. A running agent does so immediately, and its pods keep serving.
 const REGISTERS_AGAIN_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) enum Event {

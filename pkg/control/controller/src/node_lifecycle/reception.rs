@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 /// A host that has received no packet for this long counts as partitioned.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
-/// Links that carry traffic of this host's own processes and pods, or packets from a tunnel over another link.
+/// Links that carry traffic of this host's own processes and pods, or packets from a tunnel over another
+/// link.
 const LOCAL_LINK_PREFIXES: [&str; 2] = ["svcnet", "veth"];
 
 #[derive(Debug)]

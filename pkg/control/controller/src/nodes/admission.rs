@@ -1,5 +1,5 @@
-//! Validates the pod CIDRs of Nodes: every node has routes to them, so a network outside the cluster's would divert other
-//! traffic.
+//! Validates the pod CIDRs of Nodes: every node has routes to them, so a network outside the cluster's would
+//! divert other traffic.
 
 use ipnet::IpNet;
 use serde_json::Value;

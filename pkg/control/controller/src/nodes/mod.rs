@@ -1,10 +1,10 @@
 //! Assigns a pod CIDR to each node from the cluster's.
 //!
-//! A network belongs to a node from the moment it is chosen, before it is written, until the Node is deleted: after a
-//! failed write or a lost response, the node gets the same network.
+//! A network belongs to a node from the moment it is chosen, before it is written, until the Node is deleted:
+//! after a failed write or a lost response, the node gets the same network.
 //!
-//! If a Node is deleted while pods run on it and then registers again, it requests the network of those pods. It gets
-//! that network unless it was assigned to another node in the meantime.
+//! If a Node is deleted while pods run on it and then registers again, it requests the network of those pods.
+//! It gets that network unless it was assigned to another node in the meantime.
 
 mod admission;
 mod networks;

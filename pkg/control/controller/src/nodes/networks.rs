@@ -31,8 +31,8 @@ struct FamilyNetworks {
     prefix: u8,
     count: u64,
     slots: Slots,
-    /// Starts after the last one assigned, so that a freed network is reused as late as possible, because caches
-    /// may still contain its routes.
+    /// Starts after the last one assigned, so that a freed network is reused as late as possible, because
+    /// caches may still contain its routes.
     next: u64,
 }
 

@@ -146,7 +146,8 @@ impl Zone<'_> {
 mod tests {
     use super::*;
 
-    /// `zones` has the numbers of ready and of failed nodes. Returns how many nodes are tainted after that many seconds.
+    /// `zones` has the numbers of ready and of failed nodes. Returns how many nodes are tainted after that
+    /// many seconds.
     fn run(
         limiter: &mut EvictionLimiter,
         now: &mut Instant,

@@ -1,8 +1,8 @@
-//! Taints nodes that are not ready, unreachable or cordoned, and evicts pods that do not tolerate a NoExecute taint, as
-//! Kubernetes' node lifecycle and taint eviction controllers do.
+//! Taints nodes that are not ready, unreachable or cordoned, and evicts pods that do not tolerate a NoExecute
+//! taint, as Kubernetes' node lifecycle and taint eviction controllers do.
 //!
-//! An eviction is a graceful deletion. The pod stays until its node confirms, so an unreachable node never causes a second copy of
-//! a StatefulSet's pod.
+//! An eviction is a graceful deletion. The pod stays until its node confirms, so an unreachable node never
+//! causes a second copy of a StatefulSet's pod.
 
 mod desired;
 mod limiter;

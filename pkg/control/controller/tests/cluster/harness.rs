@@ -1,5 +1,5 @@
-//! A cluster without nodes: API server, allocator and controllers in this process, with their own loopback ports and data
-//! directory.
+//! A cluster without nodes: API server, allocator and controllers in this process, with their own loopback
+//! ports and data directory.
 
 use std::path::Path;
 use std::sync::Arc;

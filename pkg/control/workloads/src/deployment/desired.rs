@@ -1,4 +1,5 @@
-//! How many pods each ReplicaSet should have. Numbers only, by the rules of kube-controller-manager (pkg/controller/deployment).
+//! How many pods each ReplicaSet should have. Numbers only, by the rules of kube-controller-manager
+//! (pkg/controller/deployment).
 //!
 //! Each number may be close to 2^31, so sums and differences have 64 bits.
 

@@ -116,7 +116,8 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     outcome
 }
 
-/// Copies annotations to the newest ReplicaSet and its revision to the Deployment. False if the ReplicaSet has to be written first.
+/// Copies annotations to the newest ReplicaSet and its revision to the Deployment. False if the ReplicaSet
+/// has to be written first.
 fn revise(
     deployment: &Deployment,
     sets: &Sets<'_>,

@@ -95,7 +95,8 @@ impl<'a> Progress<'a> {
         self.collision_count = Some(self.collision_count.unwrap_or_default().saturating_add(1));
     }
 
-    /// Adds the status to the plan. `is_rollout` is false while a Deployment is only scaled, which has no deadline.
+    /// Adds the status to the plan. `is_rollout` is false while a Deployment is only scaled, which has no
+    /// deadline.
     pub(super) fn write(mut self, sets: &Sets<'_>, is_rollout: bool, outcome: &mut Outcome) {
         let deployment = self.deployment;
         let mut new = self.counted(sets);

@@ -30,7 +30,8 @@ impl Template {
         &self.0
     }
 
-    /// How many pods one plan may create, if each comes with `extra_bytes` of other objects. The next plan continues.
+    /// How many pods one plan may create, if each comes with `extra_bytes` of other objects. The next plan
+    /// continues.
     pub(crate) fn burst(&self, extra_bytes: usize) -> usize {
         (BURST_BYTES_MAX / (self.0.len() + extra_bytes)).clamp(1, BURST_MAX)
     }

@@ -1,5 +1,6 @@
-//! One step of a StatefulSet, by the rules of kube-controller-manager (pkg/controller/statefulset): missing pods come first, then
-//! surplus ones, then updates. Unless the set is parallel, each pod waits for the ones before it.
+//! One step of a StatefulSet, by the rules of kube-controller-manager (pkg/controller/statefulset): missing
+//! pods come first, then surplus ones, then updates. Unless the set is parallel, each pod waits for the ones
+//! before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +145,8 @@ impl Rollout<'_> {
         is_complete || is_parallel
     }
 
-    /// The ordinals of the existing pods, and of as many missing ones as one plan may create. `replicas` can be 2^31.
+    /// The ordinals of the existing pods, and of as many missing ones as one plan may create. `replicas` can
+    /// be 2^31.
     fn ordinals_to_check(&self) -> BTreeSet<i32> {
         let spec = &self.set.spec;
         let claims = spec.volume_claim_templates.iter();

@@ -1,5 +1,6 @@
-//! Binds a PersistentVolumeClaim to a volume, in three writes: the volume's `claimRef`, the claim's `volumeName`, and the claim's
-//! status. The first two are conditional on the version that was read, so no volume gets two claims.
+//! Binds a PersistentVolumeClaim to a volume, in three writes: the volume's `claimRef`, the claim's
+//! `volumeName`, and the claim's status. The first two are conditional on the version that was read, so no
+//! volume gets two claims.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +127,8 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     }
 }
 
-/// If the claim waits for a consumer, the scheduler chooses its volume, except for a pod that was created with a node name.
+/// If the claim waits for a consumer, the scheduler chooses its volume, except for a pod that was created
+/// with a node name.
 fn static_volume<'a>(view: &'a View, claim: &Claim, waits: bool) -> Option<&'a Volume> {
     let volumes = view.volumes.in_namespace("").map(|volume| &volume.spec);
     let best = if !waits {
@@ -144,7 +146,8 @@ fn static_volume<'a>(view: &'a View, claim: &Claim, waits: bool) -> Option<&'a V
     view.volumes.get(&ObjectKey::new("", &best.name))
 }
 
-/// Why the unclaimed volumes do not match, as the end of an Event's message. It shows one volume for each reason.
+/// Why the unclaimed volumes do not match, as the end of an Event's message. It shows one volume for each
+/// reason.
 fn rejected_volumes(view: &View, claim: &Claim) -> String {
     let mut examples: BTreeMap<Mismatch, &str> = BTreeMap::new();
     for volume in view

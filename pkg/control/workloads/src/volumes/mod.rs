@@ -1,5 +1,6 @@
-//! Binds PersistentVolumeClaims to PersistentVolumes, as kube-controller-manager does, and provisions directories of nodes, as the
-//! provisioner `local-path` of k3s does. The scheduler chooses the node of a claim that waits for its first consumer.
+//! Binds PersistentVolumeClaims to PersistentVolumes, as kube-controller-manager does, and provisions
+//! directories of nodes, as the provisioner `local-path` of k3s does. The scheduler chooses the node of a
+//! claim that waits for its first consumer.
 
 mod binding;
 mod provisioning;

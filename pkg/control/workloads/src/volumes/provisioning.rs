@@ -1,4 +1,5 @@
-//! Gets a new volume for a claim that no existing one serves: a directory on one node, or whatever an external provisioner creates.
+//! Gets a new volume for a claim that no existing one serves: a directory on one node, or whatever an
+//! external provisioner creates.
 
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
@@ -40,7 +41,8 @@ pub(super) fn plan(view: &View, claim: &Claim, class: &Class, outcome: &mut Outc
         return outcome.add(Operation::warning("ProvisioningFailed", message));
     }
 
-    // The node is stored in the claim first, so that the scheduler and this controller cannot choose different ones.
+    // The node is stored in the claim first, so that the scheduler and this controller cannot choose
+    // different ones.
     let consumer = consumer_node(view, &claim.spec.key);
     let select = |node: Option<&str>| annotate(claim, json!({ANNOTATION_SELECTED_NODE: node}));
     let exists = |node: &str| consumer == Some(node) || view.nodes.get(&ObjectKey::new("", node)).is_some();

@@ -1,4 +1,5 @@
-//! Gateways and their routes. Attachment and references are taken from the conditions that their controller writes.
+//! Gateways and their routes. Attachment and references are taken from the conditions that their controller
+//! writes.
 
 use std::collections::BTreeSet;
 
@@ -77,7 +78,8 @@ pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Fi
     found
 }
 
-/// The condition does not say which reference is invalid. Requests succeed without mirrors and backends of weight 0.
+/// The condition does not say which reference is invalid. Requests succeed without mirrors and backends of
+/// weight 0.
 fn has_spare_references(route: &Route) -> bool {
     route.rules.iter().any(|rule| {
         let mut backends = rule.backends.iter();

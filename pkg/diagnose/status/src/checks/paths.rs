@@ -1,5 +1,5 @@
-//! Broken paths between nodes. A failed ping shows on both of its ends, so the reports of all nodes are compared to find
-//! the one node, and on it the rule, route or parameter, that is at fault.
+//! Broken paths between nodes. A failed ping shows on both of its ends, so the reports of all nodes are
+//! compared to find the one node, and on it the rule, route or parameter, that is at fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 

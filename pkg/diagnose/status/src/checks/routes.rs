@@ -216,7 +216,8 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
         .for_each(|class| objects.add_class(class));
     let mut view = objects.view;
     if routing.classes.is_none() {
-        // Kubernetes' role `view` may not list them. The API server gives most Ingresses the default class by name.
+        // Kubernetes' role `view` may not list them. The API server gives most Ingresses the default class by
+        // name.
         let class = view::Class {
             controller: CONTROLLERS[0].to_string(),
             is_default: false,
@@ -326,7 +327,8 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
     found
 }
 
-/// An Ingress must have a backend even if it only redirects, so such Ingresses often refer to a Service that does not exist.
+/// An Ingress must have a backend even if it only redirects, so such Ingresses often refer to a Service that
+/// does not exist.
 fn needs_backend(view: &View, route: &Route) -> bool {
     let settings = &route.settings;
     let redirects = settings.permanent_redirect.target.is_some()

@@ -122,7 +122,8 @@ fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Opt
         return None;
     }
 
-    // The sockets of a virtual machine or a sandboxed runtime are invisible, and charts often declare unused ports.
+    // The sockets of a virtual machine or a sandboxed runtime are invisible, and charts often declare unused
+    // ports.
     let is_certain = closed.len() == ports.len() && !listening.is_empty();
     let id = if is_certain {
         Id::ServiceNotListening
@@ -139,7 +140,8 @@ fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Opt
     Some(Finding::of_service(id, key, &predicate).remedy(id.remedy()))
 }
 
-/// A Service whose endpoints accept no client at all. Which clients are allowed otherwise is the user's decision.
+/// A Service whose endpoints accept no client at all. Which clients are allowed otherwise is the user's
+/// decision.
 fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
     let mut closing = BTreeSet::new();
     for (port, endpoints) in ports {

@@ -98,7 +98,8 @@ pub(crate) fn silent_peers(fault: &Fault) -> Vec<&str> {
     peers.collect()
 }
 
-/// Unlike the agent's log, this does not refer the user to the other node: the findings include that node's report.
+/// Unlike the agent's log, this does not refer the user to the other node: the findings include that node's
+/// report.
 pub(crate) fn fault_text(fault: &Fault) -> String {
     match &silent_peers(fault)[..] {
         [] => fault.to_string(),

@@ -1,4 +1,5 @@
-//! What an agent reads from its kernel for the findings: routing, and the sockets of pods. It sends no packets.
+//! What an agent reads from its kernel for the findings: routing, and the sockets of pods. It sends no
+//! packets.
 
 mod routing;
 

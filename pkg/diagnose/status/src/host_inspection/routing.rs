@@ -507,7 +507,8 @@ impl Inspector<'_> {
         self.add(kind, certainty, cause, command, Some(address));
     }
 
-    /// The kernel uses the larger of the values for all links and for the incoming one; 1 is strict, 2 is loose.
+    /// The kernel uses the larger of the values for all links and for the incoming one; 1 is strict, 2 is
+    /// loose.
     fn blame_reverse_path(&mut self, flow: &Flow, certainty: Certainty) {
         let Some(link) = flow.in_link.filter(|_| flow.destination.is_ipv4()) else {
             return;

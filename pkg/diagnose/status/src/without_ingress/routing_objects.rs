@@ -7,8 +7,8 @@ use svcnet_agent_api::{Agents, AskError};
 use svcnet_api::gateway;
 use svcnet_runtime::lenient::Lenient as _;
 
-/// The group, kind and plural of each kind to look for. Routes take effect only through a Gateway, but one whose
-/// Gateway is missing is a fault too.
+/// The group, kind and plural of each kind to look for. Routes take effect only through a Gateway, but one
+/// whose Gateway is missing is a fault too.
 const KINDS: [(&str, &str, &str); 7] = [
     ("networking.k8s.io", "Ingress", "ingresses"),
     (gateway::GROUP, "Gateway", "gateways"),

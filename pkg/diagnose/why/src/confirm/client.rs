@@ -1,4 +1,5 @@
-//! The kernel state for this client: session affinity, open connections, and the source address that endpoints see.
+//! The kernel state for this client: session affinity, open connections, and the source address that
+//! endpoints see.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -165,7 +166,8 @@ impl Confirmer<'_> {
         let mut replaced: Vec<IpAddr> = Vec::new();
         for (index, endpoint) in connection.endpoints.iter().enumerate() {
             match connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip)) {
-                // Connections of a node to Services have a source address from its pod network, if it has one.
+                // Connections of a node to Services have a source address from its pod network, if it has
+                // one.
                 ClientAddress::Node if as_pod && !connection.arrives => replaced.extend(own),
                 ClientAddress::Node => {
                     let hop = seen.and_then(|seen| seen.paths.get(index)).and_then(hop_of);

@@ -52,7 +52,8 @@ impl Confirmer<'_> {
             let Some(fault) = fault.filter(|_| !broken.iter().any(|b| b.endpoint == *endpoint)) else {
                 continue;
             };
-            // A fault whose cause is a rule or route of this node does not apply to a packet that has passed them.
+            // A fault whose cause is a rule or route of this node does not apply to a packet that has passed
+            // them.
             if fault.cause.is_some()
                 && self
                     .journey(endpoint)

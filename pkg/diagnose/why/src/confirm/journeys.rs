@@ -172,7 +172,8 @@ impl<'a> Confirmer<'a> {
         }
     }
 
-    /// Confirms a failure that follows from the API's objects. A node whose agent has stopped still has its former rules.
+    /// Confirms a failure that follows from the API's objects. A node whose agent has stopped still has its
+    /// former rules.
     pub(super) fn stopped(&mut self, reason: Reason) -> Reason {
         if let Some(failure) = self.unannounced().filter(|_| reason.kind == "OnlyElsewhere") {
             self.checks.pop();

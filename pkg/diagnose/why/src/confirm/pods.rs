@@ -61,8 +61,9 @@ impl Confirmer<'_> {
     }
 }
 
-/// Whether a connection from the client, or to this `endpoint`, has just worked: sidecars and sandboxes handle packets in ways that a
-/// pod's network namespace does not show. A connection without data says nothing about the MTU.
+/// Whether a connection from the client, or to this `endpoint`, has just worked: sidecars and sandboxes
+/// handle packets in ways that a pod's network namespace does not show. A connection without data says
+/// nothing about the MTU.
 fn is_disproved(fault: &PodFault, seen: &Observations, endpoint: Option<SocketAddr>) -> bool {
     let Some(ProbeResult::Connected {
         endpoint: reached, ..

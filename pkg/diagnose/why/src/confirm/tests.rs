@@ -1,4 +1,5 @@
-//! Verdicts for a cluster of two nodes, whose Service `web` has one pod on n2, and for given journeys of its packets.
+//! Verdicts for a cluster of two nodes, whose Service `web` has one pod on n2, and for given journeys of its
+//! packets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -8,8 +8,8 @@ use svcnet_api::read::node;
 use crate::cluster::name;
 use crate::reason::{Reason, reason};
 
-/// Nodes without an agent whose address another node has too: the same host under its previous name, or another host that took
-/// over the address.
+/// Nodes without an agent whose address another node has too: the same host under its previous name, or
+/// another host that took over the address.
 pub fn former_nodes(nodes: &[Node]) -> Vec<Reason> {
     let (silent, running): (Vec<&Node>, Vec<&Node>) = nodes.iter().partition(|node| is_silent(node));
     let found = silent.into_iter().filter_map(|old| {

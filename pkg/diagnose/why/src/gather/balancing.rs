@@ -80,7 +80,8 @@ impl Balancing {
         })
     }
 
-    /// For each Service, the first LoadBalancer address that the configuration lets no node announce, and why.
+    /// For each Service, the first LoadBalancer address that the configuration lets no node announce, and
+    /// why.
     pub fn unannounced<'a>(
         &self,
         nodes: &[Node],

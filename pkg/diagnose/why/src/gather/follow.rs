@@ -226,7 +226,8 @@ impl Follower<'_> {
                         .filter(|here| here.node == *node)
                         .ok_or_else(silence)?;
                     let data_dir = here.data_dir.clone();
-                    // Without its agent, this host may be unreadable for this user, or keep its leases elsewhere.
+                    // Without its agent, this host may be unreadable for this user, or keep its leases
+                    // elsewhere.
                     match svcnet_runtime::task::spawn_blocking(move || leg.walk(&data_dir)).await {
                         Ok(Walked {
                             end: End::Unknown(_), ..
@@ -339,7 +340,8 @@ impl Follower<'_> {
         let Some(place) = self.owner(from, to) else {
             return Ok(None);
         };
-        // A router lies between the two. It is expected to deliver the packet, unless the hosts share a network.
+        // A router lies between the two. It is expected to deliver the packet, unless the hosts share a
+        // network.
         if let Some(detour) = &self.detour {
             return Err(self.interruption(true, detour.clone().suspected()));
         }

@@ -132,7 +132,8 @@ fn path(
             let source = origin.and_then(|origin| origin.address(to.is_ipv6()));
             let bridge = rtnl.link(BRIDGE_NAME).ok().flatten();
             match (source, bridge) {
-                // A pod that connects to itself gets the node's address as source, since its own would be dropped.
+                // A pod that connects to itself gets the node's address as source, since its own would be
+                // dropped.
                 (Some(source), Some(bridge)) if source != to => Packet::through(source, bridge.index, to),
                 _ => Packet::to(to),
             }
@@ -256,7 +257,8 @@ fn affinity(
     inspect::affinity_of_client(here.mode, client, connection.to, connection.protocol).ok()?
 }
 
-/// How replies to a client outside the cluster leave. They are routed before their source address is translated back.
+/// How replies to a client outside the cluster leave. They are routed before their source address is
+/// translated back.
 fn reply_route(
     rtnl: &mut Rtnl,
     here: &LocalNode,

@@ -1,4 +1,5 @@
-//! Reads what `svcnet policy audit` compares: the objects that NetworkPolicies depend on, and the connections of this host.
+//! Reads what `svcnet policy audit` compares: the objects that NetworkPolicies depend on, and the connections
+//! of this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -55,7 +56,8 @@ fn declared_ports(pod: &Pod) -> (ObjectKey, Vec<(Protocol, u16)>) {
     (ObjectKey::of(&pod.metadata), ports.collect())
 }
 
-/// The connections that this host tracks, without its own: policies never apply to what a pod's own node sends.
+/// The connections that this host tracks, without its own: policies never apply to what a pod's own node
+/// sends.
 pub fn tracked_connections() -> anyhow::Result<Vec<Flow>> {
     let own: BTreeSet<IpAddr> = Rtnl::open()?
         .addresses(None)?

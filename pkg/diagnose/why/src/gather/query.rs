@@ -112,7 +112,8 @@ impl ObservationSources<'_> {
     }
 }
 
-/// Returns the target as `HOST[:PORT]` if the cluster does not know its name, so that it may be the host of a URL.
+/// Returns the target as `HOST[:PORT]` if the cluster does not know its name, so that it may be the host of a
+/// URL.
 pub(super) fn unknown_host(cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Option<String> {
     let Host::Named {
         namespace: None,

@@ -1,4 +1,5 @@
-//! Replaces `ingress.rs` in the core build: follows the connection of a URL, and reports its routing as unchecked.
+//! Replaces `ingress.rs` in the core build: follows the connection of a URL, and reports its routing as
+//! unchecked.
 
 use std::time::Duration;
 

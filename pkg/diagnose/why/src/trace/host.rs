@@ -1,4 +1,5 @@
-//! Connections to the address of a node or a pod: node ports, ports of Gateways, host ports, and the host's own sockets.
+//! Connections to the address of a node or a pod: node ports, ports of Gateways, host ports, and the host's
+//! own sockets.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -166,7 +166,8 @@ fn workload_kind(word: &str) -> Option<&'static str> {
     found.map(|(kind, _)| kind)
 }
 
-/// Deployments and CronJobs own pods through objects that they name after themselves, with a hash or a time as suffix.
+/// Deployments and CronJobs own pods through objects that they name after themselves, with a hash or a time
+/// as suffix.
 fn belongs_to(pod: &Pod, kind: &str, name: &str) -> bool {
     let Some(owner) = Controller::of(&pod.metadata) else {
         return false;

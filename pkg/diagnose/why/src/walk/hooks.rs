@@ -1,4 +1,5 @@
-//! Netfilter's hooks: the base chains of all tables in the order of their priority, with connection tracking and NAT between them.
+//! Netfilter's hooks: the base chains of all tables in the order of their priority, with connection tracking
+//! and NAT between them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -125,7 +126,8 @@ pub(super) struct Netfilter<'a> {
     memory: &'a mut Memory,
 }
 
-/// What runs at a priority of a hook. Chains precede the kernel's own functions of the same priority, which registered earlier.
+/// What runs at a priority of a hook. Chains precede the kernel's own functions of the same priority, which
+/// registered earlier.
 #[derive(Clone, Copy)]
 enum Stage<'t> {
     Chain(&'t ActiveTable, &'t BaseChain),
@@ -274,7 +276,8 @@ impl<'a> Netfilter<'a> {
         Ok(())
     }
 
-    /// Runs a base chain. Where it is unknown whether a rule matches, both cases are tried: the result is certain if they agree.
+    /// Runs a base chain. Where it is unknown whether a rule matches, both cases are tried: the result is
+    /// certain if they agree.
     fn chain(
         &mut self,
         table: &ActiveTable,

@@ -163,7 +163,8 @@ impl<'a> Host<'a> {
     /// `tunnel` is the link that an encapsulating packet is bound to, with what it carries.
     fn output(&mut self, mut skb: Skb, tunnel: Option<(Option<u32>, (Packet, Mac))>) -> Result<Exit, Stop> {
         let (bound, inner) = tunnel.map_or((None, None), |(bound, inner)| (bound, Some(inner)));
-        // The ingress and the relays add their source address to the host with the first connection that needs it.
+        // The ingress and the relays add their source address to the host with the first connection that
+        // needs it.
         if self.options.is_relayed && !skb.packet.is_reply && !self.routing.is_local(skb.packet.from.ip())? {
             skb.packet.from.set_ip(unspecified(skb.packet.to.ip()));
         }

@@ -1,8 +1,9 @@
 //! An interpreter for the expressions of nf_tables. Attribute numbers and keys are those of `nf_tables.h`.
 //!
-//! Each byte of a register is either known or not: the simulated packet has no TTL, no link-layer header and no owner, and rate
-//! limits have no state. A comparison with unknown bytes makes its rule uncertain. If such a rule reaches a statement with an effect,
-//! the caller's `choices` decide whether it matches, so that the caller can try both.
+//! Each byte of a register is either known or not: the simulated packet has no TTL, no link-layer header and
+//! no owner, and rate limits have no state. A comparison with unknown bytes makes its rule uncertain. If such
+//! a rule reaches a statement with an effect, the caller's `choices` decide whether it matches, so that the
+//! caller can try both.
 
 mod loads;
 mod statements;
@@ -269,7 +270,8 @@ impl<'a> Machine<'a> {
         self.store(attributes.number(2), &value)
     }
 
-    /// A random number or a hash. In svcnet's proxy it only selects an endpoint, which [`Options::endpoint`] replaces.
+    /// A random number or a hash. In svcnet's proxy it only selects an endpoint, which [`Options::endpoint`]
+    /// replaces.
     fn choice(&mut self, attributes: &Attributes<'_>, register: u16, offset: u16) -> Option<Step> {
         let first = attributes.number(offset).unwrap_or_default().to_ne_bytes();
         let value = if self.is_proxy() {

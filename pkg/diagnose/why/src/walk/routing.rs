@@ -72,7 +72,8 @@ impl Routing {
             found = on_network(from);
         }
         if announcing.is_empty() {
-            // With reverse path filtering, the kernel answers ARP requests only on the link towards their sender.
+            // With reverse path filtering, the kernel answers ARP requests only on the link towards their
+            // sender.
             found.compact_sort_by_key(|link| Some(link.index) != back);
             found.truncate(1);
         } else if found.is_empty() {
@@ -206,7 +207,8 @@ impl Routing {
         Ok(Loss::ReversePath { from, link, back })
     }
 
-    /// Finds the route of another program, if the packet takes that instead of a connected network or a route of svcnet.
+    /// Finds the route of another program, if the packet takes that instead of a connected network or a route
+    /// of svcnet.
     pub(super) fn detour(
         &mut self,
         skb: &Skb,

@@ -124,7 +124,8 @@ fn chain(hook: &str, rules: &str) -> String {
     format!("nft 'table inet other {{ chain c {{ type {hook}; {rules}; }}; }}'")
 }
 
-/// `cause` is empty if the connection works. Otherwise its parts, separated by `*`, are in the description of the loss.
+/// `cause` is empty if the connection works. Otherwise its parts, separated by `*`, are in the description of
+/// the loss.
 #[track_caller]
 fn compare(script: &str, to: &str, cause: &str) {
     let network = Network::new();

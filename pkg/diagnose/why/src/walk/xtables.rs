@@ -1,4 +1,5 @@
-//! The common matches of iptables, which iptables-nft embeds in its rules. Layouts are those of `linux/netfilter/xt_*.h`.
+//! The common matches of iptables, which iptables-nft embeds in its rules. Layouts are those of
+//! `linux/netfilter/xt_*.h`.
 
 use std::net::IpAddr;
 

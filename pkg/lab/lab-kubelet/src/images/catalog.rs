@@ -262,7 +262,8 @@ const WELCOME: &str = "<!DOCTYPE html>
 </html>
 ";
 
-/// ikubernetes/myapp, whose versions tutorials roll out: nginx with two pages. svcnet's own image of that name listens on 8080.
+/// ikubernetes/myapp, whose versions tutorials roll out: nginx with two pages. svcnet's own image of that
+/// name listens on 8080.
 fn myapp(tag: &str, hostname: &str) -> Image {
     let root = "/usr/share/nginx/html";
     let index = format!("Hello MyApp | Version: {tag} | <a href=\"hostname.html\">{hostname}</a>\n");

@@ -1,7 +1,9 @@
-//! Resolves images to programs. Unless it uses real images, a lab needs neither a registry nor a container engine.
+//! Resolves images to programs. Unless it uses real images, a lab needs neither a registry nor a container
+//! engine.
 //!
-//! A stand-in has the same parts as an image: a program, its arguments, an environment and files. `command` and `args` of a
-//! container replace program and arguments as usual, so `sh -c 'echo hi >/usr/share/nginx/html/index.html; nginx'` works.
+//! A stand-in has the same parts as an image: a program, its arguments, an environment and files. `command`
+//! and `args` of a container replace program and arguments as usual, so `sh -c 'echo
+//! hi >/usr/share/nginx/html/index.html; nginx'` works.
 //!
 //! | module | content |
 //! |---|---|
@@ -68,7 +70,8 @@ impl ImageRequest {
         request
     }
 
-    /// Program and arguments, given those of the image. As in Kubernetes, a command without arguments drops the image's.
+    /// Program and arguments, given those of the image. As in Kubernetes, a command without arguments drops
+    /// the image's.
     fn command_line(&self, entrypoint: Vec<String>, arguments: Vec<String>) -> Vec<String> {
         match (self.command.is_empty(), self.args.is_empty()) {
             (true, true) => [entrypoint, arguments].concat(),

@@ -1,7 +1,7 @@
 //! A wall clock that never runs backwards.
 //!
-//! A pod's deadlines are timestamps. If NTP steps a host's clock back, as after a boot with the RTC in local time, probes and
-//! restarts would stall for the length of the step.
+//! A pod's deadlines are timestamps. If NTP steps a host's clock back, as after a boot with the RTC in local
+//! time, probes and restarts would stall for the length of the step.
 
 use std::time::Instant;
 

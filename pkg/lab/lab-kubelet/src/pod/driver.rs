@@ -33,7 +33,8 @@ pub(crate) struct Launched {
     pub(crate) notices: Vec<Notice>,
 }
 
-/// The worker retries failed operations with back-off. The default methods suit a pod without volumes and stored state.
+/// The worker retries failed operations with back-off. The default methods suit a pod without volumes and
+/// stored state.
 #[async_trait]
 pub(crate) trait Driver: Send + Sync + 'static {
     /// The addresses of the node, the primary one first.

@@ -145,7 +145,8 @@ impl Executor {
         opened.map_err(|error| format!("hostPath type check failed: {path}: {error}"))
     }
 
-    /// The directory of a PersistentVolumeClaim. Fails if it is on another node: creating it here would split the claim's data.
+    /// The directory of a PersistentVolumeClaim. Fails if it is on another node: creating it here would split
+    /// the claim's data.
     async fn claimed_path(&self, claim: &str) -> Result<PathBuf, String> {
         let namespace = &self.view.key.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");

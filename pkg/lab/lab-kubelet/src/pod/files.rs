@@ -122,7 +122,8 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// Reads at most `length_max` bytes from the end of a file that a container controls. It may be of any size, or a FIFO.
+/// Reads at most `length_max` bytes from the end of a file that a container controls. It may be of any size,
+/// or a FIFO.
 pub(crate) fn read_tail(path: &Path, length_max: usize) -> io::Result<Vec<u8>> {
     let flags = OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW;
     let mut file = File::options().read(true).custom_flags(flags.bits()).open(path)?;

@@ -1,10 +1,10 @@
 //! The lifecycle of a pod: init containers, probes, restarts, volumes, status.
 //!
-//! Each pod has a [`worker`], which sleeps until something happens. [`plan`] computes its next operations, without I/O,
-//! from the pod's object ([`view`]) and its history ([`state`]). A [`driver`] executes them.
+//! Each pod has a [`worker`], which sleeps until something happens. [`plan`] computes its next operations,
+//! without I/O, from the pod's object ([`view`]) and its history ([`state`]). A [`driver`] executes them.
 //!
-//! On the node of a lab, [`tasks`] watches the pods and starts a worker for each. Their state is stored, so that
-//! containers keep running when the agent restarts. [`standalone`] runs one worker for `svcnet pod run`.
+//! On the node of a lab, [`tasks`] watches the pods and starts a worker for each. Their state is stored, so
+//! that containers keep running when the agent restarts. [`standalone`] runs one worker for `svcnet pod run`.
 //!
 //! | module | content |
 //! |---|---|

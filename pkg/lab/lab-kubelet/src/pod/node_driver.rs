@@ -1,4 +1,5 @@
-//! The driver of the pods that a lab's kubelet runs: sandboxed containers, with volumes, Events and stored state.
+//! The driver of the pods that a lab's kubelet runs: sandboxed containers, with volumes, Events and stored
+//! state.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::net::IpAddr;

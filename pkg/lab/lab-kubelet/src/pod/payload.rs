@@ -1,5 +1,5 @@
-//! Replaces the files of a volume in one step, as kubelets do (pkg/volume/util/atomic_writer.go): programs that watch the directory expect
-//! these names.
+//! Replaces the files of a volume in one step, as kubelets do (pkg/volume/util/atomic_writer.go): programs
+//! that watch the directory expect these names.
 //!
 //! ```text
 //! ..2026_12_24_20_15_00.123456789/ca.crt

@@ -1,10 +1,12 @@
 //! Runs the kubelet's pod worker for a single pod, without a kubelet. This is the engine of `svcnet pod run`.
 //!
-//! The worker restarts the container with back-off, schedules its readiness checks, writes the status, and terminates the pod.
-//! The caller's [`PodHost`] provides the network and the process. Unlike a kubelet, a standalone pod:
+//! The worker restarts the container with back-off, schedules its readiness checks, writes the status, and
+//! terminates the pod. The caller's [`PodHost`] provides the network and the process. Unlike a kubelet, a
+//! standalone pod:
 //!
 //! - fails if it cannot be connected or started the first time, so that the command can exit with the cause;
-//! - is withdrawn from the API before its container is stopped: the API server does not wait for pods without a kubelet;
+//! - is withdrawn from the API before its container is stopped: the API server does not wait for pods without
+//!   a kubelet;
 //! - writes no Events, and no status while it is being created.
 
 use std::net::IpAddr;
@@ -48,7 +50,8 @@ pub trait PodHost: Send + Sync + 'static {
     /// Starts or restarts the container.
     fn start(&self) -> anyhow::Result<Arc<dyn Container>>;
 
-    /// The readiness check, used if the container declares ports. The error becomes the message of the Ready condition.
+    /// The readiness check, used if the container declares ports. The error becomes the message of the Ready
+    /// condition.
     fn check_ready(&self) -> Result<(), String>;
 
     /// Called when the API server has accepted a status. An error terminates the pod.
@@ -129,7 +132,8 @@ impl StandalonePod {
     }
 }
 
-/// Adds a readiness probe to containers with ports. It stands for [`PodHost::check_ready`], and is not in the Pod object.
+/// Adds a readiness probe to containers with ports. It stands for [`PodHost::check_ready`], and is not in the
+/// Pod object.
 fn view_of(object: &WholeObject) -> anyhow::Result<PodView> {
     let mut view = PodView::of(object).context("read the Pod")?;
     for container in &mut view.spec.containers {
@@ -162,7 +166,8 @@ struct Facts {
     last_check: Option<Result<(), String>>,
     /// The last status that the API server accepted.
     reported: Option<Health>,
-    /// The controllers have marked the node as lost and its pods as not ready. The pod must not contradict them.
+    /// The controllers have marked the node as lost and its pods as not ready. The pod must not contradict
+    /// them.
     is_node_lost: bool,
 }
 
@@ -268,7 +273,8 @@ impl Driver for StandaloneDriver {
             if attempt == 0 {
                 self.fail(error);
             } else {
-                // The program was removed since the first start. Keep trying, as a kubelet does for a missing image.
+                // The program was removed since the first start. Keep trying, as a kubelet does for a missing
+                // image.
                 tracing::warn!(error = message, "cannot restart the pod's process");
             }
             StartError::Failed(message)

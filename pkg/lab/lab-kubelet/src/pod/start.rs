@@ -315,8 +315,8 @@ impl Executor {
         Ok((mounts, sources))
     }
 
-    /// Kubelets mount ConfigMaps, Secrets and projections read-only. The agent updates their files as root, so a container must
-    /// not be able to replace them with links.
+    /// Kubelets mount ConfigMaps, Secrets and projections read-only. The agent updates their files as root,
+    /// so a container must not be able to replace them with links.
     fn is_written_by_node(&self, name: &str) -> bool {
         self.view.spec.volumes.iter().any(|volume| {
             let is_directory = volume.empty_dir.is_some()

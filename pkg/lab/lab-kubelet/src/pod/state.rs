@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::view::{ContainerKind, PodView, Probe, ProbeKind, RestartPolicy};
 
-/// The kubelet's back-off: the first restart at once, then after 10 s, doubled up to 5 min, and reset after 10 min of running.
+/// The kubelet's back-off: the first restart at once, then after 10 s, doubled up to 5 min, and reset after
+/// 10 min of running.
 const BACKOFF_FIRST: u32 = 10;
 const BACKOFF_MAX: u32 = 300;
 const BACKOFF_RESET: SignedDuration = SignedDuration::from_mins(10);

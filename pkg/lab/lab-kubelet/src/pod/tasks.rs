@@ -174,7 +174,8 @@ impl PodTasks {
         }
         let view = match PodView::of(object) {
             Ok(mut view) => {
-                // A deletion is final, even if an older state of the pod arrives later: its network may already be gone.
+                // A deletion is final, even if an older state of the pod arrives later: its network may
+                // already be gone.
                 let known = self
                     .views
                     .get(&view.uid)

@@ -1,4 +1,5 @@
-//! A pod with an API server and a container runtime that exist in memory alone. It is on the host's network, so it needs no root.
+//! A pod with an API server and a container runtime that exist in memory alone. It is on the host's network,
+//! so it needs no root.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -321,7 +322,8 @@ async fn a_worker_sleeps_while_its_removal_fails() {
     );
 }
 
-/// Starts the pods of a node whose journal has `journal`, and whose server has `current`, if it answers. Returns the pod afterwards.
+/// Starts the pods of a node whose journal has `journal`, and whose server has `current`, if it answers.
+/// Returns the pod afterwards.
 async fn after_restart(
     journal: Vec<WholeObject>,
     current: Option<Value>,

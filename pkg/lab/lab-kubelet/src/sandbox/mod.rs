@@ -11,16 +11,17 @@
 //! | [`directory`] | the files that agent and supervisor share |
 //! | [`protocol`], [`streams`] | the agent's requests to a supervisor, and the resulting streams |
 //!
-//! As in Kubernetes, the container's command is PID 1. Its parent is the supervisor, which has the agent's view
-//! of the host. The supervisor writes the log, runs the programs of `kubectl exec`, and stores the exit code in
-//! a file. It has one thread, which sleeps until something happens, and uses a few pages of the svcnet binary.
+//! As in Kubernetes, the container's command is PID 1. Its parent is the supervisor, which has the agent's
+//! view of the host. The supervisor writes the log, runs the programs of `kubectl exec`, and stores the exit
+//! code in a file. It has one thread, which sleeps until something happens, and uses a few pages of the
+//! svcnet binary.
 //!
 //! A container is isolated from the host as follows:
 //!
-//! - Its root is an overlay of a real image or of the host's programs, and has no other files of the host. Its
-//!   writes are private, and are deleted when it exits.
-//! - It has the default capabilities of container engines, except those for device nodes and the audit log. It
-//!   cannot mount, so it cannot undo read-only mounts.
+//! - Its root is an overlay of a real image or of the host's programs, and has no other files of the host.
+//!   Its writes are private, and are deleted when it exits.
+//! - It has the default capabilities of container engines, except those for device nodes and the audit log.
+//!   It cannot mount, so it cannot undo read-only mounts.
 //! - Programs cannot gain privileges (`no_new_privs`).
 //! - A seccomp filter denies the system calls that reach resources without a namespace: key rings, the kernel
 //!   log, the hypervisor.

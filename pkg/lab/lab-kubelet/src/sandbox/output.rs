@@ -91,7 +91,8 @@ impl Output {
         })
     }
 
-    /// Reads once, passes the bytes to the clients, and returns entries for the log. None if there is nothing to read now.
+    /// Reads once, passes the bytes to the clients, and returns entries for the log. None if there is nothing
+    /// to read now.
     pub(super) fn read(&mut self, clients: &mut [Attached]) -> Option<Vec<u8>> {
         let mut buffer = [0; READ_MAX];
         let now = Timestamp::now();

@@ -1,6 +1,7 @@
 //! The parent of a container's processes.
 //!
-//! It outlives the agent that started it. It does everything in one thread, which sleeps in `poll` while the container is silent.
+//! It outlives the agent that started it. It does everything in one thread, which sleeps in `poll` while the
+//! container is silent.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

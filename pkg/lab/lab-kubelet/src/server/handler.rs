@@ -28,7 +28,8 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 /// Counts a connection until it is closed.
 pub(super) type Permit = Arc<connections::Permit>;
 
-/// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is that of clients that name none.
+/// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is that of clients that
+/// name none.
 const COMMANDS: [&str; 3] = ["v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"];
 const COMMANDS_SPDY: [&str; 5] = [
     "v5.channel.k8s.io",

@@ -1,7 +1,8 @@
 //! WebSockets for commands and port-forward.
 //!
-//! With a command, the first byte of each message names its stream (apimachinery, pkg/util/remotecommand/constants.go). Port-forward
-//! sends a SPDY connection through the messages (client-go, tools/portforward/tunneling_connection.go).
+//! With a command, the first byte of each message names its stream (apimachinery,
+//! pkg/util/remotecommand/constants.go). Port-forward sends a SPDY connection through the messages
+//! (client-go, tools/portforward/tunneling_connection.go).
 
 use std::future::pending;
 

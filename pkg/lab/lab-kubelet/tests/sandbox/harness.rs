@@ -1,4 +1,5 @@
-//! Runs each test in a process with one thread and in namespaces of its own, which end with it: also if it is killed.
+//! Runs each test in a process with one thread and in namespaces of its own, which end with it: also if it is
+//! killed.
 
 use std::fs;
 use std::process::ExitCode;

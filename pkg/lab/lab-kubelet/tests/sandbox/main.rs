@@ -271,7 +271,8 @@ fn volumes_are_mounted() {
         assert_eq!(output, ["text", "text", "refused"]);
         assert_eq!(fs::read_to_string(volume.join("new")).unwrap(), "new\n");
 
-        // A link that a container has left in a volume leads to a directory of the container, not of the host.
+        // A link that a container has left in a volume leads to a directory of the container, not of the
+        // host.
         std::os::unix::fs::symlink("/opt", volume.join("link")).unwrap();
         spec.mounts.push(mount(&volume, "/data/link/svcnet-guard", true));
         spec.command[2] = "cat /opt/svcnet-guard/file".to_string();

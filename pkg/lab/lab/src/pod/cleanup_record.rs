@@ -1,7 +1,7 @@
 //! Records what a supervisor created, for the next one to clean up: `RUN-DIR/pods/NETNS.json`.
 //!
-//! The record is written as soon as the network namespace exists and removed last, so it names everything that a killed
-//! supervisor left behind.
+//! The record is written as soon as the network namespace exists and removed last, so it names everything
+//! that a killed supervisor left behind.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

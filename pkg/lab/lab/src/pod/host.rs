@@ -1,4 +1,5 @@
-//! Provides the pod worker with the network and the process of `svcnet pod run`, and keeps the cleanup record current.
+//! Provides the pod worker with the network and the process of `svcnet pod run`, and keeps the cleanup record
+//! current.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -65,7 +66,8 @@ impl PodHost for ProcessHost {
             format!("connect the pod to the network of node {node} (is `svcnet agent` running there?)")
         })?;
 
-        // `svcnet lab pod run --no-wait` returns once the record has an address, so the resolver must be in place.
+        // `svcnet lab pod run --no-wait` returns once the record has an address, so the resolver must be in
+        // place.
         if let Some(text) = added.resolv_conf() {
             let path = resolv_conf_of(&self.spec.netns);
             std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))

@@ -1,4 +1,5 @@
-//! Keeps the output of a pod's process for `kubectl logs`: `RUN-DIR/pods/UID/ATTEMPT.log`, in the format of the CRI.
+//! Keeps the output of a pod's process for `kubectl logs`: `RUN-DIR/pods/UID/ATTEMPT.log`, in the format of
+//! the CRI.
 //!
 //! As with a kubelet, the files are rotated, and those of the current and the previous attempt are kept.
 

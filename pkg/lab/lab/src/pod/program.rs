@@ -19,7 +19,8 @@ use crate::process::ProcessId;
 
 /// The exit code of a process that could not be waited for.
 const CODE_UNKNOWN: i32 = -1;
-/// How often to check for signalled processes that outlive the main one. They are not children of this process.
+/// How often to check for signalled processes that outlive the main one. They are not children of this
+/// process.
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
 pub(super) struct Program {
@@ -81,7 +82,8 @@ impl Container for Program {
         String::new()
     }
 
-    /// Also waits for the other signalled processes, so that the children of a shell get the whole grace period.
+    /// Also waits for the other signalled processes, so that the children of a shell get the whole grace
+    /// period.
     async fn wait(&self) -> Exit {
         let mut code = self.code.clone();
         let code = code.wait_for(Option::is_some).await.ok().and_then(|code| *code);

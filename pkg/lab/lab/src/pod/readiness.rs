@@ -1,6 +1,7 @@
 //! Checks whether a pod listens on its ports, by reading the kernel's socket tables.
 //!
-//! Connecting would disturb programs that serve a single connection, such as `nc -l`, and says nothing about UDP.
+//! Connecting would disturb programs that serve a single connection, such as `nc -l`, and says nothing about
+//! UDP.
 
 use std::fs;
 use std::io;
@@ -31,7 +32,8 @@ pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&Con
     Ok(ports.iter().find(|port| !is_open(port)))
 }
 
-/// For kernels without `sock_diag`. Each read walks the connections of all namespaces, which takes milliseconds even without any.
+/// For kernels without `sock_diag`. Each read walks the connections of all namespaces, which takes
+/// milliseconds even without any.
 fn first_silent_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
     for port in ports {
         let name = port.protocol;

@@ -157,8 +157,8 @@ fn respond(path: &str, names: &Names, caller: SocketAddr) -> Response<Full<Bytes
     response
 }
 
-/// Answers one word per line until the client closes the connection. Complete words without a newline are answered too, because
-/// `printf hostname | nc` sends none.
+/// Answers one word per line until the client closes the connection. Complete words without a newline are
+/// answered too, because `printf hostname | nc` sends none.
 async fn serve_plain(stream: TcpStream, caller: SocketAddr, names: &Names) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);

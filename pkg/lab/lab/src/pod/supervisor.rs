@@ -113,8 +113,8 @@ async fn register(
     Ok(serde_json::from_value(object)?)
 }
 
-/// Creates the Pod object and returns its uid. Replaces an existing one on this node: its supervisor and cleanup record are
-/// gone, for example after a reboot.
+/// Creates the Pod object and returns its uid. Replaces an existing one on this node: its supervisor and
+/// cleanup record are gone, for example after a reboot.
 async fn create(client: &kube::Client, spec: &PodSpec) -> anyhow::Result<String> {
     let (namespace, name) = (&spec.namespace, &spec.name);
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);

@@ -37,7 +37,8 @@ pub(super) async fn remove(
     release(record, run_dir).await
 }
 
-/// Deletes the Pod object and drains the pod. Failures are only logged: a pod must stop without the API server too.
+/// Deletes the Pod object and drains the pod. Failures are only logged: a pod must stop without the API
+/// server too.
 pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
     let Some(uid) = &record.uid else { return };
     match timeout(
@@ -52,8 +53,8 @@ pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
     }
 }
 
-/// Removes the pod's remaining processes, its network and its files. Continues after a failure, returns the first one, and
-/// keeps the record in that case.
+/// Removes the pod's remaining processes, its network and its files. Continues after a failure, returns the
+/// first one, and keeps the record in that case.
 pub(super) async fn release(record: &CleanupRecord, run_dir: &Path) -> anyhow::Result<()> {
     let (record, run_dir) = (record.clone(), run_dir.to_path_buf());
     svcnet_runtime::task::spawn_blocking(move || {

@@ -17,7 +17,8 @@ pub(super) struct Peer {
     /// Set if the peer was active and is settling again without having been down. It stays a candidate until
     /// this deadline.
     pub(super) grace: Option<Instant>,
-    /// The addresses that the peer is a candidate for. The previous list is used until the new one is complete.
+    /// The addresses that the peer is a candidate for. The previous list is used until the new one is
+    /// complete.
     pub(super) list: Option<Arc<CandidateList>>,
     incoming: Option<Incoming>,
     pub(super) holdings: PeerHoldings,

@@ -1,5 +1,5 @@
-//! An API server within the node's process. It serves the objects in a file, which the test rewrites, and is down without
-//! the file.
+//! An API server within the node's process. It serves the objects in a file, which the test rewrites, and is
+//! down without the file.
 
 use std::convert::Infallible;
 use std::fs::{self, File};

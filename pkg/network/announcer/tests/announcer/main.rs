@@ -1,5 +1,5 @@
-//! Announcers in network namespaces on one segment, each in its own process. The API is simulated; frames, links and deaths
-//! are real.
+//! Announcers in network namespaces on one segment, each in its own process. The API is simulated; frames,
+//! links and deaths are real.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

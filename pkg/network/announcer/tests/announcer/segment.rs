@@ -133,7 +133,8 @@ impl Segment {
         lan.change_link(port, &change).unwrap();
     }
 
-    /// Removes a member's port from the bridge, or adds it again. The member keeps its carrier and does not notice.
+    /// Removes a member's port from the bridge, or adds it again. The member keeps its carrier and does not
+    /// notice.
     pub(crate) fn bridge(&self, name: &str, bridged: bool) {
         let mut lan = Rtnl::open_in(&self.lan).unwrap();
         let port = lan.link(name).unwrap().unwrap().index;
@@ -165,7 +166,8 @@ impl Segment {
         }
     }
 
-    /// Waits until the node has received enough further heartbeats to take part in elections, and to claim what it wins.
+    /// Waits until the node has received enough further heartbeats to take part in elections, and to claim
+    /// what it wins.
     pub(crate) fn await_heartbeats(&self, node: u8) {
         const HEARTBEATS: u64 = 15;
         let received = || {

@@ -1,5 +1,5 @@
-//! ADD: reserves an address, enforces policies, creates the link, sets limits and maps host ports. If a step fails, the previous
-//! ones are rolled back.
+//! ADD: reserves an address, enforces policies, creates the link, sets limits and maps host ports. If a step
+//! fails, the previous ones are rolled back.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -68,8 +68,8 @@ impl Server {
         Ok(result.render(request.config.version, request.config.prev_result.as_ref()))
     }
 
-    /// A second ADD for a complete attachment is an error. An incomplete one was left by a killed agent: its links are
-    /// deleted, and ADD starts over.
+    /// A second ADD for a complete attachment is an error. An incomplete one was left by a killed agent: its
+    /// links are deleted, and ADD starts over.
     fn clear_unfinished(
         &self,
         rt: &mut Rtnl,

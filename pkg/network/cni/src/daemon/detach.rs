@@ -30,8 +30,8 @@ impl Server {
         Ok(())
     }
 
-    /// Reverts ADD in reverse order, and returns the old lease. The address is freed last, so that no other container gets it
-    /// earlier.
+    /// Reverts ADD in reverse order, and returns the old lease. The address is freed last, so that no other
+    /// container gets it earlier.
     pub(super) fn detach(&self, rt: &mut Rtnl, attachment: &Attachment) -> Result<Option<Lease>, CniError> {
         link::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
         let lease = self.ipam().get(attachment).cloned();
@@ -47,8 +47,8 @@ impl Server {
         Ok(lease)
     }
 
-    /// Cleans up after containers that no longer exist. It ignores the caller's list: several runtimes may share the network,
-    /// and a container that is not in the list may belong to another one.
+    /// Cleans up after containers that no longer exist. It ignores the caller's list: several runtimes may
+    /// share the network, and a container that is not in the list may belong to another one.
     pub(super) fn gc(&self) -> Result<(), CniError> {
         let freed = self.release_vanished().map(drop);
         freed.and_then(|()| self.delete_orphans()).context(
@@ -57,8 +57,8 @@ impl Server {
         )
     }
 
-    /// Releases the leases of containers whose namespace and link are gone, as after a reboot, or after a runtime has lost a
-    /// container. Returns their number.
+    /// Releases the leases of containers whose namespace and link are gone, as after a reboot, or after a
+    /// runtime has lost a container. Returns their number.
     pub(super) fn release_vanished(&self) -> anyhow::Result<usize> {
         let mut rt = Rtnl::open()?;
         let links: HashSet<String> = rt.links()?.into_iter().map(|l| l.name).collect();

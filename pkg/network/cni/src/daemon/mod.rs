@@ -441,8 +441,8 @@ impl BridgeMaintainer {
         Ok(())
     }
 
-    /// Whether another program has reverted something without an event since the last run. Replaces a deleted socket
-    /// immediately.
+    /// Whether another program has reverted something without an event since the last run. Replaces a deleted
+    /// socket immediately.
     fn has_drifted(&mut self, listener: &mut LocalSocket) -> bool {
         if !listener.exists() {
             match LocalSocket::open(&self.socket) {

@@ -1,8 +1,8 @@
 //! The agent's own network namespace on the pod network, from which it probes the network like a pod.
 //!
-//! It has a port on the bridge and a pod address, but no lease on disk, no Pod object and no policies. The namespace has no name,
-//! so the kernel deletes it and its link with the process. Containers take precedence: if they need its address, the agent
-//! deletes the namespace.
+//! It has a port on the bridge and a pod address, but no lease on disk, no Pod object and no policies. The
+//! namespace has no name, so the kernel deletes it and its link with the process. Containers take precedence:
+//! if they need its address, the agent deletes the namespace.
 
 use std::net::IpAddr;
 
@@ -78,7 +78,8 @@ impl Server {
         self.delete_probe(&mut lock(&self.probe_namespace))
     }
 
-    /// Deletes the namespace, and returns whether it existed. Its addresses stay free as long as the caller holds the lock.
+    /// Deletes the namespace, and returns whether it existed. Its addresses stay free as long as the caller
+    /// holds the lock.
     pub(super) fn delete_probe(&self, current: &mut Option<ProbeNamespace>) -> Result<bool, link::Error> {
         if current.is_none() {
             return Ok(false);

@@ -33,7 +33,8 @@ use crate::{bandwidth, conflist, hostport, registrar};
 const ADDRESSES_MAX: usize = 8;
 
 impl Server {
-    /// Gives a lease to each container link without one. Must run before any address is assigned, and before host ports are synced.
+    /// Gives a lease to each container link without one. Must run before any address is assigned, and before
+    /// host ports are synced.
     pub(super) fn recover_leases(&self) -> anyhow::Result<()> {
         let mut rt = Rtnl::open()?;
         let links = rt.links()?;
@@ -235,7 +236,8 @@ fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
-/// Maps the ID of each peer network namespace to a path. A bind mount is preferred to a process, whose pid may be reused.
+/// Maps the ID of each peer network namespace to a path. A bind mount is preferred to a process, whose pid
+/// may be reused.
 fn namespace_paths(rt: &mut Rtnl) -> BTreeMap<i32, PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mounts = mounts

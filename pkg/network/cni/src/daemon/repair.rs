@@ -1,4 +1,5 @@
-//! Repairs the links of running containers when the kernel reports a change to them, and the tables of host ports.
+//! Repairs the links of running containers when the kernel reports a change to them, and the tables of host
+//! ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -37,7 +38,8 @@ struct Suspects {
     namespaces: BTreeSet<i32>,
 }
 
-/// Why each repair failed, by the suffix of the link's name. `None` if a request for the container was in progress.
+/// Why each repair failed, by the suffix of the link's name. `None` if a request for the container was in
+/// progress.
 type Failures = BTreeMap<String, Option<String>>;
 
 /// Collects suspects, and repairs them on a blocking thread.
@@ -257,7 +259,8 @@ impl Server {
     }
 }
 
-/// Restores the tables of host ports after changes by other programs. Subscribes only once a container has such a port.
+/// Restores the tables of host ports after changes by other programs. Subscribes only once a container has
+/// such a port.
 pub(super) async fn keep_host_ports(server: Arc<Server>) {
     server.ports_mapped.notified().await;
     let mut monitor = match TableMonitor::open(hostport::TABLE) {

@@ -23,8 +23,8 @@ use crate::protocol::{Attachment, CniError, Command, Context, Invocation, NetCon
 use crate::registrar::Registrar;
 use crate::{Config, Facts};
 
-/// How long STATUS waits for the pod network at startup. Otherwise, a kubelet would report the node as not ready each time the
-/// agent restarts, and Services would drop its pods.
+/// How long STATUS waits for the pod network at startup. Otherwise, a kubelet would report the node as not
+/// ready each time the agent restarts, and Services would drop its pods.
 const START_MAX: Duration = Duration::from_secs(5);
 const START_POLL: Duration = Duration::from_millis(20);
 
@@ -277,8 +277,8 @@ impl Server {
         }
     }
 
-    /// Whether the pod network is ready. A lack of free addresses is not an error here: it would make the whole node
-    /// unready, including its running pods. ADD reports it.
+    /// Whether the pod network is ready. A lack of free addresses is not an error here: it would make the
+    /// whole node unready, including its running pods. ADD reports it.
     fn status(&self, config: &NetConf) -> Result<(), CniError> {
         let works = || self.network().is_some() && lock(&self.not_ready_reason).is_none();
         while !works() && self.started.elapsed() < START_MAX {

@@ -63,8 +63,8 @@ impl HostPorts {
         self.addresses = None;
     }
 
-    /// Applies the difference between desired and observed ports, and returns it. After a failure the next call starts from
-    /// the kernel's state.
+    /// Applies the difference between desired and observed ports, and returns it. After a failure the next
+    /// call starts from the kernel's state.
     pub fn sync(&mut self, desired: &Desired, empty: EmptyTables) -> Result<Plan, Error> {
         let desired = &self.contents(desired)?;
         let cached = self.held.take();
@@ -159,8 +159,8 @@ fn host_addresses(reserved: &[IpAddr]) -> Result<BTreeSet<IpAddr>, Error> {
     Ok(own.filter(|address| !reserved.contains(address)).collect())
 }
 
-/// Removes the mappings to containers that no longer exist, for a plugin that runs without the agent. The agent checks the
-/// tables again when it starts.
+/// Removes the mappings to containers that no longer exist, for a plugin that runs without the agent. The
+/// agent checks the tables again when it starts.
 pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
     let mut socket = Socket::open()?;
     let observed = observe(&mut socket, |_, _| Ok(true))?;
@@ -302,8 +302,8 @@ fn prepare_loopback(family: Family) -> Result<(), Error> {
     }
 }
 
-/// Deletes the UDP flows to changed ports from conntrack, as the reference plugin does: datagrams of an existing flow would
-/// keep going to the old target.
+/// Deletes the UDP flows to changed ports from conntrack, as the reference plugin does: datagrams of an
+/// existing flow would keep going to the old target.
 fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
     for family in [Family::Ip, Family::Ip6] {
         let ops = plan.0.iter().filter(|(of, _)| *of == family);

@@ -1,10 +1,10 @@
 //! Host ports, which are mapped to containers (the capability `portMappings`), in separate nftables tables.
 //!
-//! The number of rules is fixed; each port is an element of a map. The chains run after the proxy's, so Services take
-//! precedence, and they skip the cluster DNS address, which is also local to this host. A host port is open on every
-//! address of the host, including loopback, but not on addresses of Services, although some proxy modes make those local
-//! too. Client addresses are preserved, except where the reply would bypass the host: for a container that connects to
-//! itself, and for loopback.
+//! The number of rules is fixed; each port is an element of a map. The chains run after the proxy's, so
+//! Services take precedence, and they skip the cluster DNS address, which is also local to this host. A host
+//! port is open on every address of the host, including loopback, but not on addresses of Services, although
+//! some proxy modes make those local too. Client addresses are preserved, except where the reply would bypass
+//! the host: for a container that connects to itself, and for loopback.
 
 mod apply;
 mod plan;
@@ -48,8 +48,8 @@ pub type Ports = BTreeMap<Frontend, Target>;
 /// Ports of leases by family; families without ports have no entry.
 pub type Desired = BTreeMap<Family, Ports>;
 
-/// The host ports of these leases. If two leases have the same port, the newer one gets it: [`conflict`] allows that only for
-/// a pod that replaces its previous sandbox.
+/// The host ports of these leases. If two leases have the same port, the newer one gets it: [`conflict`]
+/// allows that only for a pod that replaces its previous sandbox.
 pub fn desired<'a>(leases: impl Iterator<Item = &'a Lease>) -> Desired {
     let mut leases: Vec<&Lease> = leases.filter(|l| !l.runtime.port_mappings.is_empty()).collect();
     leases.compact_sort_by_key(|l| l.serial);
@@ -87,8 +87,8 @@ fn first_of_each_family(addresses: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
     [first(true), first(false)].into_iter().flatten()
 }
 
-/// The first requested port that another pod already has, and that pod's lease. A new sandbox may take over the ports of
-/// the same pod's previous one, which the runtime removes later.
+/// The first requested port that another pod already has, and that pod's lease. A new sandbox may take over
+/// the ports of the same pod's previous one, which the runtime removes later.
 pub fn conflict<'a>(
     request: &AddressRequest<'_>,
     others: impl Iterator<Item = &'a Lease>,

@@ -9,8 +9,8 @@
 //! guard:        from containers to 127.0.0.0/8: drop
 //! ```
 //!
-//! Proxy modes such as ipvs make the addresses of Services local to the host. `@addresses` contains only the host's own,
-//! so that a port without a hostIP never captures traffic to a Service.
+//! Proxy modes such as ipvs make the addresses of Services local to the host. `@addresses` contains only the
+//! host's own, so that a port without a hostIP never captures traffic to a Service.
 //!
 //! Packets from `::1` get a substitute source, as for node ports: IPv6 never routes them to a link.
 

@@ -143,7 +143,8 @@ pub struct Ipam {
     damaged: Vec<Attachment>,
 }
 
-/// A lease that survives a killed process, but not a power failure. Its address must not be reported before [`Self::sync`].
+/// A lease that survives a killed process, but not a power failure. Its address must not be reported before
+/// [`Self::sync`].
 #[derive(Debug)]
 #[must_use = "the lease is not durable"]
 pub struct Unsynced {
@@ -152,7 +153,8 @@ pub struct Unsynced {
 }
 
 impl Unsynced {
-    /// Waits until the lease is on disk. It needs no lock: concurrent syncs share one commit of the file system.
+    /// Waits until the lease is on disk. It needs no lock: concurrent syncs share one commit of the file
+    /// system.
     pub fn sync(self) -> Result<(), Error> {
         self.file.sync_data().map_err(at("sync", &self.path))
     }
@@ -256,7 +258,8 @@ impl Ipam {
         written.map(drop)
     }
 
-    /// The attachment under which a container's lease is stored: its own, or the placeholder of a rebuilt lease.
+    /// The attachment under which a container's lease is stored: its own, or the placeholder of a rebuilt
+    /// lease.
     pub(crate) fn resolve(&self, attachment: &Attachment) -> Attachment {
         let hash = link::hash_of(attachment);
         let placeholder = self
@@ -282,8 +285,8 @@ impl Ipam {
         self.leases.values()
     }
 
-    /// Assigns an address of each range set to an attachment, or returns its existing lease, which an unfinished or repeated ADD
-    /// has. The caller must sync the lease before it reports the addresses.
+    /// Assigns an address of each range set to an attachment, or returns its existing lease, which an
+    /// unfinished or repeated ADD has. The caller must sync the lease before it reports the addresses.
     pub fn reserve(
         &mut self,
         request: &AddressRequest<'_>,

@@ -42,8 +42,8 @@ impl RangeSet {
         }])
     }
 
-    /// The sets of a configuration on a node with these pod networks. By default each network is a set. Fails if the ranges do not
-    /// fit this node.
+    /// The sets of a configuration on a node with these pod networks. By default each network is a set. Fails
+    /// if the ranges do not fit this node.
     pub fn of(conf: &[Vec<RangeConf>], cidrs: &[PodCidr]) -> anyhow::Result<Vec<Self>> {
         if conf.is_empty() {
             return Ok(cidrs.iter().copied().map(Self::whole).collect());
@@ -130,7 +130,8 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
     })
 }
 
-/// First and last address for pods. The last one of the network belongs to the relays, and is the broadcast address for IPv4.
+/// First and last address for pods. The last one of the network belongs to the relays, and is the broadcast
+/// address for IPv4.
 fn bounds(cidr: PodCidr) -> (u128, u128) {
     let first = number(cidr.gateway()).saturating_add(1);
     let last = number(cidr.net().broadcast()).saturating_sub(1);

@@ -244,8 +244,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// Compares with a model: no address is assigned twice, none is lost, and none is reused immediately, whenever the process is
-    /// killed.
+    /// Compares with a model: no address is assigned twice, none is lost, and none is reused immediately,
+    /// whenever the process is killed.
     #[test]
     fn no_address_is_assigned_twice(steps in prop::collection::vec(step(), 1..60)) {
         let dir = TempDir::new().unwrap();

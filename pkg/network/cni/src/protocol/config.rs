@@ -19,7 +19,8 @@ pub struct NetConf {
     pub prev_result: Option<Value>,
     /// For GC: the attachments that still exist.
     pub valid_attachments: Vec<Attachment>,
-    /// `ipam.ranges`: containers get an address from each set. By default each of the node's pod networks is a set.
+    /// `ipam.ranges`: containers get an address from each set. By default each of the node's pod networks is
+    /// a set.
     pub range_sets: Vec<Vec<RangeConf>>,
     /// Whether containers may send only from their own addresses. As in the reference plugin bridge, but true
     /// by default. Must be false if a later plugin changes the MAC address.

@@ -1,5 +1,5 @@
-//! Settings of a runtime for a container: the capabilities in `runtimeConfig`, and what older runtimes pass in `args` and
-//! `CNI_ARGS` (<https://www.cni.dev/docs/conventions/>).
+//! Settings of a runtime for a container: the capabilities in `runtimeConfig`, and what older runtimes pass
+//! in `args` and `CNI_ARGS` (<https://www.cni.dev/docs/conventions/>).
 //!
 //! Field names are case-insensitive: containerd capitalises them, podman does not.
 

@@ -127,7 +127,8 @@ impl Api {
                     return (StatusCode::NOT_FOUND, missing);
                 };
                 if *method == Method::PATCH {
-                    // Addresses are in the status; the rest are labels and annotations of a pod that the daemon has created.
+                    // Addresses are in the status; the rest are labels and annotations of a pod that the
+                    // daemon has created.
                     let part = if rest.is_empty() { "metadata" } else { "status" };
                     assert!(rest.is_empty() || rest == ["status"], "{rest:?}");
                     for (field, value) in body[part].as_object().unwrap() {

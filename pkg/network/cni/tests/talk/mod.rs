@@ -1,5 +1,5 @@
-//! Servers and clients over TCP and UDP, and the first packet of an SCTP association: not every kernel has sockets for SCTP, and
-//! the tables need none.
+//! Servers and clients over TCP and UDP, and the first packet of an SCTP association: not every kernel has
+//! sockets for SCTP, and the tables need none.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

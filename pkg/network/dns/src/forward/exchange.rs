@@ -104,7 +104,8 @@ async fn over_tcp(upstream: SocketAddr, message: &[u8], question: usize) -> Resu
     }
 }
 
-/// Whether a message is a response with the ID and the question of `asked`, whose question section ends at `question`.
+/// Whether a message is a response with the ID and the question of `asked`, whose question section ends at
+/// `question`.
 fn answers(answer: &[u8], asked: &[u8], question: usize) -> bool {
     answer.len() >= question
         && answer[..2] == asked[..2]

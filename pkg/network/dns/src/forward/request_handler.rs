@@ -113,8 +113,9 @@ impl RequestHandler for External {
     }
 }
 
-/// Removes the records that do not fit into `limit` bytes: old clients use the others and never retry over TCP. hickory would
-/// leave out the OPT record first, and report missing additional records as a truncated answer (RFC 2181, 9).
+/// Removes the records that do not fit into `limit` bytes: old clients use the others and never retry over
+/// TCP. hickory would leave out the OPT record first, and report missing additional records as a truncated
+/// answer (RFC 2181, 9).
 fn fit(request: &Request, reply: &mut Message, limit: usize) {
     let opt = reply.edns.as_ref().and_then(|edns| edns.to_bytes().ok());
     let mut bytes = Vec::new();

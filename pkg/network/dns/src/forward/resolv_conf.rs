@@ -6,8 +6,8 @@ use svcnet_runtime::resolv_conf::ResolvConf;
 
 use crate::config::UPSTREAMS_MAX;
 
-/// The name servers of a `resolv.conf` in their order, without this server's own addresses: the node may use it as its resolver.
-/// `link` returns the index of a link by name.
+/// The name servers of a `resolv.conf` in their order, without this server's own addresses: the node may use
+/// it as its resolver. `link` returns the index of a link by name.
 pub(crate) fn upstreams(
     conf: &ResolvConf,
     own_addresses: &[SocketAddr],

@@ -1,5 +1,5 @@
-//! Opens the sockets of an address: takes them over from the previous process, binds new ones, or binds another port and
-//! redirects to it.
+//! Opens the sockets of an address: takes them over from the previous process, binds new ones, or binds
+//! another port and redirects to it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

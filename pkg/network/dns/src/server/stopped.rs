@@ -1,4 +1,5 @@
-//! After shutdown: completes pending queries, and answers from the last zone until the next process takes the sockets.
+//! After shutdown: completes pending queries, and answers from the last zone until the next process takes the
+//! sockets.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -44,7 +44,8 @@ impl Connections {
     }
 }
 
-/// Accepts connections until shutdown. Returns the listener, whose backlog may hold further clients, and the open connections.
+/// Accepts connections until shutdown. Returns the listener, whose backlog may hold further clients, and the
+/// open connections.
 pub(super) async fn serve(
     handler: Arc<Handler>,
     listener: std::net::TcpListener,

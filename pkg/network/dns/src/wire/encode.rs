@@ -20,8 +20,8 @@ pub struct Reply<'a> {
     pub extended: Option<&'a Extended>,
 }
 
-/// Encodes the reply to a query into `out`, in at most `limit` bytes. Records that do not fit are omitted, which sets the
-/// truncation flag unless only additional records are missing.
+/// Encodes the reply to a query into `out`, in at most `limit` bytes. Records that do not fit are omitted,
+/// which sets the truncation flag unless only additional records are missing.
 pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u8>) {
     let Reply { answer, extended } = reply;
     begin(query.id(), query.flags(), answer.rcode, out);
@@ -116,7 +116,8 @@ fn begin(id: u16, asked: u16, rcode: Rcode, out: &mut Vec<u8>) {
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
     question: &'a [u8],
-    /// Offsets of names that are not a suffix of the question. Empty for nearly all answers, and then without an allocation.
+    /// Offsets of names that are not a suffix of the question. Empty for nearly all answers, and then without
+    /// an allocation.
     written: HashMap<Vec<u8>, u16>,
 }
 
@@ -176,7 +177,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Like [`name`](Self::name), without remembering the offset. Returns the number of bytes before the pointer.
+    /// Like [`name`](Self::name), without remembering the offset. Returns the number of bytes before the
+    /// pointer.
     fn name_once(&mut self, name: &Name) -> usize {
         let wire = name.wire();
         let mut at = 0;

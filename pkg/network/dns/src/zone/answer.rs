@@ -334,7 +334,8 @@ fn ours(answer: Answer, reason: Reason) -> Verdict {
     }
 }
 
-/// Whether records of this type answer a question for `asked`. ANY returns all records of the name itself (RFC 8482, 4.1).
+/// Whether records of this type answer a question for `asked`. ANY returns all records of the name itself
+/// (RFC 8482, 4.1).
 fn wants(asked: RecordType, record_type: RecordType) -> bool {
     asked == record_type || asked == RecordType::ANY
 }

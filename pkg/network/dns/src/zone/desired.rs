@@ -34,8 +34,8 @@ pub(super) fn service(
     }
 }
 
-/// A pod alias acts like a headless Service. It includes pods that are not ready, since containers with a common alias look for each
-/// other while they start.
+/// A pod alias acts like a headless Service. It includes pods that are not ready, since containers with a
+/// common alias look for each other while they start.
 pub(super) fn alias(key: Key, addresses: impl Iterator<Item = IpAddr>) -> ServiceEntry {
     let endpoints = addresses.map(|address| Endpoint {
         address,
@@ -54,7 +54,8 @@ pub(super) fn alias(key: Key, addresses: impl Iterator<Item = IpAddr>) -> Servic
     service(key, Arc::new(facts), std::iter::once(Arc::new(slice)))
 }
 
-/// Splits addresses by family. `sorted` also removes duplicates: an endpoint that moves between slices is in both for a moment.
+/// Splits addresses by family. `sorted` also removes duplicates: an endpoint that moves between slices is in
+/// both for a moment.
 fn split(addresses: impl Iterator<Item = IpAddr>, sorted: bool) -> (Vec<Ipv4Addr>, Vec<Ipv6Addr>) {
     let (mut v4, mut v6) = (Vec::new(), Vec::new());
     for address in addresses {

@@ -1,9 +1,9 @@
 //! The cluster zone: an immutable value, built from watched objects, that answers questions.
 //!
-//! [`View`] holds the relevant parts of the watched objects, [`View::plan`] computes what they change, and [`Zone::with`] returns the
-//! changed zone, which shares everything else with the one before. Any thread can answer from a zone without a lock.
-//! [`Zone::answer`] is a pure function of the zone and the question. Cluster names are never cached, so an answer is as recent as the
-//! last watch event.
+//! [`View`] holds the relevant parts of the watched objects, [`View::plan`] computes what they change, and
+//! [`Zone::with`] returns the changed zone, which shares everything else with the one before. Any thread can
+//! answer from a zone without a lock. [`Zone::answer`] is a pure function of the zone and the question.
+//! Cluster names are never cached, so an answer is as recent as the last watch event.
 
 mod answer;
 mod desired;

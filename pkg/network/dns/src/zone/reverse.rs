@@ -1,7 +1,8 @@
-//! The index from addresses to names, for reverse lookups. It covers ClusterIPs and the endpoints of all Services.
+//! The index from addresses to names, for reverse lookups. It covers ClusterIPs and the endpoints of all
+//! Services.
 //!
-//! A change of a Service with thousands of endpoints usually replaces one EndpointSlice. Only the endpoints of such slices
-//! are compared; the others are at most searched for an address that has moved between slices.
+//! A change of a Service with thousands of endpoints usually replaces one EndpointSlice. Only the endpoints
+//! of such slices are compared; the others are at most searched for an address that has moved between slices.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! An immutable table that shares unchanged parts with its predecessor.
 //!
-//! Keys are spread over a fixed number of shards, each a sorted array. A change copies the affected shards (about 100 pointers each
-//! at 100,000 entries) and the array of shards. Readers need no lock.
+//! Keys are spread over a fixed number of shards, each a sorted array. A change copies the affected shards
+//! (about 100 pointers each at 100,000 entries) and the array of shards. Readers need no lock.
 
 use std::sync::Arc;
 

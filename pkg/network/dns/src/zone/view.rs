@@ -1,7 +1,7 @@
 //! The watched objects in compact form.
 //!
-//! The view marks changed Services, namespaces and pod addresses as *dirty*. [`View::plan`] computes the changes to the zone from
-//! these alone, so its cost depends on the size of the change, not of the cluster.
+//! The view marks changed Services, namespaces and pod addresses as *dirty*. [`View::plan`] computes the
+//! changes to the zone from these alone, so its cost depends on the size of the change, not of the cluster.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
@@ -29,7 +29,8 @@ pub struct View {
     /// The Service of each EndpointSlice.
     slice_owner: HashMap<Id, Key>,
     namespaces: HashSet<Key>,
-    /// The number of Services per namespace. A namespace with a Service exists, even if its own watch is late.
+    /// The number of Services per namespace. A namespace with a Service exists, even if its own watch is
+    /// late.
     services_in: HashMap<Key, u32>,
     pods: HashMap<Id, Box<[IpAddr]>>,
     /// The number of pods per address: pods on the host network share one.

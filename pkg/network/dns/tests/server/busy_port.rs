@@ -148,7 +148,8 @@ fn the_redirect_is_restored_after_another_program_changes_it() {
         });
 
         for (address, any, family) in [(addresses[0], "0.0.0.0:0", "ip"), (addresses[1], "[::]:0", "ip6")] {
-            // A new socket each time, because connection tracking would keep the translation of an earlier one.
+            // A new socket each time, because connection tracking would keep the translation of an earlier
+            // one.
             let new_client_is_answered = || {
                 let client = UdpSocket::bind(any).unwrap();
                 client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();

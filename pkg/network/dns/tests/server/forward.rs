@@ -1,4 +1,5 @@
-//! Names outside the cluster, with upstreams that answer, time out, forge, truncate, or forward to the server.
+//! Names outside the cluster, with upstreams that answer, time out, forge, truncate, or forward to the
+//! server.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream, UdpSocket};

@@ -17,7 +17,8 @@ use crate::dataplane::{AccessLog, Entry};
 /// How often to check whether the socket was deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Writes lines in the format of ingress-nginx until `drained`, or until the file cannot be written. Blocks its thread.
+/// Writes lines in the format of ingress-nginx until `drained`, or until the file cannot be written. Blocks
+/// its thread.
 pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: impl Future<Output = ()>) {
     let mut file = std::io::BufWriter::new(file);
     let mut drained = std::pin::pin!(drained);
@@ -39,8 +40,8 @@ pub(crate) async fn write(mut lines: Receiver<Arc<Entry>>, file: File, drained: 
     }
 }
 
-/// Sends a JSON object for each request to all connected clients. Recreates the socket if another program deletes
-/// it.
+/// Sends a JSON object for each request to all connected clients. Recreates the socket if another program
+/// deletes it.
 pub(crate) async fn serve(log: AccessLog, path: PathBuf) {
     let mut has_failed = false;
     loop {

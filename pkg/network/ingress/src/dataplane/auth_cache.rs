@@ -1,5 +1,5 @@
-//! Caches responses of authentication services (`auth-cache-key` and `auth-cache-duration`). As in nginx, the service can
-//! shorten or prevent this with headers.
+//! Caches responses of authentication services (`auth-cache-key` and `auth-cache-duration`). As in nginx, the
+//! service can shorten or prevent this with headers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -50,7 +50,8 @@ impl Key {
 }
 
 impl AuthCache {
-    /// Looks up a cached response. `request_headers` holds the headers of the request to the authentication service.
+    /// Looks up a cached response. `request_headers` holds the headers of the request to the authentication
+    /// service.
     pub(super) fn get(
         &self,
         ingress: &ObjectKey,

@@ -339,8 +339,8 @@ fn random_id() -> String {
         .collect()
 }
 
-/// The response to an ambiguous request, which two servers could interpret differently. The connection is then
-/// closed.
+/// The response to an ambiguous request, which two servers could interpret differently. The connection is
+/// then closed.
 pub(super) fn invalid(status: StatusCode) -> Response<Body> {
     let mut response = own_response(&Answer::new(status, Reason::UnknownHost));
     response

@@ -72,7 +72,8 @@ pub(super) fn read<'a>(
     Ok(request)
 }
 
-/// The host that the client requests. An absolute URI takes precedence over `Host` in HTTP/1; in HTTP/2, both must agree.
+/// The host that the client requests. An absolute URI takes precedence over `Host` in HTTP/1; in HTTP/2, both
+/// must agree.
 fn host(parts: &Parts) -> Result<&str, StatusCode> {
     let mut given = parts.headers.get_all(header::HOST).into_iter();
     let (host, second) = (given.next(), given.next());

@@ -96,7 +96,8 @@ impl Drop for Permit {
 }
 
 impl Worker {
-    /// Sends copies of a request to the mirrors of its route and backend. Returns the body, which fills the copies as it is read.
+    /// Sends copies of a request to the mirrors of its route and backend. Returns the body, which fills the
+    /// copies as it is read.
     pub(super) fn mirror(
         self: &Arc<Self>,
         found: &RouteMatch<'_>,

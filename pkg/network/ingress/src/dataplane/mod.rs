@@ -71,8 +71,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The interval at which idle connections to backends are checked.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
-/// How long idle connections stay open after the next process has taken over. Closing one loses a request that the client is
-/// sending at that moment, so active clients get `Connection: close` with their next response instead.
+/// How long idle connections stay open after the next process has taken over. Closing one loses a request
+/// that the client is sending at that moment, so active clients get `Connection: close` with their next
+/// response instead.
 const IDLE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
 
 pub struct Config {

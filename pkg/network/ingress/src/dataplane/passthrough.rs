@@ -1,5 +1,5 @@
-//! Passes TLS connections through to a backend, as configured by a TLSRoute or `ssl-passthrough`: only the server name is
-//! read.
+//! Passes TLS connections through to a backend, as configured by a TLSRoute or `ssl-passthrough`: only the
+//! server name is read.
 
 use std::io;
 use std::net::SocketAddr;

@@ -62,8 +62,8 @@ pub(super) struct PoolReturn {
 }
 
 impl Pool {
-    /// Takes an open connection from the pool. For requests that must not be sent twice, `check_socket` also checks
-    /// the socket's state in the kernel.
+    /// Takes an open connection from the pool. For requests that must not be sent twice, `check_socket` also
+    /// checks the socket's state in the kernel.
     pub(super) fn take(&self, peer: &Peer, check_socket: bool) -> Option<Sender> {
         let mut peers = self.peers();
         let idle = peers.get_mut(peer)?;

@@ -1,7 +1,8 @@
 //! Counts the responses of the last minute.
 //!
-//! Each series of a worker has a ring of time slots. A response resets its slot if that is stale, and readers skip stale slots,
-//! so no timer is needed. Updates happen under the lock that the worker already holds to find the series.
+//! Each series of a worker has a ring of time slots. A response resets its slot if that is stale, and readers
+//! skip stale slots, so no timer is needed. Updates happen under the lock that the worker already holds to
+//! find the series.
 
 use std::fmt::Write as _;
 use std::sync::Weak;
@@ -26,7 +27,8 @@ pub struct ResponseReader {
     pub(super) workers: Vec<Weak<Worker>>,
 }
 
-/// The responses of one worker with the same route, backend, method, status and origin. Times are relative to the epoch.
+/// The responses of one worker with the same route, backend, method, status and origin. Times are relative to
+/// the epoch.
 pub(super) struct Window {
     /// `None` for requests that match no route.
     route: Option<RouteId>,

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::routing::Reason;
 use crate::routing::table::Unavailable;
 
-/// The agent's handler that returns [`RecentResponses`]. Agents without the ingress role, and older releases, lack it.
+/// The agent's handler that returns [`RecentResponses`]. Agents without the ingress role, and older releases,
+/// lack it.
 pub const RESPONSES: &str = "/inspect/responses";
 /// Upper bounds of the buckets of [`Latency`], in milliseconds. One more bucket holds larger values.
 pub const LATENCY_BOUNDS_MS: [f64; 14] = [
@@ -89,7 +90,8 @@ pub enum Origin {
     ForbiddenAddress,
     /// No endpoint accepted the connection, or sent a valid response in time.
     UpstreamFailed,
-    /// The route cannot be served as written: an invalid backend reference, or a restriction that cannot be enforced.
+    /// The route cannot be served as written: an invalid backend reference, or a restriction that cannot be
+    /// enforced.
     InvalidRoute,
     /// The service of `auth-url` rejected the request, or did not respond.
     ExternalAuth,
@@ -212,8 +214,8 @@ impl Origin {
 }
 
 impl Latency {
-    /// Estimates a quantile (0 to 1) as Prometheus' `histogram_quantile` does: by linear interpolation within its bucket, and
-    /// at most the largest bound. `None` without responses.
+    /// Estimates a quantile (0 to 1) as Prometheus' `histogram_quantile` does: by linear interpolation within
+    /// its bucket, and at most the largest bound. `None` without responses.
     pub fn quantile_ms(&self, quantile: f64) -> Option<f64> {
         let total: f64 = self.0.iter().map(|count| *count as f64).sum();
         let (mut rank, mut lower) = (total * quantile, 0.0);

@@ -1,5 +1,5 @@
-//! Copies a request's body while the backend reads it. Copies never delay the backend: a reader that is too slow gets an
-//! error instead of the rest.
+//! Copies a request's body while the backend reads it. Copies never delay the backend: a reader that is too
+//! slow gets an error instead of the rest.
 
 use std::io;
 use std::pin::Pin;

@@ -358,7 +358,8 @@ impl Metrics {
         known.values().for_each(|counters| visit(&counters.recent));
     }
 
-    /// Counts a response among the recent ones, and returns the series in which to record the request when it completes.
+    /// Counts a response among the recent ones, and returns the series in which to record the request when it
+    /// completes.
     pub(super) fn count(
         &self,
         route: Option<&Route>,

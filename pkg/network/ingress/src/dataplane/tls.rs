@@ -121,8 +121,8 @@ impl Worker {
         let asks = choice.as_ref().is_some_and(|choice| choice.asks_for_certificate);
         let mut config = ServerConfig::clone(&configs[usize::from(asks)]);
         let Some(choice) = choice else {
-            // `ssl-reject-handshake` sends an alert, as in nginx. The Gateway API requires a closed connection
-            // (conformance test TLSRouteHostnameIntersection).
+            // `ssl-reject-handshake` sends an alert, as in nginx. The Gateway API requires a closed
+            // connection (conformance test TLSRouteHostnameIntersection).
             let sends_alert = entrance == EntryPoint::Ingress && options.refuses_unknown;
             return Ok(sends_alert.then_some(config));
         };

@@ -50,8 +50,8 @@ impl Builder<'_> {
         source_ranges(settings, defaults)
     }
 
-    /// Adds the rules of snippets. In nginx, a snippet of one Ingress applies to its whole host; here, only to the
-    /// paths of its namespace.
+    /// Adds the rules of snippets. In nginx, a snippet of one Ingress applies to its whole host; here, only
+    /// to the paths of its namespace.
     pub(super) fn add_guards(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
         let mut servers: HashMap<(&str, &str), Vec<&Settings>> = HashMap::new();
         for (key, ingress) in ingresses {

@@ -1,5 +1,5 @@
-//! Applies changes of the view to the routing table. Only the affected hosts are recomputed, so that a change among 10,000
-//! Ingresses takes effect as fast as among ten.
+//! Applies changes of the view to the routing table. Only the affected hosts are recomputed, so that a change
+//! among 10,000 Ingresses takes effect as fast as among ten.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -1,5 +1,5 @@
-//! Determines which routes attach to which listeners, and why others do not, for both the table and the conditions of
-//! the objects.
+//! Determines which routes attach to which listeners, and why others do not, for both the table and the
+//! conditions of the objects.
 
 use std::sync::Arc;
 

@@ -174,7 +174,8 @@ pub fn slices(
     objects
 }
 
-/// The value of `svcnet.io/weights`, if a port has several backends. It is exact for one port only: see [`port_weights`].
+/// The value of `svcnet.io/weights`, if a port has several backends. It is exact for one port only: see
+/// [`port_weights`].
 pub fn weights(view: &View, forwards: &[Forward], pods: &Index<EndpointSlice>) -> Option<String> {
     let shares = forwards.iter().flat_map(|forward| forward.shares(view, pods));
     let shares: BTreeMap<_, _> = shares.map(|(socket, share)| (socket.ip(), share)).collect();
@@ -200,8 +201,8 @@ fn format_shares(shares: &BTreeMap<impl Display, u64>) -> String {
 }
 
 impl Forward {
-    /// The weight of each endpoint, if the port has several backends. A backend's share is divided among its ready endpoints
-    /// of each address family.
+    /// The weight of each endpoint, if the port has several backends. A backend's share is divided among its
+    /// ready endpoints of each address family.
     fn shares(&self, view: &View, pods: &Index<EndpointSlice>) -> BTreeMap<SocketAddr, u64> {
         let mut shares = BTreeMap::new();
         if self.backends.iter().filter(|backend| backend.weight > 0).count() < 2 {

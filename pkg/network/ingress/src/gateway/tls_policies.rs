@@ -60,7 +60,8 @@ pub(super) fn backend_tls(
     let Some((key, policy)) = policy(view, &backend.service, name) else {
         return Ok(None);
     };
-    // The Gateway's condition reports an invalid certificate, and backends that need one reject the connection.
+    // The Gateway's condition reports an invalid certificate, and backends that need one reject the
+    // connection.
     let own = backend_certificate(view, gateway).unwrap_or_default();
     connection(view, key, &policy.spec, own.as_deref()).map(Some)
 }

@@ -1,4 +1,5 @@
-//! Reports how svcnet handles the Ingresses of a cluster or of manifests, before or after a migration from ingress-nginx.
+//! Reports how svcnet handles the Ingresses of a cluster or of manifests, before or after a migration from
+//! ingress-nginx.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -66,8 +66,8 @@ impl Ports {
         Ok(())
     }
 
-    /// Opens ports 80 and 443 of the node unless another program uses them, or closes them. A program that restarts gets
-    /// its port back.
+    /// Opens ports 80 and 443 of the node unless another program uses them, or closes them. A program that
+    /// restarts gets its port back.
     pub(crate) fn use_host_ports(&mut self, server: &Server, wanted: bool) {
         if !wanted {
             self.host.clear();

@@ -10,8 +10,8 @@ pub struct Handshake {
     pub(crate) server_name: Option<String>,
     /// The client's certificate chain, leaf first. Empty if it sent none.
     pub(crate) chain: Vec<CertificateDer<'static>>,
-    /// The cached result of verifying the certificate, with the id of the [`ClientAuth`](crate::routing::client_auth::ClientAuth)
-    /// that it applies to. Verification is slow.
+    /// The cached result of verifying the certificate, with the id of the
+    /// [`ClientAuth`](crate::routing::client_auth::ClientAuth) that it applies to. Verification is slow.
     pub(crate) verdict: Mutex<Option<(u64, bool)>>,
 }
 

@@ -1,5 +1,5 @@
-//! The routing [`table`], the types that it is made of, and the lookup of a request in it. This module is pure, and imports
-//! no other module of the crate.
+//! The routing [`table`], the types that it is made of, and the lookup of a request in it. This module is
+//! pure, and imports no other module of the crate.
 
 pub mod backend_tls;
 pub(crate) mod backend_urls;

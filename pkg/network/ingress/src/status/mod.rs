@@ -1,4 +1,5 @@
-//! Everything that the ingress writes to the API: addresses, Events, conditions, built-in objects and its own Pods.
+//! Everything that the ingress writes to the API: addresses, Events, conditions, built-in objects and its own
+//! Pods.
 
 pub(crate) mod built_in;
 pub(crate) mod certificate_status;

@@ -1,7 +1,8 @@
-//! The Pod that represents a node's ingress in svcnet's own API. It makes the ingress an endpoint of its Service, and `kubectl
-//! wait` and NetworkPolicies work with it as with the pods of ingress-nginx.
+//! The Pod that represents a node's ingress in svcnet's own API. It makes the ingress an endpoint of its
+//! Service, and `kubectl wait` and NetworkPolicies work with it as with the pods of ingress-nginx.
 //!
-//! No kubelet ever starts it: the server hides it from kubelets, kubelets ignore mirror pods, and its image name is invalid.
+//! No kubelet ever starts it: the server hides it from kubelets, kubelets ignore mirror pods, and its image
+//! name is invalid.
 
 use std::net::IpAddr;
 

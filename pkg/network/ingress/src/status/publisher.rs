@@ -173,7 +173,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Adds the ports of `tcp-services` and `udp-services` to the Service of the ingress, and removes former ones.
+    /// Adds the ports of `tcp-services` and `udp-services` to the Service of the ingress, and removes former
+    /// ones.
     async fn add_ports(&mut self, ports: Vec<Value>) -> Result<(), kube::Error> {
         let Some(observed) = self.feed.view.services.get(&self.service) else {
             return Ok(());

@@ -94,7 +94,8 @@ impl Registration {
         }
     }
 
-    /// Updates the open ports and readiness. Ports of Gateways are not part of the Pod, because a change would replace it.
+    /// Updates the open ports and readiness. Ports of Gateways are not part of the Pod, because a change
+    /// would replace it.
     pub(crate) async fn keep(
         &mut self,
         ports: Vec<(String, u16)>,

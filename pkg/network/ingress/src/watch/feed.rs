@@ -45,8 +45,8 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// Without endpoints, all backends are unavailable, and referenced Secrets and ConfigMaps are not stored for the
-    /// next start.
+    /// Without endpoints, all backends are unavailable, and referenced Secrets and ConfigMaps are not stored
+    /// for the next start.
     pub(crate) fn subscribe(context: &Context, with_endpoints: bool) -> Self {
         let informers = &context.informers;
         let namespace = Scope {

@@ -8,9 +8,9 @@ use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME};
 use super::{Facts, IPV6_FORWARD, accept_ra, is_ipv6};
 use crate::tunnels::Tunnels;
 
-/// Enables forwarding and disables redirects: the node routes between its pods although they share a link, and a
-/// redirect would make them try to connect directly. The kernel sends redirects if either `all` or the link allows
-/// it.
+/// Enables forwarding and disables redirects: the node routes between its pods although they share a link,
+/// and a redirect would make them try to connect directly. The kernel sends redirects if either `all` or the
+/// link allows it.
 pub(super) fn sysctls(
     pods: &[PodCidr],
     facts: &Facts,
@@ -43,8 +43,8 @@ pub(super) fn sysctls(
         sysctls.insert(IPV6_FORWARD.to_string(), "1");
         sysctls.extend(facts.advertised.iter().map(|link| (accept_ra(link), "2")));
         if has_bridge {
-            // Neighbour solicitations for pods come from the bridge's address. Duplicate address detection would delay
-            // them, and the first packet of the first pod.
+            // Neighbour solicitations for pods come from the bridge's address. Duplicate address detection
+            // would delay them, and the first packet of the first pod.
             sysctls.insert(format!("net/ipv6/conf/{BRIDGE_NAME}/accept_dad"), "0");
         }
     }

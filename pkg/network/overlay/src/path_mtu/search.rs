@@ -20,7 +20,8 @@ pub(crate) enum SearchProgress {
     Done(Outcome),
 }
 
-/// A search in rounds: send [`Search::sizes`], call [`Search::passed`] for replies, wait, call [`Search::end_round`].
+/// A search in rounds: send [`Search::sizes`], call [`Search::passed`] for replies, wait, call
+/// [`Search::end_round`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Search {
     whole: u32,

@@ -19,7 +19,8 @@ use crate::wireguard::Mesh;
 const UNLISTED_CHECKS: u8 = 10;
 
 impl Overlay {
-    /// Warns if this node keeps sending from an address that its Node does not list, as it briefly does after a change of address.
+    /// Warns if this node keeps sending from an address that its Node does not list, as it briefly does after
+    /// a change of address.
     pub(super) fn check_sender(&mut self) {
         let Some(Current { facts, desired, .. }) = &self.current else {
             return;

@@ -19,7 +19,8 @@ const OURS: RouteFilter = RouteFilter {
     link: None,
 };
 
-/// Delays the first sync until the ServiceCIDRs are listed: without them, it would delete their routes and masquerade their traffic.
+/// Delays the first sync until the ServiceCIDRs are listed: without them, it would delete their routes and
+/// masquerade their traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
     ForNodes,

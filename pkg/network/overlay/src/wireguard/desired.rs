@@ -131,7 +131,8 @@ pub(super) fn may_leave(cluster: &Cluster, desired: &Desired) -> bool {
     })
 }
 
-/// The VPN clients of each node. An address must be in the cluster's range, and belong to no pod CIDR and no other client.
+/// The VPN clients of each node. An address must be in the cluster's range, and belong to no pod CIDR and no
+/// other client.
 pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
     let mut members: BTreeMap<&str, &Member> = cluster
         .peers

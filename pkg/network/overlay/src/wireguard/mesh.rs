@@ -236,7 +236,8 @@ impl Mesh {
         Ok(Some(tunnels))
     }
 
-    /// Replaces the tables that differ, each with the elements of its sets, in one transaction: VPN clients are never unfiltered.
+    /// Replaces the tables that differ, each with the elements of its sets, in one transaction: VPN clients
+    /// are never unfiltered.
     fn apply_rules(
         &mut self,
         cluster: &Cluster,
@@ -411,7 +412,8 @@ impl Mesh {
         rulesets.all(|ruleset| ruleset.holds(nft, |_| false).unwrap_or(true))
     }
 
-    /// Adds WireGuard's annotations to those of this node. `plain` is what it would announce to flannel without WireGuard.
+    /// Adds WireGuard's annotations to those of this node. `plain` is what it would announce to flannel
+    /// without WireGuard.
     pub(crate) fn announce(
         &self,
         plain: &svcnet_api::flannel::Announcement,

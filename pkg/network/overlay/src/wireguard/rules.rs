@@ -24,7 +24,8 @@ use crate::desired::vxlan_address;
 pub const TABLE: &str = "svcnet-wireguard";
 const TUNNEL: &str = "tunnel";
 
-/// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive`: no node is reached without WireGuard.
+/// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive`: no node
+/// is reached without WireGuard.
 pub(super) fn rulesets(
     pods: &[PodCidr],
     cluster: &CidrList,

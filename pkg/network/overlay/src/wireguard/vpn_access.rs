@@ -136,7 +136,8 @@ pub(super) fn restrict_clients(ruleset: Ruleset, pods: IpNet, services: &[IpNet]
         to_services().ct_reply().accept().comment("replies"),
     ];
 
-    // This rule does not depend on the set, so in nftables mode a new Service works as soon as the proxy has it.
+    // This rule does not depend on the set, so in nftables mode a new Service works as soon as the proxy has
+    // it.
     for net in services.iter().filter(|net| Family::of(net.addr()) == family) {
         rules.push(
             to_services()

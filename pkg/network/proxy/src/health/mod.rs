@@ -1,5 +1,6 @@
-//! Health endpoints for load balancers: whether the proxy works (`--healthz-bind-address`), and whether the node has endpoints of a
-//! Service (`healthCheckNodePort`). Paths, status codes, headers and bodies are those of kube-proxy.
+//! Health endpoints for load balancers: whether the proxy works (`--healthz-bind-address`), and whether the
+//! node has endpoints of a Service (`healthCheckNodePort`). Paths, status codes, headers and bodies are those
+//! of kube-proxy.
 
 mod service;
 mod status;

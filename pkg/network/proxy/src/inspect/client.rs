@@ -1,5 +1,6 @@
-//! The kernel's state for a client of a frontend. Both functions read the network namespace of the calling thread, and take the
-//! address and port that the client connects to: for a node port, an address of this node.
+//! The kernel's state for a client of a frontend. Both functions read the network namespace of the calling
+//! thread, and take the address and port that the client connects to: for a node port, an address of this
+//! node.
 
 use std::net::{IpAddr, SocketAddr};
 

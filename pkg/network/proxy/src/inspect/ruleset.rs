@@ -1,5 +1,5 @@
-//! Lists everything that a proxy has created in the kernel: IPVS in the format of `ipvsadm -Ln`, tables in that of `nft list
-//! table`, and the addresses and sockets of relays.
+//! Lists everything that a proxy has created in the kernel: IPVS in the format of `ipvsadm -Ln`, tables in
+//! that of `nft list table`, and the addresses and sockets of relays.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! The connections of IPVS, as the kernel lists them in /proc. They include a *template* for each client with session affinity.
+//! The connections of IPVS, as the kernel lists them in /proc. They include a *template* for each client with
+//! session affinity.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -71,8 +72,8 @@ fn unended_in(line: &str) -> Option<Virtual> {
     (connection.at.protocol == Protocol::Tcp.number() && is_open).then_some(connection.at)
 }
 
-/// The endpoint for a client with session affinity at a virtual service. IPVS ignores a template whose endpoint
-/// accepts no connections.
+/// The endpoint for a client with session affinity at a virtual service. IPVS ignores a template whose
+/// endpoint accepts no connections.
 pub(crate) fn affinity(client: IpAddr, at: Virtual) -> Result<Option<SocketAddr>, Error> {
     let text = read()?;
     let of_client = |c: &Connection<'_>| c.is_template() && c.client.ip() == client && c.at == at;

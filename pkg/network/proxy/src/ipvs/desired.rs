@@ -1,9 +1,9 @@
 //! Converts frontends to virtual services. Pure.
 //!
-//! A frontend at an address is one virtual service, and a node port one for each address of the node. All clients share the
-//! destinations of a virtual service, so policy `Local` works as in kube-proxy: if there are local endpoints, all clients
-//! use them. Otherwise pods and this node use the others, and a rule of our table drops connections from outside the
-//! cluster.
+//! A frontend at an address is one virtual service, and a node port one for each address of the node. All
+//! clients share the destinations of a virtual service, so policy `Local` works as in kube-proxy: if there
+//! are local endpoints, all clients use them. Otherwise pods and this node use the others, and a rule of our
+//! table drops connections from outside the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -1,13 +1,14 @@
 //! Switches from ipvs to nftables mode without breaking connections.
 //!
-//! IPVS has its own connection table, and only forwards packets while the destination exists. So a TCP virtual service with open
-//! connections stays, with destinations of weight zero, and its address stays on our link; everything else is deleted at once.
-//! nftables rules translate new connections before IPVS sees them. An address on the link still exposes the host's own ports, so
-//! our table stays too, with only the rules that prevent this and the list of our services.
+//! IPVS has its own connection table, and only forwards packets while the destination exists. So a TCP
+//! virtual service with open connections stays, with destinations of weight zero, and its address stays on
+//! our link; everything else is deleted at once. nftables rules translate new connections before IPVS sees
+//! them. An address on the link still exposes the host's own ports, so our table stays too, with only the
+//! rules that prevent this and the list of our services.
 //!
-//! [`drain`] does one step and is called until nothing is left. It needs no record: a restarted process continues from the
-//! kernel's state. UDP and SCTP clients follow the new rules once their conntrack entries are deleted
-//! ([`Protocol::outlives_endpoints`]), which the caller does.
+//! [`drain`] does one step and is called until nothing is left. It needs no record: a restarted process
+//! continues from the kernel's state. UDP and SCTP clients follow the new rules once their conntrack entries
+//! are deleted ([`Protocol::outlives_endpoints`]), which the caller does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! A fake kernel for tests of plans. It rejects what the kernel would, and checks after each step of a plan that no port of
-//! the host is exposed.
+//! A fake kernel for tests of plans. It rejects what the kernel would, and checks after each step of a plan
+//! that no port of the host is exposed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};

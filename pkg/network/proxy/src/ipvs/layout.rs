@@ -1,5 +1,6 @@
-//! The tables `ip svcnet-ipvs` and `ip6 svcnet-ipvs`: rules for what IPVS does not support. IPVS does not masquerade,
-//! reject or restrict clients, and the service addresses on a link would expose the host's own ports.
+//! The tables `ip svcnet-ipvs` and `ip6 svcnet-ipvs`: rules for what IPVS does not support. IPVS does not
+//! masquerade, reject or restrict clients, and the service addresses on a link would expose the host's own
+//! ports.
 //!
 //! ```text
 //! output (before conntrack), input:  replace loopback addresses, and restore them
@@ -7,8 +8,8 @@
 //! postrouting (before srcnat):       masquerade hairpins, this node's own, and connections whose replies must return here
 //! ```
 //!
-//! IPVS tells conntrack where it sends a connection (`net.ipv4.vs.conntrack`), so `ct original` holds the frontend in
-//! postrouting, as it does after a translation by nf_tables.
+//! IPVS tells conntrack where it sends a connection (`net.ipv4.vs.conntrack`), so `ct original` holds the
+//! frontend in postrouting, as it does after a translation by nf_tables.
 
 use svcnet_netlink::nft::{
     Chain, ChainKind, Family, Field, Hook, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Rule, Ruleset, Table, Verdict,
@@ -90,8 +91,8 @@ pub(super) const SETS: [(SetId, &str); 9] = [
     (SetId::Sources, "frontend . allowed clients"),
 ];
 
-/// The table while connections of a previous ipvs mode drain in nftables mode. New connections to addresses on the link that
-/// are not translated would reach the host's own ports, so they are refused.
+/// The table while connections of a previous ipvs mode drain in nftables mode. New connections to addresses
+/// on the link that are not translated would reach the host's own ports, so they are refused.
 pub(crate) fn draining(family: Family) -> Ruleset {
     let ruleset = Ruleset::new(table(family), "svcnet proxy, draining IPVS connections");
     let mut ruleset = filter_chains(ruleset, AFTER_NFTABLES)

@@ -1,7 +1,8 @@
 //! Node ports on 127.0.0.1 and `::1`, which kube-proxy's ipvs mode does not have.
 //!
-//! IPVS forwards nothing that comes from a loopback address (`crosses_local_route_boundary`). So that source address is
-//! replaced before conntrack and IPVS see the packet, and restored in replies, as described in `nftables/loopback.rs`.
+//! IPVS forwards nothing that comes from a loopback address (`crosses_local_route_boundary`). So that source
+//! address is replaced before conntrack and IPVS see the packet, and restored in replies, as described in
+//! `nftables/loopback.rs`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

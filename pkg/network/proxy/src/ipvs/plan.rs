@@ -1,14 +1,15 @@
 //! The difference between the desired and the observed state, as a list of operations.
 //!
-//! [`State`] is the desired state. [`State::converge`] compares all of it with the kernel's state: at the start, and after a
-//! change by another program. [`State::change`] plans for changed frontends only, at a cost in proportion to them.
+//! [`State`] is the desired state. [`State::converge`] compares all of it with the kernel's state: at the
+//! start, and after a change by another program. [`State::change`] plans for changed frontends only, at a
+//! cost in proportion to them.
 //!
-//! No transaction spans tables, link and IPVS, so the order matters; see [`Plan`]. A port of the host is never reachable through
-//! a service address, and after a crash at any point our objects are still recognised: a virtual service is ours if its address
-//! is on our link or if our tables list it.
+//! No transaction spans tables, link and IPVS, so the order matters; see [`Plan`]. A port of the host is
+//! never reachable through a service address, and after a crash at any point our objects are still
+//! recognised: a virtual service is ours if its address is on our link or if our tables list it.
 //!
-//! A removed endpoint gets weight zero and is deleted when its last connection has ended. That needs no record: a destination of
-//! weight zero without a frontend is draining, regardless of which process set it.
+//! A removed endpoint gets weight zero and is deleted when its last connection has ended. That needs no
+//! record: a destination of weight zero without a frontend is draining, regardless of which process set it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -270,7 +271,8 @@ impl State {
         })
     }
 
-    /// The plan for IPVS and our link; also finds the draining endpoints. Unwanted services are deleted if `is_ours`.
+    /// The plan for IPVS and our link; also finds the draining endpoints. Unwanted services are deleted if
+    /// `is_ours`.
     pub fn balance(
         &mut self,
         observed: &Balancer,
@@ -478,7 +480,8 @@ fn held(at: Virtual, wanted: &DesiredService, draining: &BTreeSet<SocketAddr>) -
     }
 }
 
-/// Adds the operations between two states of a virtual service, and returns the endpoints that drain from now on.
+/// Adds the operations between two states of a virtual service, and returns the endpoints that drain from now
+/// on.
 fn compare(
     at: Virtual,
     held: Option<&ObservedService>,

@@ -53,8 +53,8 @@ pub fn is_there() -> Result<bool, Error> {
     Ok(Socket::open()?.has_any(layout::table)?)
 }
 
-/// Deletes our virtual services, link and tables, and returns whether any existed. Services of other programs stay.
-/// Kernel parameters stay too: [`Config::sysctls`] has their original values.
+/// Deletes our virtual services, link and tables, and returns whether any existed. Services of other programs
+/// stay. Kernel parameters stay too: [`Config::sysctls`] has their original values.
 pub fn cleanup() -> Result<bool, Error> {
     let (mut links, mut tables) = (Rtnl::open()?, Socket::open()?);
     let mut any = false;

@@ -1,7 +1,8 @@
-//! Strict ARP, and the timeouts of idle connections in IPVS (`ipvs.strictARP`, `ipvs.tcpTimeout`, `tcpFinTimeout` and `udpTimeout`
-//! of kube-proxy's configuration).
+//! Strict ARP, and the timeouts of idle connections in IPVS (`ipvs.strictARP`, `ipvs.tcpTimeout`,
+//! `tcpFinTimeout` and `udpTimeout` of kube-proxy's configuration).
 //!
-//! The original values are recorded with the kernel parameters (`crate::sysctls`) and restored when no other value is configured.
+//! The original values are recorded with the kernel parameters (`crate::sysctls`) and restored when no other
+//! value is configured.
 
 use std::fmt;
 

@@ -1,8 +1,9 @@
 //! Session affinity: a client keeps its endpoint as long as the frontend has it.
 //!
-//! The map `affinity` contains the *id* of an endpoint for each client and frontend. The map `endpoint-ids` has the ids of the
-//! frontend's current endpoints. Only an id that is in both maps is used, so a client never reaches an endpoint that the
-//! frontend has lost, and changes need no cleanup. A stale id is deleted when its client connects.
+//! The map `affinity` contains the *id* of an endpoint for each client and frontend. The map `endpoint-ids`
+//! has the ids of the frontend's current endpoints. Only an id that is in both maps is used, so a client
+//! never reaches an endpoint that the frontend has lost, and changes need no cleanup. A stale id is deleted
+//! when its client connects.
 //!
 //! ```text
 //! sticky-n3 (shared): jump sticky;  meta priority set numgen random mod 3 goto sticky-endpoint
@@ -14,7 +15,8 @@
 //!                    dnat to FRONTEND . meta priority map @endpoints
 //! ```
 //!
-//! The rules that know CLIENT exist only while a frontend has affinity: those for IPv6 need `jhash`, which a kernel may lack.
+//! The rules that know CLIENT exist only while a frontend has affinity: those for IPv6 need `jhash`, which a
+//! kernel may lack.
 //!
 //! An upgrade may recreate the tables. The clients in the map `affinity` are carried over ([`clients`]).
 
@@ -36,8 +38,8 @@ use crate::model::{FrontendKey, Protocol};
 
 /// The id of the endpoint of each client.
 const AFFINITY_MAP: &str = "affinity";
-/// Limit of clients with session affinity. Further clients get no affinity. An element takes about 130 bytes of kernel
-/// memory.
+/// Limit of clients with session affinity. Further clients get no affinity. An element takes about 130 bytes
+/// of kernel memory.
 const AFFINITY_CLIENTS_MAX: u32 = 1_048_576;
 /// The set of frontends with clients beyond that limit.
 pub(crate) const AFFINITY_FULL_SET: &str = "affinity-full";
@@ -51,8 +53,8 @@ const ENDPOINT_ID: u32 = 1 << 27;
 
 /// The ids of endpoints. They depend only on the address and port, so that they are the same after a restart.
 ///
-/// Two endpoints may have the same hash, about once in 100 frontends with 1,000 endpoints. When the first of them is removed,
-/// clients of the second may move.
+/// Two endpoints may have the same hash, about once in 100 frontends with 1,000 endpoints. When the first of
+/// them is removed, clients of the second may move.
 pub(super) fn ids(endpoints: impl Iterator<Item = SocketAddr>) -> BTreeMap<SocketAddr, u32> {
     let endpoints: BTreeSet<SocketAddr> = endpoints.collect();
     let mut taken = BTreeSet::new();
@@ -74,7 +76,8 @@ fn id(at: SocketAddr, salt: u64) -> u32 {
     ENDPOINT_ID | u32::try_from(hash).unwrap_or_default() & !AFFINITY
 }
 
-/// The fields that identify a client and the frontend that it connects to, at most 16 bytes: see [`Rule::update`].
+/// The fields that identify a client and the frontend that it connects to, at most 16 bytes: see
+/// [`Rule::update`].
 fn client(family: Family) -> &'static [Field] {
     match family {
         // The key has an address even for node ports: one map serves both.
@@ -251,7 +254,8 @@ impl AffinityTimeout {
     }
 }
 
-/// Whether the kernel has the expressions that identify a client. Adds and deletes a table in one transaction.
+/// Whether the kernel has the expressions that identify a client. Adds and deletes a table in one
+/// transaction.
 pub(super) fn is_supported(socket: &mut Socket, family: Family) -> bool {
     let probe = Table::new(family, "svcnet-probe");
     let mut batch = Batch::new();
@@ -329,8 +333,8 @@ fn of_address(key: &[u8], value: &[u8], family: Family) -> Option<(Box<[u8]>, [u
     Some((key.as_bytes().into(), index_code(id).to_ne_bytes()))
 }
 
-/// The endpoint of a client with session affinity, read from the kernel. `to` is the address that the client connects to, which
-/// for a node port is one of this node's.
+/// The endpoint of a client with session affinity, read from the kernel. `to` is the address that the client
+/// connects to, which for a node port is one of this node's.
 pub(crate) fn read(
     socket: &mut Socket,
     from: IpAddr,

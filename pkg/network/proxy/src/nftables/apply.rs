@@ -9,8 +9,8 @@ use super::plan::{AffinityTimeouts, Plan, SharedChainAt};
 
 /// The batches that apply a plan, in order.
 ///
-/// A packet in flight follows the rules from before a change but looks up the current elements. So the target of every lookup
-/// must exist before the change, and later chains may refuse packets only after it.
+/// A packet in flight follows the rules from before a change but looks up the current elements. So the target
+/// of every lookup must exist before the change, and later chains may refuse packets only after it.
 pub(crate) fn batches(plan: &Plan, networks: &Networks) -> impl Iterator<Item = Batch> + use<> {
     let tables = Tables::default();
     let (mut before, mut change, mut after) = (Batch::new(), Batch::new(), Batch::new());

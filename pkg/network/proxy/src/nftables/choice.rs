@@ -17,8 +17,8 @@ use crate::scheduler::Scheduler;
 
 /// Maximum number of indexes for a weighted frontend, unless it has more endpoints than that.
 const SLOTS_MAX: u32 = 1024;
-/// Frontends with the same chain share a rule and its round-robin counter. So they are distributed over this many lanes; two
-/// in the same lane still share a counter.
+/// Frontends with the same chain share a rule and its round-robin counter. So they are distributed over this
+/// many lanes; two in the same lane still share a counter.
 pub(crate) const LANES: u8 = 128;
 
 /// The method to choose an index.
@@ -62,8 +62,8 @@ impl fmt::Display for Choice {
     }
 }
 
-/// The closest scheduler that is supported here. Rules cannot count the connections of an endpoint, and the destination is
-/// the same for all connections of a frontend.
+/// The closest scheduler that is supported here. Rules cannot count the connections of an endpoint, and the
+/// destination is the same for all connections of a frontend.
 pub(crate) fn nearest(scheduler: Scheduler) -> Scheduler {
     match scheduler {
         Scheduler::Random | Scheduler::Rr | Scheduler::Wrr | Scheduler::Sh | Scheduler::Mh => scheduler,
@@ -141,7 +141,8 @@ pub(crate) fn table(scheduler: Scheduler, endpoints: &[Endpoint]) -> Vec<SocketA
         .collect()
 }
 
-/// Weights as the smallest integers of the same proportion, approximated if those would be too large; at least 1.
+/// Weights as the smallest integers of the same proportion, approximated if those would be too large; at
+/// least 1.
 fn shares(endpoints: &[Endpoint]) -> Vec<u32> {
     let weights = || endpoints.iter().map(|endpoint| u32::from(endpoint.weight.max(1)));
     let divisor = weights().fold(0, gcd).max(1);

@@ -191,7 +191,8 @@ impl SetId {
         })
     }
 
-    /// The fields of a key of [`Self::Sources`]. Like [`FrontendKind::key`], but a saved ruleset must load again: see [`Field::L4Proto`].
+    /// The fields of a key of [`Self::Sources`]. Like [`FrontendKind::key`], but a saved ruleset must load
+    /// again: see [`Field::L4Proto`].
     pub(crate) const fn source_key() -> &'static [Field] {
         &[Field::Daddr, Field::CtProtocol, Field::Dport, Field::Saddr]
     }
@@ -222,8 +223,8 @@ impl SetId {
         set
     }
 
-    /// Reads all elements of the set. Elements that do not parse belong to no frontend and are harmless: they are
-    /// ignored.
+    /// Reads all elements of the set. Elements that do not parse belong to no frontend and are harmless: they
+    /// are ignored.
     pub(crate) fn read<K: Key>(
         self,
         socket: &mut Socket,

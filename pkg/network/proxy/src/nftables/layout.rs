@@ -11,12 +11,14 @@
 //!
 //! `affinity.rs` has the chains for session affinity.
 //!
-//! The packet's priority carries the chain's code from the first lookup to the second and the index of the endpoint to the
-//! third. It is cleared in later chains: `refuse-…` for packets that were not translated, `postrouting` and `input` for the
-//! others, since a rule that translates is the last one of its hook. `meta mark` is left to the operator.
+//! The packet's priority carries the chain's code from the first lookup to the second and the index of the
+//! endpoint to the third. It is cleared in later chains: `refuse-…` for packets that were not translated,
+//! `postrouting` and `input` for the others, since a rule that translates is the last one of its hook. `meta
+//! mark` is left to the operator.
 //!
-//! All chains are of type nat, so that only the first packet of a connection passes them. That includes the chains that
-//! refuse: nf_tables allows drop and reject there, and what reaches them after dstnat was not translated.
+//! All chains are of type nat, so that only the first packet of a connection passes them. That includes the
+//! chains that refuse: nf_tables allows drop and reject there, and what reaches them after dstnat was not
+//! translated.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

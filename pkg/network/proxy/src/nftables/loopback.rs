@@ -1,10 +1,11 @@
 //! Node ports on `::1`.
 //!
-//! Connections to 127.0.0.1 can be translated and masqueraded like any other, thanks to the sysctl `route_localnet`. IPv6 has
-//! no such switch: the kernel accepts packets to `::1` only from the link `lo`, so a reply, translated back before routing, is
-//! dropped (`rt6_need_strict`). Therefore the sender's `::1` is replaced before conntrack sees the packet, by an address that
-//! is local but on no link, and restored after conntrack has translated the reply. No packet leaves the host with that
-//! address: masquerading replaces it first.
+//! Connections to 127.0.0.1 can be translated and masqueraded like any other, thanks to the sysctl
+//! `route_localnet`. IPv6 has no such switch: the kernel accepts packets to `::1` only from the link `lo`, so
+//! a reply, translated back before routing, is dropped (`rt6_need_strict`). Therefore the sender's `::1` is
+//! replaced before conntrack sees the packet, by an address that is local but on no link, and restored after
+//! conntrack has translated the reply. No packet leaves the host with that address: masquerading replaces it
+//! first.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 
 use super::choice::hash;
 
-/// Possible lengths: primes, so that every stride reaches every slot. The last is the largest prime below `ENDPOINTS_MAX`.
+/// Possible lengths: primes, so that every stride reaches every slot. The last is the largest prime below
+/// `ENDPOINTS_MAX`.
 const LENGTHS: [usize; 4] = [1021, 4093, 16381, 32749];
 /// Minimum average number of slots for an endpoint, except at the last length.
 const SLOTS_PER_ENDPOINT_MIN: usize = 64;

@@ -1,13 +1,15 @@
 //! The backend on nf_tables.
 //!
-//! Few static rules, maps for everything that is numerous, and chains that frontends with the same number of endpoints share (see
-//! `shared_chain.rs`): a change costs the same with 1,000 and with 100,000 Services. `layout.rs` declares the tables, `elements.rs`
-//! their elements, `choice.rs` implements schedulers and `affinity.rs` session affinity, `plan.rs` decides, `apply.rs` and
-//! `observe.rs` talk to the kernel, and `stale.rs` clears conntrack entries after a change.
+//! Few static rules, maps for everything that is numerous, and chains that frontends with the same number of
+//! endpoints share (see `shared_chain.rs`): a change costs the same with 1,000 and with 100,000 Services.
+//! `layout.rs` declares the tables, `elements.rs` their elements, `choice.rs` implements schedulers and
+//! `affinity.rs` session affinity, `plan.rs` decides, `apply.rs` and `observe.rs` talk to the kernel, and
+//! `stale.rs` clears conntrack entries after a change.
 //!
-//! Each lookup of a packet sees the newest generation of the sets, so a packet may find the number of endpoints from before a
-//! change and the endpoints from after it. Therefore each `dnat` rule is followed by one that takes the first index, and unused
-//! chains and hairpins are kept for a second or two (`Backend::tidy`). The test `churn` fails without the two.
+//! Each lookup of a packet sees the newest generation of the sets, so a packet may find the number of
+//! endpoints from before a change and the endpoints from after it. Therefore each `dnat` rule is followed by
+//! one that takes the first index, and unused chains and hairpins are kept for a second or two
+//! (`Backend::tidy`). The test `churn` fails without the two.
 
 pub(crate) mod affinity;
 mod apply;

@@ -1,12 +1,13 @@
 //! The difference between the desired and the observed state, as a list of operations.
 //!
-//! [`converge`] compares everything with the kernel's state: at the start, and after another program changed the tables.
-//! [`change`] plans for changed frontends only, at a cost in proportion to them. Both return a [`State`]: the kernel's state
-//! after the plan is applied. If applying fails, that state is invalid and must be read from the kernel.
+//! [`converge`] compares everything with the kernel's state: at the start, and after another program changed
+//! the tables. [`change`] plans for changed frontends only, at a cost in proportion to them. Both return a
+//! [`State`]: the kernel's state after the plan is applied. If applying fails, that state is invalid and must
+//! be read from the kernel.
 //!
-//! An endpoint keeps its index as long as it exists. A new endpoint fills the first gap, and the last ones move into the
-//! gaps that remain. So a change moves few elements, and the result equals one computed from scratch except for the order of
-//! endpoints within a frontend, which has no meaning.
+//! An endpoint keeps its index as long as it exists. A new endpoint fills the first gap, and the last ones
+//! move into the gaps that remain. So a change moves few elements, and the result equals one computed from
+//! scratch except for the order of endpoints within a frontend, which has no meaning.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -341,9 +342,9 @@ pub(crate) fn converge(
     (state, plan, gone)
 }
 
-/// The plan that deletes objects that were unused for the whole grace period. A packet may have looked up a chain just
-/// before its last frontend was deleted; and a packet that returns to the pod that sent it is masqueraded only at the
-/// very end.
+/// The plan that deletes objects that were unused for the whole grace period. A packet may have looked up a
+/// chain just before its last frontend was deleted; and a packet that returns to the pod that sent it is
+/// masqueraded only at the very end.
 pub(crate) fn tidy(state: &mut State) -> Plan {
     let mut plan = Plan::default();
     for shared in state.unused.expire() {

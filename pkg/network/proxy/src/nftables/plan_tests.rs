@@ -130,8 +130,8 @@ fn frontend(key: FrontendKey, (all, outside, affinity_seconds, masquerade, name)
     frontend
 }
 
-/// A fake kernel that rejects what the real one rejects: adding existing objects, deleting missing ones, jumping to
-/// missing chains.
+/// A fake kernel that rejects what the real one rejects: adding existing objects, deleting missing ones,
+/// jumping to missing chains.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Model {
     tables: BTreeSet<Family>,

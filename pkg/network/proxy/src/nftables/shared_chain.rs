@@ -1,12 +1,13 @@
 //! Chains that many frontends share.
 //!
-//! The element of a frontend in the map `services` (or `ports`) holds the code of its chain, and the small verdict map
-//! `dispatch` (or `port-dispatch`) sends a code to that chain. So there is a chain for each number of endpoints that
-//! occurs, not for each Service.
+//! The element of a frontend in the map `services` (or `ports`) holds the code of its chain, and the small
+//! verdict map `dispatch` (or `port-dispatch`) sends a code to that chain. So there is a chain for each
+//! number of endpoints that occurs, not for each Service.
 //!
-//! Such a chain only chooses the index of an endpoint. It must not look anything up: when a rule with a lookup is added,
-//! the kernel walks the whole map (`nf_tables_bind_set`), which took 150 ms with 300,000 endpoints. The packet's priority
-//! carries the index to a rule that always exists. `affinity.rs` has the chains for session affinity.
+//! Such a chain only chooses the index of an endpoint. It must not look anything up: when a rule with a
+//! lookup is added, the kernel walks the whole map (`nf_tables_bind_set`), which took 150 ms with 300,000
+//! endpoints. The packet's priority carries the index to a rule that always exists. `affinity.rs` has the
+//! chains for session affinity.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -31,7 +32,8 @@ const SOURCE: u32 = 1 << 20;
 const LANE_SHIFT: u32 = 21;
 const _: () = assert!((LANES as u32) << LANE_SHIFT == 1 << 28);
 
-/// Index of the first endpoint for clients outside the cluster under policy `Local`. Lower indexes serve all others.
+/// Index of the first endpoint for clients outside the cluster under policy `Local`. Lower indexes serve all
+/// others.
 pub(crate) const LOCAL_POOL: u32 = 1 << 15;
 /// The maximum number of endpoints that a frontend uses.
 pub(crate) const ENDPOINTS_MAX: usize = LOCAL_POOL as usize - 1;
@@ -214,8 +216,8 @@ impl SharedChain {
 
 /// Rules of a chain that translate to the endpoint whose index or id is in the priority.
 ///
-/// Every lookup sees the newest generation of the sets. So a packet that found its chain before a change may look for an
-/// index that is gone. The first index exists as long as there is any endpoint.
+/// Every lookup sees the newest generation of the sets. So a packet that found its chain before a change may
+/// look for an index that is gone. The first index exists as long as there is any endpoint.
 pub(crate) fn to_endpoint(chain: &'static str, kind: FrontendKind, family: Family, pool: Pool) -> [Rule; 2] {
     let rule = || Rule::new(chain);
     [
@@ -284,7 +286,8 @@ impl fmt::Display for SharedChain {
 mod tests {
     use super::*;
 
-    /// Whether the encoded rules have a lookup, which makes the kernel walk the whole map when they are added.
+    /// Whether the encoded rules have a lookup, which makes the kernel walk the whole map when they are
+    /// added.
     fn look_up(rules: &[Rule]) -> bool {
         let name = format!("{:?}", b"lookup");
         format!("{rules:?}").contains(name.trim_matches(['[', ']']))

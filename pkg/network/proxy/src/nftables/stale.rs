@@ -182,8 +182,8 @@ impl StaleConnections {
     }
 }
 
-/// Deletes the conntrack entries of translated connections to these frontends, for protocols whose connections outlive
-/// their endpoints.
+/// Deletes the conntrack entries of translated connections to these frontends, for protocols whose
+/// connections outlive their endpoints.
 pub(crate) fn forget(
     frontends: &HashSet<FrontendKey>,
     socket: &mut Socket,

@@ -12,7 +12,8 @@ use super::worker::Message;
 /// Debounce delay for changes by other programs, which often come in bursts, as when a firewall reloads.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// Notifies the worker when another program may have changed our objects in the kernel, until the worker reads the sockets.
+/// Notifies the worker when another program may have changed our objects in the kernel, until the worker
+/// reads the sockets.
 pub(super) fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<Message>, needed: &Weak<()>) {
     // The worker exits when the last strong sender is dropped, so do not hold one while waiting.
     while needed.strong_count() > 0 && sender.upgrade().is_some_and(|sender| !sender.is_closed()) {

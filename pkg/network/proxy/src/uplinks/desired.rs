@@ -44,7 +44,8 @@ impl fmt::Display for Desired {
     }
 }
 
-/// Whether a link is a VPN's, or another tunnel. IPIP links carry the pod traffic of other container networks.
+/// Whether a link is a VPN's, or another tunnel. IPIP links carry the pod traffic of other container
+/// networks.
 pub(super) fn is_tunnel(link: &Link) -> bool {
     link.no_arp && link.kind != Kind::Other("ipip".to_string()) && !OWN_LINKS.contains(&link.name.as_str())
 }
@@ -170,8 +171,8 @@ fn table_routes(routes: &[(u32, Route)], default: Option<Route>) -> Vec<Route> {
     copies.collect()
 }
 
-/// The source address that represents a link while a reply is routed. No packet leaves the host with it: 240.0.0.0/4 is
-/// reserved, and the other network is svcnet's own.
+/// The source address that represents a link while a reply is routed. No packet leaves the host with it:
+/// 240.0.0.0/4 is reserved, and the other network is svcnet's own.
 pub fn source(family: Family, link: u32) -> Option<IpAddr> {
     let link = u16::try_from(link).ok()?;
     let [high, low] = link.to_be_bytes();
@@ -235,7 +236,8 @@ mod tests {
         (2..).zip(names).map(link).collect()
     }
 
-    /// `DESTINATION GATEWAY LINK TABLE`, the best first. The gateway `-` is none, and `kernel` the network of an address.
+    /// `DESTINATION GATEWAY LINK TABLE`, the best first. The gateway `-` is none, and `kernel` the network of
+    /// an address.
     fn of(routes: &[&str]) -> Vec<String> {
         let route = |(metric, text): (u32, &&str)| {
             let words: Vec<&str> = text.split(' ').collect();

@@ -37,7 +37,8 @@ pub(super) struct UplinkState {
     pub(super) tunnels: BTreeSet<u32>,
 }
 
-/// `served` are the frontends that sockets of this process serve. Without `sysctls`, strict reverse path filtering is an error.
+/// `served` are the frontends that sockets of this process serve. Without `sysctls`, strict reverse path
+/// filtering is an error.
 pub(super) fn converge(
     served: &BTreeSet<FrontendKey>,
     sysctls: Option<&Sysctls>,
@@ -101,8 +102,8 @@ fn read_routes(rtnl: &mut Rtnl) -> Result<Vec<(u32, Route)>, rt::Error> {
     })
 }
 
-/// Strict reverse path filtering would drop the requests, whose source is routed through another link, and the replies, whose source
-/// represents a link. Loose filtering only needs any route to those.
+/// Strict reverse path filtering would drop the requests, whose source is routed through another link, and
+/// the replies, whose source represents a link. Loose filtering only needs any route to those.
 fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sysctls>) -> anyhow::Result<()> {
     let value = |of: &str| sysctl::read(&format!("net/ipv4/conf/{of}/rp_filter")).unwrap_or_default();
     // New links inherit `default`.

@@ -1,11 +1,12 @@
-//! On hosts with several uplinks or a VPN, replies of Services, host ports and the ingress leave through the link on which the request
-//! arrived.
+//! On hosts with several uplinks or a VPN, replies of Services, host ports and the ingress leave through the
+//! link on which the request arrived.
 //!
-//! The kernel routes a reply by its destination. The reply to a client behind the router of one link may take the default route of
-//! another, where it is lost. So clients are remembered by link, and replies to them have a source address that represents that link
-//! while they are routed: a routing rule, ahead of all others, sends them to a table with the link's own routes. The translation of
-//! the connection then replaces that source by the Service's address, as always; for connections without translation a rule does.
-//! Neither `meta mark` nor `ct mark` is used, because VPN clients do.
+//! The kernel routes a reply by its destination. The reply to a client behind the router of one link may take
+//! the default route of another, where it is lost. So clients are remembered by link, and replies to them
+//! have a source address that represents that link while they are routed: a routing rule, ahead of all
+//! others, sends them to a table with the link's own routes. The translation of the connection then replaces
+//! that source by the Service's address, as always; for connections without translation a rule does. Neither
+//! `meta mark` nor `ct mark` is used, because VPN clients do.
 //!
 //! ```text
 //! prerouting: iifname eth1, to a Service:  update @from-3 { client . address timeout 1d }
@@ -14,8 +15,8 @@
 //! ip route:   table 115003: default via 192.0.2.1 dev eth1;  192.0.2.0/24 dev eth1
 //! ```
 //!
-//! `desired.rs` decides which links are uplinks. A host without any gets no table, rule or route. IPVS translates without conntrack's
-//! DNAT, so the operator's own rules apply to its Services.
+//! `desired.rs` decides which links are uplinks. A host without any gets no table, rule or route. IPVS
+//! translates without conntrack's DNAT, so the operator's own rules apply to its Services.
 
 mod desired;
 mod kernel;

@@ -1,4 +1,5 @@
-//! The nftables tables that remember the link of each client, and give replies the source address that represents it.
+//! The nftables tables that remember the link of each client, and give replies the source address that
+//! represents it.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +75,8 @@ pub(super) fn ruleset(family: Family, uplinks: &BTreeSet<Uplink>) -> Ruleset {
     ruleset
 }
 
-/// Selects the connections of Services, host ports and the ingress. Those of other programs on the host keep their routes.
+/// Selects the connections of Services, host ports and the ingress. Those of other programs on the host keep
+/// their routes.
 fn base_chains(ruleset: Ruleset, family: Family) -> Ruleset {
     let translated = [
         Rule::new("prerouting").ct_dnat().ct_original().goto(REQUEST),

@@ -1,10 +1,10 @@
 //! Service addresses, made local so that sockets can bind to them and packets to them are delivered here.
 //!
-//! An address stays while a connection uses it, even if no Service has it any more: otherwise the kernel would not deliver
-//! the packets of the connection. The last user releases it.
+//! An address stays while a connection uses it, even if no Service has it any more: otherwise the kernel
+//! would not deliver the packets of the connection. The last user releases it.
 //!
-//! The addresses are local routes, not addresses on a link: a route is marked with its creator, so that the next process can
-//! distinguish them from the host's own after a crash.
+//! The addresses are local routes, not addresses on a link: a route is marked with its creator, so that the
+//! next process can distinguish them from the host's own after a crash.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;

@@ -160,7 +160,8 @@ fn by_hash(able: &[Endpoint], key: u64) -> Option<&Endpoint> {
 /// An arbitrary seed, identical on all nodes.
 const SEED: u64 = 0x7376_636e_6574;
 
-/// The finalizer of splitmix64. The hash of the standard library may change between versions, and all nodes must agree.
+/// The finalizer of splitmix64. The hash of the standard library may change between versions, and all nodes
+/// must agree.
 fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -123,8 +123,8 @@ impl EndpointChoice {
         self.lock().rules = rules;
     }
 
-    /// Selects an endpoint for a connection to `local` that the client may reach, except for those in `not`, which
-    /// were already tried.
+    /// Selects an endpoint for a connection to `local` that the client may reach, except for those in `not`,
+    /// which were already tried.
     pub(crate) fn choose(
         self: &Arc<Self>,
         client: IpAddr,

@@ -16,8 +16,8 @@ use super::sockets;
 use crate::backend::Difference;
 use crate::model::{Frontend, FrontendKey, Protocol};
 
-/// The sockets in the network namespace of the thread: path, protocol, and the state of listening sockets (`TCP_LISTEN`, and
-/// `TCP_CLOSE` for an unconnected UDP socket).
+/// The sockets in the network namespace of the thread: path, protocol, and the state of listening sockets
+/// (`TCP_LISTEN`, and `TCP_CLOSE` for an unconnected UDP socket).
 const LISTS: [(&str, Protocol, &str); 4] = [
     ("/proc/thread-self/net/tcp", Protocol::Tcp, "0A"),
     ("/proc/thread-self/net/tcp6", Protocol::Tcp, "0A"),

@@ -1,24 +1,26 @@
 //! The backend on sockets: TCP and UDP relays, for a host with neither nf_tables nor IPVS.
 //!
-//! Each frontend is a socket. For that, the addresses of Services are made local to the node (`addresses.rs`); node ports only need
-//! a socket. Without CAP_NET_ADMIN no address can be made local: then only node ports and frontends at addresses of the host are
-//! served, and the others are logged with the reason.
+//! Each frontend is a socket. For that, the addresses of Services are made local to the node
+//! (`addresses.rs`); node ports only need a socket. Without CAP_NET_ADMIN no address can be made local: then
+//! only node ports and frontends at addresses of the host are served, and the others are logged with the
+//! reason.
 //!
-//! The kernel itself refuses connections to ports without a socket, whether the Service has no endpoints or does not exist. A
-//! socket filter drops packets that must not be answered (`socket_filter.rs`).
+//! The kernel itself refuses connections to ports without a socket, whether the Service has no endpoints or
+//! does not exist. A socket filter drops packets that must not be answered (`socket_filter.rs`).
 //!
-//! The kernel's NetworkPolicy rules do not see the clients behind relays, so relays evaluate policies for each connection
-//! ([`ConnectionPolicy`]), and again when policies change. A denied new connection gets no response (for TCP after the handshake,
-//! which the kernel does), an existing one is paused, and datagrams are dropped. Connections to pods on other nodes have a reserved
-//! source address (`source_addresses.rs`).
+//! The kernel's NetworkPolicy rules do not see the clients behind relays, so relays evaluate policies for
+//! each connection ([`ConnectionPolicy`]), and again when policies change. A denied new connection gets no
+//! response (for TCP after the handshake, which the kernel does), an existing one is paused, and datagrams
+//! are dropped. Connections to pods on other nodes have a reserved source address (`source_addresses.rs`).
 //!
-//! Compared with the other modes: pods see the address of this node instead of their clients'; this process copies every byte; no
-//! SCTP; ports on which the host listens at all addresses also answer at those of Services; and after a restart, connections only last as long as the previous process drains (`restart.rs`).
-//! Links answer ARP for all local addresses, which would conflict with announcers of LoadBalancer addresses: so `arp_ignore` and
-//! `arp_announce` are set as for strict ARP.
+//! Compared with the other modes: pods see the address of this node instead of their clients'; this process
+//! copies every byte; no SCTP; ports on which the host listens at all addresses also answer at those of
+//! Services; and after a restart, connections only last as long as the previous process drains
+//! (`restart.rs`). Links answer ARP for all local addresses, which would conflict with announcers of
+//! LoadBalancer addresses: so `arp_ignore` and `arp_announce` are set as for strict ARP.
 //!
-//! `desired.rs` computes the sockets, `plan.rs` the changes, and `apply.rs` applies them; `tcp.rs` and `udp.rs` relay to the
-//! endpoints that `endpoint_choice.rs` and `balancer.rs` select.
+//! `desired.rs` computes the sockets, `plan.rs` the changes, and `apply.rs` applies them; `tcp.rs` and
+//! `udp.rs` relay to the endpoints that `endpoint_choice.rs` and `balancer.rs` select.
 
 mod addresses;
 mod apply;
@@ -318,7 +320,8 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
             Some(Err(_)) => true,
             Some(Ok(events)) => events.iter().any(|event| match event {
                 Notification::Event(Event::LocalDeleted(ip)) => inner.desired.addresses.contains_key(ip),
-                // An address on a link was not made local. It may be deleted with the link, like those of ipvs mode after a switch.
+                // An address on a link was not made local. It may be deleted with the link, like those of
+                // ipvs mode after a switch.
                 Notification::Event(Event::Address(_, address)) => {
                     inner.node_port_networks.is_some()
                         || inner.desired.addresses.contains_key(&address.net.addr())

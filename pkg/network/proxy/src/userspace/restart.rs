@@ -38,7 +38,8 @@ impl Restart {
     }
 }
 
-/// Offers the sockets, and keeps the relays running until these are released and their connections have drained.
+/// Offers the sockets, and keeps the relays running until these are released and their connections have
+/// drained.
 pub(super) fn hand_over(relays: Arc<Relays>, mut sockets: OpenSockets) {
     let handover = relays.restart.handover.clone();
     handover.offer(&sockets.descriptors());

@@ -1,7 +1,7 @@
 //! Restricts the clients of a socket, with a filter that the kernel runs on each packet (classic BPF).
 //!
-//! A process can only close an accepted connection, not ignore it. The filter drops packets earlier, as policy `Local`
-//! and source ranges require.
+//! A process can only close an accepted connection, not ignore it. The filter drops packets earlier, as
+//! policy `Local` and source ranges require.
 
 use std::fmt;
 use std::net::IpAddr;

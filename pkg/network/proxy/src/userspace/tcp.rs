@@ -27,7 +27,8 @@ const CONNECT_TIMEOUTS: [Duration; 4] = [
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(15));
 /// Delay after a failed accept, for instance with too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long a denied client gets no response: the time for which the kernel retransmits a SYN (`tcp_syn_retries` of 6).
+/// How long a denied client gets no response: the time for which the kernel retransmits a SYN
+/// (`tcp_syn_retries` of 6).
 const DENIED_MAX: Duration = Duration::from_secs(127);
 /// Interval for checking whether the peer has closed a waiting connection.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -197,7 +198,8 @@ async fn peer_closed(stream: &TcpStream) {
     }
 }
 
-/// Keeps a denied client waiting until policies allow it or it disconnects. `None` if the connection should be closed.
+/// Keeps a denied client waiting until policies allow it or it disconnects. `None` if the connection should
+/// be closed.
 async fn wait(
     client: &TcpStream,
     changes: &mut Option<watch::Receiver<u64>>,

@@ -70,7 +70,8 @@ fn comparable(object: &Value) -> Option<String> {
     if let Some(Value::Array(flags)) = inner.get_mut("flags") {
         flags.retain(|flag| flag != "dynamic");
     }
-    // nft has no JSON for a map that a rule updates or deletes from, and omits the match that a reset implies.
+    // nft has no JSON for a map that a rule updates or deletes from, and omits the match that a reset
+    // implies.
     let expr = inner.get("expr").map(Value::to_string).unwrap_or_default();
     let unlike = expr.contains("tcp reset")
         || inner

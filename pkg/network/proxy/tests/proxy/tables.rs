@@ -194,8 +194,8 @@ fn packets_leave_without_our_priority() {
     assert!(!packets("priorities"), "no packet has our priority");
 }
 
-/// An operator saves the host's ruleset and loads it at boot. If our tables made that fail, the host would start without any
-/// firewall rule. What is loaded works like the original, and the proxy takes it over.
+/// An operator saves the host's ruleset and loads it at boot. If our tables made that fail, the host would
+/// start without any firewall rule. What is loaded works like the original, and the proxy takes it over.
 #[test]
 fn a_saved_ruleset_loads_again() {
     let mut world = World::new();

@@ -196,7 +196,8 @@ fn clients_keep_their_endpoint_until_it_is_removed() {
     assert!(!world.listing().contains("affinity-600"));
 }
 
-/// The objects of two Services with session affinity, one for each address family, whose only endpoints are in the pod `name`.
+/// The objects of two Services with session affinity, one for each address family, whose only endpoints are
+/// in the pod `name`.
 fn sticky(affinity: &str, name: &str) -> (Vec<Value>, Vec<Value>) {
     let spec = json!({
         "type": "NodePort", "externalIPs": ["203.0.113.7"], "sessionAffinity": affinity,
@@ -209,7 +210,8 @@ fn sticky(affinity: &str, name: &str) -> (Vec<Value>, Vec<Value>) {
     (services, vec![slice("web", &[four]), slice("six", &[six])])
 }
 
-/// Clients keep their endpoints when the proxy recreates its tables, as it does when a release declares them differently.
+/// Clients keep their endpoints when the proxy recreates its tables, as it does when a release declares them
+/// differently.
 #[test]
 fn clients_keep_their_endpoint_through_an_upgrade() {
     let mut world = World::new();
@@ -524,7 +526,8 @@ fn source_ranges_admit_only_their_addresses() {
     assert_eq!(names(&world.client, lb), ["a", "c"]);
 }
 
-/// A client behind the router of a second uplink gets its answers through that router, by the table of the proxy alone.
+/// A client behind the router of a second uplink gets its answers through that router, by the table of the
+/// proxy alone.
 #[test]
 fn answers_leave_by_the_uplink_of_the_request() {
     let mut world = World::new();

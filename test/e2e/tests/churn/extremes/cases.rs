@@ -125,7 +125,8 @@ impl Schemas {
             _ => {}
         }
 
-        // The API server treats null as omitted. Required fields are omitted too, since it does not enforce all of them.
+        // The API server treats null as omitted. Required fields are omitted too, since it does not enforce
+        // all of them.
         let pointer: String = path.iter().map(|(step, _)| format!("/{step}")).collect();
         if base.pointer(&pointer).is_some() || path[0].0 == "status" {
             values.push(Value::Null);
@@ -247,7 +248,8 @@ fn field_name<'a>(path: &[(&'a str, &Value)]) -> &'a str {
         .unwrap()
 }
 
-/// The extreme values of a number, a time or a range. The schemas describe ranges as strings, so they are recognized by name.
+/// The extreme values of a number, a time or a range. The schemas describe ranges as strings, so they are
+/// recognized by name.
 fn extremes(name: &str, schema: &Value) -> Vec<Value> {
     let name = name.to_lowercase();
     let is_network =

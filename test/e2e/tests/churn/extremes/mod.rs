@@ -1,7 +1,8 @@
-//! No object can hurt the cluster: after each object with an extreme or omitted field, a new Deployment and Service work.
+//! No object can hurt the cluster: after each object with an extreme or omitted field, a new Deployment and
+//! Service work.
 //!
-//! `SVCNET_EXTREMES` is the number of stored objects and `SVCNET_EXTREMES_SEED` selects them. `SVCNET_EXTREMES_ONLY` keeps
-//! the cases whose name contains one of its parts, which `|` separates.
+//! `SVCNET_EXTREMES` is the number of stored objects and `SVCNET_EXTREMES_SEED` selects them.
+//! `SVCNET_EXTREMES_ONLY` keeps the cases whose name contains one of its parts, which `|` separates.
 //! `SVCNET_EXTREMES_BATCH` stores that many objects before each check.
 
 mod cases;
@@ -114,7 +115,8 @@ impl Cluster {
         Ok(path)
     }
 
-    /// Deletes gracefully, since grace periods are under test too. Controllers may have deleted the object already.
+    /// Deletes gracefully, since grace periods are under test too. Controllers may have deleted the object
+    /// already.
     fn delete(&self, path: &str) {
         self.delete_with(path, &json!({"propagationPolicy": "Background"}));
     }
@@ -214,7 +216,8 @@ fn request(address: SocketAddr) -> Option<()> {
     response.contains(" 200 ").then_some(())
 }
 
-/// All cases in the order of the seed. The bases take turns, because most fields belong to the few kinds with pod templates.
+/// All cases in the order of the seed. The bases take turns, because most fields belong to the few kinds with
+/// pod templates.
 fn shuffled<'a>(schemas: &'a Schemas, bases: &'a [Value], seed: usize) -> Vec<Case<'a>> {
     let hash = |case: &Case<'_>, base: usize| {
         let mut hasher = DefaultHasher::new();

@@ -12,7 +12,8 @@ use tokio::runtime::Runtime;
 use super::topology::Name;
 
 pub(crate) const PORT: u16 = 8080;
-/// The response to `/stream` has this many bytes, one for each interval. It ends well within the ingress's drain timeout.
+/// The response to `/stream` has this many bytes, one for each interval. It ends well within the ingress's
+/// drain timeout.
 pub(crate) const STREAM_BYTES: usize = 120;
 const STREAM_INTERVAL: Duration = Duration::from_millis(500);
 

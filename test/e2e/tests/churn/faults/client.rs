@@ -1,4 +1,5 @@
-//! One exchange of a client, in each of the protocols. Nothing is retried, except as HTTP requires for idle connections.
+//! One exchange of a client, in each of the protocols. Nothing is retried, except as HTTP requires for idle
+//! connections.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ use super::workload::{ALL_CLUSTER_IP, host_name};
 
 pub(crate) const CLUSTER_DNS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10)), 53);
-/// Well within the ingress's drain timeout. Connections that only pass the kernel stay open for the whole run.
+/// Well within the ingress's drain timeout. Connections that only pass the kernel stay open for the whole
+/// run.
 const INGRESS_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A connection that outlives an exchange.
@@ -53,7 +55,8 @@ pub(crate) async fn exchange(
         None => open(flow, tls).await,
         Some(Held::Idle(mut sender)) => match sender.send(flow, "/").await {
             Ok(response) => finish(flow, response, sender).await,
-            // A server may close an idle connection at any time, even while a request is on its way (RFC 9112, section 9.5).
+            // A server may close an idle connection at any time, even while a request is on its way (RFC
+            // 9112, section 9.5).
             Err(_) => open(flow, tls).await,
         },
         Some(Held::Stream { mut body, received }) => {

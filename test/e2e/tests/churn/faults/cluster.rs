@@ -1,7 +1,7 @@
 //! The processes of a topology: etcd, servers, agents, and the supervisors of pods.
 //!
-//! A lab has one server and one binary for all nodes. Here each host has its own binary, and the test takes the place of the
-//! service manager.
+//! A lab has one server and one binary for all nodes. Here each host has its own binary, and the test takes
+//! the place of the service manager.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -28,7 +28,8 @@ use super::topology::{Host, Name, Role, Topology};
 const STATE: &str = "/run/hosts";
 const OPS_PORT: u16 = 10249;
 const ETCD_PORT: u16 = 2379;
-/// On a busy machine, debug binaries stall for longer than the default of 0.7 s, which would move addresses without any fault.
+/// On a busy machine, debug binaries stall for longer than the default of 0.7 s, which would move addresses
+/// without any fault.
 const ANNOUNCER_FAILURE_TIMEOUT: &str = "--announcer-failure-timeout=3s";
 
 pub(crate) struct Cluster {
@@ -52,8 +53,8 @@ pub(crate) fn kubeconfig(server: &str) -> PathBuf {
     directory(server).join("kubeconfig.yaml")
 }
 
-/// A program in a session of its own, as under a service manager. The scheduler shares the CPU by session, so that a busy
-/// process does not starve the others.
+/// A program in a session of its own, as under a service manager. The scheduler shares the CPU by session, so
+/// that a busy process does not starve the others.
 fn in_own_session(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setsid");
     command.arg(program);

@@ -109,8 +109,8 @@ fn client<'a>(flows: &'a mut Vec<Flow>, from: &'a str, entry: Entry) -> Client<'
     Client { flows, from, entry }
 }
 
-/// Each node sends to the next two, which covers every pair of up to five nodes. Most Services have a single endpoint, so
-/// that the path of a failed connection is known.
+/// Each node sends to the next two, which covers every pair of up to five nodes. Most Services have a single
+/// endpoint, so that the path of a failed connection is known.
 pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
     let nodes = topology.nodes();
     let mut flows = Vec::new();

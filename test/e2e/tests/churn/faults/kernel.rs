@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::network::shell;
 
-/// The objects by class, sorted. A class may be empty. The links of pods belong to their sandboxes, and are not listed.
+/// The objects by class, sorted. A class may be empty. The links of pods belong to their sandboxes, and are
+/// not listed.
 pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
     let list = |command: &str| -> Vec<Value> { serde_json::from_str(&shell(Some(node), command)).unwrap() };
     let (mut links, mut addresses, mut routes, mut rules) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());

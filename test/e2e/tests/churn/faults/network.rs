@@ -1,4 +1,5 @@
-//! The namespaces, bridges and routers of a topology. The test's own namespace holds the bridge of the public network.
+//! The namespaces, bridges and routers of a topology. The test's own namespace holds the bridge of the public
+//! network.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;

@@ -1,4 +1,5 @@
-//! The path model: which parts of a cluster a connection depends on. A fault may affect a connection only if it hits one of them.
+//! The path model: which parts of a cluster a connection depends on. A fault may affect a connection only if
+//! it hits one of them.
 //!
 //! The API servers and etcd are on no path. A server that is also a node is on the paths of that node.
 

@@ -1,5 +1,5 @@
-//! Runs a test again in private network, mount and PID namespaces, once for each topology. All that a run creates
-//! disappears with them, even if the test is killed, and no packet can leave them.
+//! Runs a test again in private network, mount and PID namespaces, once for each topology. All that a run
+//! creates disappears with them, even if the test is killed, and no packet can leave them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use super::topology::Topology;
 
 const TOPOLOGY: &str = "SVCNET_SANDBOX_TOPOLOGY";
 const LOGS: &str = "SVCNET_SANDBOX_LOGS";
-/// Pods write to /etc/netns. The shell stays as process 1, to reap orphans. A session of their own gives the clients a share
-/// of a busy CPU.
+/// Pods write to /etc/netns. The shell stays as process 1, to reap orphans. A session of their own gives the
+/// clients a share of a busy CPU.
 const INIT: &str = r#"
 mount -t tmpfs tmpfs /run
 mkdir /run/etc /run/etc-work
@@ -18,7 +18,8 @@ mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-wor
 setsid "$@"
 exit"#;
 
-/// Calls `body` with each topology and a directory for logs, all at the same time. `test` is the full name of the calling test.
+/// Calls `body` with each topology and a directory for logs, all at the same time. `test` is the full name of
+/// the calling test.
 pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &Path)) {
     if let (Ok(topology), Some(logs)) = (std::env::var(TOPOLOGY), std::env::var_os(LOGS)) {
         let logs = PathBuf::from(logs);

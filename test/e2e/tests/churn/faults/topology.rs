@@ -13,7 +13,8 @@ pub(crate) enum Role {
     ControlPlane,
     Agent,
     Etcd,
-    /// The masquerading router of the site with the same name. With `random_ports`, its nodes need a relay to other sites.
+    /// The masquerading router of the site with the same name. With `random_ports`, its nodes need a relay to
+    /// other sites.
     Router {
         random_ports: bool,
     },

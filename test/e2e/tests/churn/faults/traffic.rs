@@ -16,7 +16,8 @@ use super::flows::Flow;
 
 /// Generous: on a busy machine, slow is not wrong.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// An exposed flow only polls for its recovery, so it need not wait for TCP's backoff. This is its first timeout.
+/// An exposed flow only polls for its recovery, so it need not wait for TCP's backoff. This is its first
+/// timeout.
 const EXPOSED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between the exchanges of a flow. Four topologies must fit on two cores, with debug binaries.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,8 +29,8 @@ pub(crate) struct Running {
     /// Whether the current fault is on its path.
     pub(crate) is_exposed: AtomicBool,
     pub(crate) is_fast: AtomicBool,
-    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an exposed flow, because the
-    /// machine may just be slow.
+    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an exposed
+    /// flow, because the machine may just be slow.
     pub(crate) failed_rounds: AtomicU32,
     /// Finished exchanges, including those that failed.
     pub(crate) attempts: AtomicU64,

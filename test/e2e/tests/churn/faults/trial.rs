@@ -1,4 +1,5 @@
-//! A cluster under traffic. It takes one fault at a time, waits for the recovery, and judges what the clients saw.
+//! A cluster under traffic. It takes one fault at a time, waits for the recovery, and judges what the clients
+//! saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -30,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FINDINGS_MAX: usize = 20;
 const LOG_LINES_MAX: usize = 25;
 
-/// The losses that a planned restart may cause while processes of an earlier release run. The default allows none.
+/// The losses that a planned restart may cause while processes of an earlier release run. The default allows
+/// none.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {
     pub(crate) interrupted: BTreeSet<Part>,
@@ -117,8 +119,8 @@ impl Trial {
         println!("{time} [{}] {text}", self.cluster.topology.name);
     }
 
-    /// Injects a fault, reverts it, and reports what broke the promise. Panics only if the cluster does not recover, so
-    /// that a long run finds more than one violation.
+    /// Injects a fault, reverts it, and reports what broke the promise. Panics only if the cluster does not
+    /// recover, so that a long run finds more than one violation.
     pub(crate) fn suffer(&mut self, fault: &Fault, allowance: &Allowance) {
         self.layout.relays = self.poll(|trial| trial.relays());
         let (before, claims) = (self.layout.clone(), self.steady_mark);
@@ -137,8 +139,8 @@ impl Trial {
             self.label += &format!(", {}", injected.detail);
         }
 
-        // The fault lasts until every other flow has worked in spite of it. Otherwise TCP's retransmissions would hide an
-        // outage that is shorter than the timeout.
+        // The fault lasts until every other flow has worked in spite of it. Otherwise TCP's retransmissions
+        // would hide an outage that is shorter than the timeout.
         if !fault.duration.is_zero() {
             std::thread::sleep(fault.duration);
             self.traffic
@@ -334,8 +336,8 @@ impl Trial {
                 holder = self.layout.holders[&address];
                 hosts.clear();
             }
-            // A node cannot tell its own isolation from the failure of all others, so it may answer until it has recovered.
-            // The flows show whether that does harm.
+            // A node cannot tell its own isolation from the failure of all others, so it may answer until it
+            // has recovered. The flows show whether that does harm.
             hosts.retain(|host| !failed.contains(&Part::Host(host)));
             hosts.extend(&recovered[&address]);
             hosts.remove(holder);

@@ -1,4 +1,5 @@
-//! The objects under test: on each node a pod with a Service and an Ingress host of its own, and one Service for all pods.
+//! The objects under test: on each node a pod with a Service and an Ingress host of its own, and one Service
+//! for all pods.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

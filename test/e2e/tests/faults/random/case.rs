@@ -117,7 +117,8 @@ impl Comparison {
 }
 
 impl Case<'_> {
-    /// Repeats until the connection has the same result before and after the question: a fault may take effect late.
+    /// Repeats until the connection has the same result before and after the question: a fault may take
+    /// effect late.
     fn compare(&self, timeout: Duration) -> Comparison {
         let [source, target] = self.connection.question(self.world);
         let mut before = self.connection.attempt(self.world, timeout);

@@ -1,4 +1,5 @@
-//! Composes random faults, and compares `svcnet why` and `svcnet status` with real connections. docs/test-suites.md describes the run.
+//! Composes random faults, and compares `svcnet why` and `svcnet status` with real connections.
+//! docs/test-suites.md describes the run.
 
 mod case;
 mod catalog;

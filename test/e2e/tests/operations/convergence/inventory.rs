@@ -85,7 +85,8 @@ impl Inventory<'_> {
         self.links.iter().find(|link| link["ifname"] == name)
     }
 
-    /// Whether svcnet has put the address on the link. A link without a MAC address gets a random link-local one, which nothing uses.
+    /// Whether svcnet has put the address on the link. A link without a MAC address gets a random link-local
+    /// one, which nothing uses.
     fn owns(&self, link: &str, address: &str) -> bool {
         match self.link(link) {
             Some(link) => !address.starts_with("fe80") || link["link_type"] == "ether",
@@ -119,8 +120,8 @@ impl Inventory<'_> {
         }
     }
 
-    /// Includes the routes that the kernel derives from svcnet's addresses, except those that no packet uses: anycast routes, and
-    /// the routes of bridge ports.
+    /// Includes the routes that the kernel derives from svcnet's addresses, except those that no packet uses:
+    /// anycast routes, and the routes of bridge ports.
     fn add_routes(&mut self, family: &str, routes: &[Value]) {
         for route in routes {
             let (to, link, protocol) = (text(route, "dst"), text(route, "dev"), text(route, "protocol"));

@@ -1,7 +1,7 @@
 //! Every kernel object of svcnet comes back after another program has removed it, and a restart removes none.
 //!
-//! By default each test applies a sample of the faults, one of each kind on the node and in the pod. `SVCNET_E2E_SEED` chooses another
-//! sample, and `SVCNET_E2E_ALL_FAULTS=1` applies all.
+//! By default each test applies a sample of the faults, one of each kind on the node and in the pod.
+//! `SVCNET_E2E_SEED` chooses another sample, and `SVCNET_E2E_ALL_FAULTS=1` applies all.
 
 mod inventory;
 

@@ -1,5 +1,5 @@
-//! What a running cluster of an earlier release offered: its metrics, the keys of its commands' JSON output, and a VPN client's
-//! configuration. All of them must keep working.
+//! What a running cluster of an earlier release offered: its metrics, the keys of its commands' JSON output,
+//! and a VPN client's configuration. All of them must keep working.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -52,7 +52,8 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
     }
 }
 
-/// Gives the relay the release's key and clients, and connects the lab's client with the release's configuration.
+/// Gives the relay the release's key and clients, and connects the lab's client with the release's
+/// configuration.
 fn connect_vpn_client(lab: &Lab, release: &Path) {
     let old = tempfile::tempdir().unwrap();
     let old = super::unpack(&release.join("data-n1.tar.gz"), old.path());
@@ -78,7 +79,8 @@ fn connect_vpn_client(lab: &Lab, release: &Path) {
     ])
     .text();
 
-    // What wg-quick does, apart from DNS. The device's name must be unique on the host, and wireguard-go exits with the lab.
+    // What wg-quick does, apart from DNS. The device's name must be unique on the host, and wireguard-go
+    // exits with the lab.
     let script = r#"
         wireguard-go "$1" >/dev/null 2>&1
         grep -v '^Address\|^DNS' "$2" | wg setconf "$1" /dev/stdin
@@ -137,7 +139,8 @@ fn json_keys(lab: &Lab) -> BTreeSet<String> {
     keys
 }
 
-/// Adds the path of a value, and those of all values in it. `[]` stands for the items of a list, even of an empty one.
+/// Adds the path of a value, and those of all values in it. `[]` stands for the items of a list, even of an
+/// empty one.
 fn add_paths(path: String, value: &Value, paths: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {

@@ -1,5 +1,5 @@
-//! Events of `events.k8s.io/v1`: the core group's Events with other field names. They are stored in the core group's form and
-//! converted for clients (Kubernetes, pkg/apis/events/v1/conversion.go).
+//! Events of `events.k8s.io/v1`: the core group's Events with other field names. They are stored in the core
+//! group's form and converted for clients (Kubernetes, pkg/apis/events/v1/conversion.go).
 
 use serde_json::Value;
 
@@ -72,8 +72,9 @@ pub(crate) fn to_core(event: Value) -> Value {
 
 /// Converts an Event of the core group to this group's form.
 ///
-/// `eventTime` is a required field here, but older recorders leave it empty. Generated clients, such as Kubernetes' Python
-/// client, refuse a whole list with such an Event, so it gets the time of its first occurrence.
+/// `eventTime` is a required field here, but older recorders leave it empty. Generated clients, such as
+/// Kubernetes' Python client, refuse a whole list with such an Event, so it gets the time of its first
+/// occurrence.
 pub(crate) fn from_core(mut event: Value) -> Value {
     if event.get("eventTime").is_none_or(Value::is_null)
         && let Some(time) = first_seen(&event)
@@ -116,8 +117,8 @@ fn renamed(
     Value::Object(fields.collect())
 }
 
-/// Rules of this group beyond the core group's (`ValidateEventCreate`, `ValidateEventUpdate`). Takes Events in the core group's
-/// form, and errors use its field names.
+/// Rules of this group beyond the core group's (`ValidateEventCreate`, `ValidateEventUpdate`). Takes Events
+/// in the core group's form, and errors use its field names.
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(old) = old else {
         return validate_new(new);

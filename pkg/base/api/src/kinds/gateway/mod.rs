@@ -1,4 +1,5 @@
-//! The kinds of the Gateway API (gateway.networking.k8s.io), with the defaults and rules of their CustomResourceDefinitions.
+//! The kinds of the Gateway API (gateway.networking.k8s.io), with the defaults and rules of their
+//! CustomResourceDefinitions.
 
 pub(crate) mod backend_tls_policy;
 pub(crate) mod filters;

@@ -7,7 +7,8 @@ use crate::rules::{Fields, objects};
 /// The annotation prefix, which the container name follows.
 pub(super) const ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// Gives the containers of a new pod the profiles of their annotations, unless they set or inherit them (`applyAppArmorVersionSkew`).
+/// Gives the containers of a new pod the profiles of their annotations, unless they set or inherit them
+/// (`applyAppArmorVersionSkew`).
 pub(super) fn copy_annotations(pod: &mut Value) {
     let is_annotated = pod["metadata"]
         .entries("annotations")

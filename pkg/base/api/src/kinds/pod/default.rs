@@ -1,4 +1,5 @@
-//! Defaults of a Pod and of pod templates (pkg/apis/core/v1, SetDefaults_Pod and others), as far as clients show them.
+//! Defaults of a Pod and of pod templates (pkg/apis/core/v1, SetDefaults_Pod and others), as far as clients
+//! show them.
 
 use serde_json::{Map, Value, json};
 
@@ -35,7 +36,8 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// The defaults that a pod template has too (`SetDefaults_PodSpec`). Pods get the others when they are created.
+/// The defaults that a pod template has too (`SetDefaults_PodSpec`). Pods get the others when they are
+/// created.
 pub(super) fn default_spec(spec: &mut Map<String, Value>) {
     set_default(spec, "restartPolicy", "Always");
     set_default(spec, "dnsPolicy", "ClusterFirst");
@@ -52,7 +54,8 @@ pub(super) fn default_spec(spec: &mut Map<String, Value>) {
     objects(spec.get_mut("volumes")).for_each(volumes::default);
 }
 
-/// With the host's network, container ports are host ports, which schedulers take into account (`defaultHostNetworkPorts`).
+/// With the host's network, container ports are host ports, which schedulers take into account
+/// (`defaultHostNetworkPorts`).
 fn host_ports(spec: &mut Value) {
     for list in ["containers", "initContainers"] {
         let containers = spec.objects_mut(list);

@@ -24,7 +24,8 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
     }
 }
 
-/// `Guaranteed` if the limits of all containers equal their requests, `BestEffort` if no container has either.
+/// `Guaranteed` if the limits of all containers equal their requests, `BestEffort` if no container has
+/// either.
 pub(super) fn qos_class(spec: &Value) -> &'static str {
     let containers = || spec.list("containers").iter().chain(spec.list("initContainers"));
     let amount = |container: &Value, list: &str, of: &str| {

@@ -1,5 +1,6 @@
-//! Defaults of a Service, and the removal of fields when its type changes. The steps and their order are those of kube-apiserver
-//! (SetDefaults_Service, patchAllocatedValues, normalizeClusterIPs, dropTypeDependentFields).
+//! Defaults of a Service, and the removal of fields when its type changes. The steps and their order are
+//! those of kube-apiserver (SetDefaults_Service, patchAllocatedValues, normalizeClusterIPs,
+//! dropTypeDependentFields).
 
 use std::collections::{HashMap, HashSet};
 
@@ -170,8 +171,8 @@ fn align_cluster_ips(spec: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// Removes the fields that a new type no longer uses. A field that changes in the same update is intended, and stays for validation to
-/// reject.
+/// Removes the fields that a new type no longer uses. A field that changes in the same update is intended,
+/// and stays for validation to reject.
 fn remove_unused(spec: &mut Value, old: &Value) {
     let mut unused = Vec::new();
     if needs_cluster_ip(old) && !needs_cluster_ip(spec) {

@@ -1,4 +1,5 @@
-//! Validates `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` of a Service, which depend on each other.
+//! Validates `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` of a Service, which depend on each
+//! other.
 
 use std::collections::HashSet;
 
@@ -72,7 +73,8 @@ fn validate_addresses(ips: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// validateUpgradeDowngradeClusterIPs and validateUpgradeDowngradeIPFamilies: the first address never changes.
+/// validateUpgradeDowngradeClusterIPs and validateUpgradeDowngradeIPFamilies: the first address never
+/// changes.
 pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let is_external = [spec.value, old]
         .iter()

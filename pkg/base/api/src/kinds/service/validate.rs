@@ -1,5 +1,5 @@
-//! Validates Services (pkg/apis/core/validation, ValidateService). [`families`] covers addresses and their families. The allocators
-//! check ranges and conflicts with other Services.
+//! Validates Services (pkg/apis/core/validation, ValidateService). [`families`] covers addresses and their
+//! families. The allocators check ranges and conflicts with other Services.
 
 use std::collections::HashSet;
 

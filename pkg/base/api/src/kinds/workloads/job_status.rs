@@ -1,5 +1,5 @@
-//! Validates updates of a Job's status (pkg/apis/batch/validation, ValidateJobStatusUpdate). Queues and other external controllers
-//! rely on these rules: a finished Job stays finished, and its counters never decrease.
+//! Validates updates of a Job's status (pkg/apis/batch/validation, ValidateJobStatusUpdate). Queues and other
+//! external controllers rely on these rules: a finished Job stays finished, and its counters never decrease.
 
 use std::collections::HashSet;
 

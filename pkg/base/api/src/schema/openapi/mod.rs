@@ -1,5 +1,5 @@
-//! The documents at `/openapi/v3`. kubectl prints descriptions from them (`explain`), reads merge keys (`apply`, `edit`), and looks up
-//! supported query parameters. Older clients use `/openapi/v2`.
+//! The documents at `/openapi/v3`. kubectl prints descriptions from them (`explain`), reads merge keys
+//! (`apply`, `edit`), and looks up supported query parameters. Older clients use `/openapi/v2`.
 
 mod paths;
 mod v2;
@@ -78,7 +78,8 @@ pub fn document(path: &str) -> Option<&'static Document> {
     Some(DOCUMENTS.get(at)?.get_or_init(|| source.document()))
 }
 
-/// The media type of [`v2_protobuf`]. kubectl up to 1.27 requests it with an `@` instead of a dot, which makes it invalid.
+/// The media type of [`v2_protobuf`]. kubectl up to 1.27 requests it with an `@` instead of a dot, which
+/// makes it invalid.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// `/openapi/v2`: all group versions in one document.

@@ -1,8 +1,8 @@
-//! `/openapi/v2`, for clients older than version 3: Terraform, and kubectl up to 1.28, whose `create`, `apply` and `explain` need the
-//! protobuf form.
+//! `/openapi/v2`, for clients older than version 3: Terraform, and kubectl up to 1.28, whose `create`,
+//! `apply` and `explain` need the protobuf form.
 //!
-//! The document is converted from version 3 to Swagger 2.0, and from there to the message `openapi.v2.Document` of google/gnostic
-//! (openapiv2/OpenAPIv2.proto), with the fields that kubectl reads.
+//! The document is converted from version 3 to Swagger 2.0, and from there to the message
+//! `openapi.v2.Document` of google/gnostic (openapiv2/OpenAPIv2.proto), with the fields that kubectl reads.
 
 use serde_json::{Map, Value, json};
 

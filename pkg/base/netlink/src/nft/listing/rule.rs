@@ -1,5 +1,5 @@
-//! Decodes a rule's expressions into statements. Expressions load registers, which later ones use; adjacent registers are a
-//! concatenation.
+//! Decodes a rule's expressions into statements. Expressions load registers, which later ones use; adjacent
+//! registers are a concatenation.
 
 use std::collections::BTreeMap;
 
@@ -144,8 +144,8 @@ pub(super) fn statements(table_family: NfFamily, expressions: &[u8]) -> Vec<Stat
     statements
 }
 
-/// The family of the packets that a rule matches. In a table of several families, the rule compares the family before it loads an
-/// address.
+/// The family of the packets that a rule matches. In a table of several families, the rule compares the
+/// family before it loads an address.
 fn packet_family(table_family: NfFamily, expressions: &[u8]) -> Family {
     let mut loads_family = false;
     let mut compares_ipv6 = |(_, expression)| {

@@ -1,10 +1,11 @@
 //! Chooses the server of a client, and replaces it when it fails.
 //!
-//! Requests report a [`Suspicion`]. One task then compares `/readyz` of the current server with that of the others, and switches
-//! only to a better one. A client never returns to a server merely because that has recovered.
+//! Requests report a [`Suspicion`]. One task then compares `/readyz` of the current server with that of the
+//! others, and switches only to a better one. A client never returns to a server merely because that has
+//! recovered.
 //!
-//! A node's Lease lasts 6 s and is renewed every 2 s. If the server hangs right after a renewal, the next one is reported as slow at
-//! 2.5 s, the client switches at about 3.5 s, and the renewal at 4 s succeeds.
+//! A node's Lease lasts 6 s and is renewed every 2 s. If the server hangs right after a renewal, the next one
+//! is reported as slow at 2.5 s, the client switches at about 3.5 s, and the renewal at 4 s succeeds.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -37,7 +38,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(200);
 const QUARANTINE: Duration = Duration::from_secs(60);
 /// Delay of the check of a quarantined server, so that any other ready one wins, including the current one.
 const QUARANTINE_HANDICAP: Duration = Duration::from_millis(300);
-/// Interval of checks without heartbeats. A server without its datastore keeps watches open, but sends no changes.
+/// Interval of checks without heartbeats. A server without its datastore keeps watches open, but sends no
+/// changes.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which a client with one server looks for discovered ones.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,7 +49,8 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) enum Suspicion {
     /// A request has failed or is slow, which may be due to the request.
     Request,
-    /// A node's Lease cannot be renewed in time. Any other ready server is better, even if this one reports ready.
+    /// A node's Lease cannot be renewed in time. Any other ready server is better, even if this one reports
+    /// ready.
     Heartbeat,
 }
 
@@ -126,7 +129,8 @@ impl Failover {
     /// Reports a failure, and returns whether another server has replaced that of the session.
     pub(super) async fn replace(&self, session: &Session, suspicion: Suspicion) -> bool {
         self.suspect(session, suspicion);
-        // A round that is already running may have checked the server before it failed, so wait for the next one.
+        // A round that is already running may have checked the server before it failed, so wait for the next
+        // one.
         let checked = async {
             loop {
                 let finished = self.round_finished.notified();

@@ -1,7 +1,8 @@
 //! The HTTP/2 connections that lists and watches share.
 //!
-//! hyper queues a request beyond the server's stream limit until another stream closes, which takes minutes for a watch. This pool
-//! counts the streams of each connection and opens another one at the limit, as client-go does.
+//! hyper queues a request beyond the server's stream limit until another stream closes, which takes minutes
+//! for a watch. This pool counts the streams of each connection and opens another one at the limit, as
+//! client-go does.
 
 use std::error::Error;
 use std::fmt;
@@ -133,7 +134,8 @@ impl Pool {
 }
 
 impl Connection {
-    /// Returns once the server's stream limit is known. `None` if the server closes the connection before that.
+    /// Returns once the server's stream limit is known. `None` if the server closes the connection before
+    /// that.
     async fn open(stream: Stream) -> Result<Option<Self>, BoxError> {
         let handshake = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())

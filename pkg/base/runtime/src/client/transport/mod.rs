@@ -7,7 +7,8 @@
 //! | `http2` | the connections that lists and watches share |
 //! | `connector` | TCP and TLS |
 //!
-//! After a switch of servers, a failed request is repeated only if it is a read, or if the former server cannot have processed it.
+//! After a switch of servers, a failed request is repeated only if it is a read, or if the former server
+//! cannot have processed it.
 
 mod connector;
 mod failover;

@@ -1,7 +1,8 @@
 //! All connections of a client to one server.
 //!
-//! Lists and watches share connections in HTTP/2. An agent has about 40 watches, and a connection for each would take 55 kB in
-//! the server and 40 kB here. Other requests use HTTP/1.1: upgrades need it, and a heartbeat must not wait behind a large list.
+//! Lists and watches share connections in HTTP/2. An agent has about 40 watches, and a connection for each
+//! would take 55 kB in the server and 40 kB here. Other requests use HTTP/1.1: upgrades need it, and a
+//! heartbeat must not wait behind a large list.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,8 @@ use super::connector::Connector;
 use super::http2::{Pool, StreamPermit};
 use super::is_list_or_watch;
 
-/// Timeout for the response headers of a list or watch. API servers give up on a request after a minute by default.
+/// Timeout for the response headers of a list or watch. API servers give up on a request after a minute by
+/// default.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// A server, and the name in its certificate.

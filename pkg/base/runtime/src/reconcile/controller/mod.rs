@@ -1,7 +1,7 @@
 //! The loop of every controller: observe changes, mark keys, and plan and apply for each marked key.
 //!
-//! One task owns the controller's state, so there are no locks. Plans are applied concurrently, for several keys at a
-//! time.
+//! One task owns the controller's state, so there are no locks. Plans are applied concurrently, for several
+//! keys at a time.
 
 mod deadlines;
 mod queue;

@@ -1,6 +1,7 @@
-//! Leader election: of several processes, the holder of a Lease does some work, as in client-go (`tools/leaderelection`). The holder
-//! renews the Lease. Others acquire it when it was not renewed for its duration, by their own clocks. A holder that cannot renew stops
-//! earlier, or keeps running without writing until it learns whether it still holds the Lease ([`Candidate::hold`]).
+//! Leader election: of several processes, the holder of a Lease does some work, as in client-go
+//! (`tools/leaderelection`). The holder renews the Lease. Others acquire it when it was not renewed for its
+//! duration, by their own clocks. A holder that cannot renew stops earlier, or keeps running without writing
+//! until it learns whether it still holds the Lease ([`Candidate::hold`]).
 
 use std::time::Duration;
 
@@ -188,8 +189,9 @@ impl Candidate {
         }
     }
 
-    /// Renews the Lease, and returns only when another process has acquired it. Unlike [`renew`](Self::renew), it outlasts a slow or
-    /// unavailable server, so the work must write through a [`fenced`](Self::fenced) client.
+    /// Renews the Lease, and returns only when another process has acquired it. Unlike
+    /// [`renew`](Self::renew), it outlasts a slow or unavailable server, so the work must write through a
+    /// [`fenced`](Self::fenced) client.
     pub async fn hold(&mut self) {
         let work = self.work;
         let mut is_reported = false;
@@ -219,8 +221,8 @@ impl Candidate {
         self.renewed.subscribe()
     }
 
-    /// A client that sends writes only while no other process can hold the Lease. Any other write waits for the next renewal and
-    /// then fails, because it may have been planned before a long pause.
+    /// A client that sends writes only while no other process can hold the Lease. Any other write waits for
+    /// the next renewal and then fails, because it may have been planned before a long pause.
     pub fn fenced(&self) -> kube::Client {
         let client = self.leases.clone().into_client();
         let (namespace, renewals, timing) = (
@@ -274,7 +276,8 @@ impl Candidate {
         Ok(())
     }
 
-    /// Writes this process as the holder, in an attempt that began at `began`. False if another candidate was first.
+    /// Writes this process as the holder, in an attempt that began at `began`. False if another candidate was
+    /// first.
     async fn write(&mut self, began: Instant) -> Result<bool, kube::Error> {
         let desired = self
             .observed

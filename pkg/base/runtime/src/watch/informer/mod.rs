@@ -34,7 +34,8 @@ const PAGE_LENGTH: u32 = 1000;
 
 #[derive(Debug, Clone)]
 pub enum Change<K> {
-    /// All existing objects. Without a journal, undecodable ones are [placeholders](undecodable::is_placeholder).
+    /// All existing objects. Without a journal, undecodable ones are
+    /// [placeholders](undecodable::is_placeholder).
     Reset(Vec<Arc<K>>),
     /// A new or changed object.
     Apply(Arc<K>),
@@ -84,8 +85,8 @@ pub trait Watched: Resource + Clone + Debug + DeserializeOwned + Serialize + Sen
     #[doc(hidden)]
     const ABSENCE: Option<&'static str>;
 
-    /// Whether "forbidden" counts as absence: RBAC roles that were created before the kind existed do not include it,
-    /// and the API then refuses the request before it looks for the kind.
+    /// Whether "forbidden" counts as absence: RBAC roles that were created before the kind existed do not
+    /// include it, and the API then refuses the request before it looks for the kind.
     #[doc(hidden)]
     const MAY_BE_REFUSED: bool = false;
 
@@ -155,8 +156,8 @@ impl Informers {
         }
     }
 
-    /// Subscribes to all changes of a kind, from the next [`start`](Self::start). Objects are not kept here, so a
-    /// running watch cannot get new subscribers.
+    /// Subscribes to all changes of a kind, from the next [`start`](Self::start). Objects are not kept here,
+    /// so a running watch cannot get new subscribers.
     pub fn subscribe<K: Watched>(&self, scope: Scope) -> mpsc::Receiver<Change<K>> {
         let (sender, receiver) = mpsc::channel::<Change<K>>(QUEUE_LENGTH);
         let mut subscriptions = self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner);
@@ -255,8 +256,8 @@ fn journal_path<K: Resource<DynamicType = ()>>(scope: &Scope) -> String {
     name + ".journal"
 }
 
-/// The last known objects of a kind, as the [`Informers`] of a process store them in `journal_dir`. `None` if it never
-/// watched them.
+/// The last known objects of a kind, as the [`Informers`] of a process store them in `journal_dir`. `None` if
+/// it never watched them.
 pub fn last_known<K>(journal_dir: &Path, scope: &Scope) -> std::io::Result<Option<Vec<K>>>
 where
     K: Watched + Resource<DynamicType = ()>,

@@ -36,8 +36,8 @@ pub(crate) fn is_needed_to_serve(
     })
 }
 
-/// Whether one of these Gateways or ListenerSets uses the Secret, is served by the nodes, and may refer to it. `grants` are the
-/// ReferenceGrants of the Secret's namespace.
+/// Whether one of these Gateways or ListenerSets uses the Secret, is served by the nodes, and may refer to
+/// it. `grants` are the ReferenceGrants of the Secret's namespace.
 pub(crate) fn is_certificate(
     gateways: impl Iterator<Item = Value>,
     sets: impl Iterator<Item = Value>,

@@ -1,7 +1,9 @@
-//! What a node may do: Kubernetes' Node authorizer (plugin/pkg/auth/authorizer/node) and its admission plugin NodeRestriction.
+//! What a node may do: Kubernetes' Node authorizer (plugin/pkg/auth/authorizer/node) and its admission plugin
+//! NodeRestriction.
 //!
-//! A node's credential serves both its kubelet and its agent, so a node has the permissions of a kubelet and, in addition, those that
-//! kube-proxy, a CNI plugin, DNS, an announcer and an ingress controller would have: it reads the network objects of the whole cluster.
+//! A node's credential serves both its kubelet and its agent, so a node has the permissions of a kubelet and,
+//! in addition, those that kube-proxy, a CNI plugin, DNS, an announcer and an ingress controller would have:
+//! it reads the network objects of the whole cluster.
 
 mod ingress_config_maps;
 mod ingress_secrets;
@@ -78,7 +80,8 @@ pub(super) struct NodeAuthorizer {
     ingress: IngressSecrets,
     /// The objects that pods refer to, by [`Reference::key`] with the pod's node.
     pods: Index<()>,
-    /// The namespace and name of the claim of each PersistentVolume, by [`Reference::key`] of the Secrets that a mount needs.
+    /// The namespace and name of the claim of each PersistentVolume, by [`Reference::key`] of the Secrets
+    /// that a mount needs.
     volumes: Index<(String, String)>,
 }
 
@@ -105,7 +108,8 @@ impl NodeAuthorizer {
         self.pods.follow().await;
     }
 
-    /// Whether the node has the permission. The error is the reason for the denial, if there is a specific one.
+    /// Whether the node has the permission. The error is the reason for the denial, if there is a specific
+    /// one.
     pub(super) fn decide(&self, node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
         if RULES.iter().any(|rule| rule.allows(wanted)) {
             return Ok(());
@@ -174,7 +178,8 @@ impl NodeAuthorizer {
             || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
     }
 
-    /// The cause for a denied read of a Secret. Without it, the node's ingress assumes that `--ingress-nodes` excludes it.
+    /// The cause for a denied read of a Secret. Without it, the node's ingress assumes that `--ingress-nodes`
+    /// excludes it.
     pub(super) fn denial_cause(&self, node: &str, wanted: &Attributes<'_>) -> Option<Value> {
         let reads_secret = (wanted.group, wanted.resource) == ("", "secrets") && wanted.is_read();
         (reads_secret && !wanted.name.is_empty() && self.ingress.may_read(node)).then(|| {
@@ -216,7 +221,8 @@ impl NodeAuthorizer {
         }
     }
 
-    /// A node also reads the volumes of the built-in provisioner: it deletes their directories after their pods are gone.
+    /// A node also reads the volumes of the built-in provisioner: it deletes their directories after their
+    /// pods are gone.
     fn needs_volume(&self, node: &str, name: &str) -> bool {
         let Some(volume) = self.object("persistentvolumes", "", name) else {
             return false;
@@ -260,7 +266,8 @@ fn decide_lease(node: &str, wanted: &Attributes<'_>) -> Result<(), String> {
     decide_own(node, wanted, restriction::OWN_LEASE)
 }
 
-/// Allows requests for the one object with the node's name. The name of a new object is checked with its body.
+/// Allows requests for the one object with the node's name. The name of a new object is checked with its
+/// body.
 fn decide_own(node: &str, wanted: &Attributes<'_>, reason: &str) -> Result<(), String> {
     match wanted.verb {
         "create" => Ok(()),

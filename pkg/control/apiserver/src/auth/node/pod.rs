@@ -1,7 +1,8 @@
 //! NodeRestriction for Pods.
 //!
-//! Besides the mirror pods of its kubelet, a node registers Pods for what runs there without a kubelet: the containers of podman, the
-//! processes of `svcnet pod run`, and the ingress. Like mirror pods, these refer to no other object and have no identity.
+//! Besides the mirror pods of its kubelet, a node registers Pods for what runs there without a kubelet: the
+//! containers of podman, the processes of `svcnet pod run`, and the ingress. Like mirror pods, these refer to
+//! no other object and have no identity.
 
 use serde_json::Value;
 use svcnet_api::Fields as _;
@@ -25,8 +26,8 @@ const REFERRING_PROJECTIONS: [(&str, &str); 3] = [
     ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
 ];
 
-/// Whether the pod runs as its ServiceAccount. ServiceAccount admission sets `spec.serviceAccount`, and in every release has skipped
-/// the pods that nodes create.
+/// Whether the pod runs as its ServiceAccount. ServiceAccount admission sets `spec.serviceAccount`, and in
+/// every release has skipped the pods that nodes create.
 pub(crate) fn has_identity(pod: &Value) -> bool {
     !pod["spec"].text("serviceAccount").is_empty()
         && !MARKERS.iter().any(|marker| annotations(pod).has(marker))

@@ -1,5 +1,5 @@
-//! NodeRestriction: limits a node's writes to its own objects, even where a binding grants it more. Messages are those of
-//! kube-apiserver (plugin/pkg/admission/noderestriction).
+//! NodeRestriction: limits a node's writes to its own objects, even where a binding grants it more. Messages
+//! are those of kube-apiserver (plugin/pkg/admission/noderestriction).
 
 use serde_json::Value;
 use svcnet_api::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
@@ -22,7 +22,8 @@ const EXPANSION_FIELDS: [&str; 4] = [
     "conditions",
 ];
 
-/// Checks a write by a node: `old` is the stored object, `new` the one to store. The error says why the write is forbidden.
+/// Checks a write by a node: `old` is the stored object, `new` the one to store. The error says why the write
+/// is forbidden.
 pub(in crate::auth) fn restrict(
     nodes: &NodeAuthorizer,
     node: &str,

@@ -5,8 +5,9 @@ use svcnet_api::Fields as _;
 
 use super::{NodeAuthorizer, STORAGE, references};
 
-/// Checks the `spec` of a node's TokenRequest. `may_request` returns whether RBAC grants the node an audience. The caller checks that
-/// the pod exists, and that it has the uid and the ServiceAccount of the request.
+/// Checks the `spec` of a node's TokenRequest. `may_request` returns whether RBAC grants the node an
+/// audience. The caller checks that the pod exists, and that it has the uid and the ServiceAccount of the
+/// request.
 pub(in crate::auth) fn restrict_token(
     nodes: &NodeAuthorizer,
     node: &str,

@@ -8,7 +8,8 @@ use svcnet_api::selector::LabelSelector;
 
 use super::{PolicyRule, rules_of};
 
-/// The aggregated roles whose rules are out of date, each with its desired rules. `roles` are all ClusterRoles, ordered by name.
+/// The aggregated roles whose rules are out of date, each with its desired rules. `roles` are all
+/// ClusterRoles, ordered by name.
 pub(crate) fn plan(roles: &[Value]) -> Vec<(&str, Vec<PolicyRule>)> {
     let members: Vec<Option<Vec<usize>>> = roles.iter().map(|role| members(role, roles)).collect();
     let rules: Vec<Vec<PolicyRule>> = roles.iter().map(rules_of).collect();
@@ -39,8 +40,8 @@ fn members(role: &Value, roles: &[Value]) -> Option<Vec<usize>> {
     Some(members)
 }
 
-/// The rules of all plain roles that can be reached from `start`. The stored rules of other aggregated roles are not used: in a cycle
-/// they would keep a permission after its source is deleted.
+/// The rules of all plain roles that can be reached from `start`. The stored rules of other aggregated roles
+/// are not used: in a cycle they would keep a permission after its source is deleted.
 fn collect(start: usize, members: &[Option<Vec<usize>>], rules: &[Vec<PolicyRule>]) -> Vec<PolicyRule> {
     let (mut visited, mut seen) = (HashSet::new(), HashSet::new());
     let mut collected = Vec::new();

@@ -1,5 +1,5 @@
-//! The rules that groups have without a stored binding. They are compiled in, so that neither a deleted binding nor a full disk locks
-//! out the cluster's own components. `defaults` publishes them as ClusterRoles.
+//! The rules that groups have without a stored binding. They are compiled in, so that neither a deleted
+//! binding nor a full disk locks out the cluster's own components. `defaults` publishes them as ClusterRoles.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -83,7 +83,8 @@ pub(super) fn controller() -> Vec<PolicyRule> {
     rules
 }
 
-/// One rule per API group for the selected kinds, and for those of their subresources that are parts of the object.
+/// One rule per API group for the selected kinds, and for those of their subresources that are parts of the
+/// object.
 pub(in crate::auth) fn for_kinds(verbs: &str, is_selected: impl Fn(&Kind) -> bool) -> Vec<PolicyRule> {
     let mut by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     // Rules do not distinguish API versions.

@@ -126,7 +126,8 @@ const SCHEDULER: Rules = &[
     EVENTS[0], EVENTS[1],
 ];
 
-/// A ClusterRole, and the kind and name of the subject that a ClusterRoleBinding of the same name grants it to.
+/// A ClusterRole, and the kind and name of the subject that a ClusterRoleBinding of the same name grants it
+/// to.
 const BINDINGS: [(&str, &str, &str); 11] = [
     ("cluster-admin", "Group", GROUP_ADMINS),
     ("svcnet:controller", "Group", GROUP_CONTROLLERS),
@@ -168,8 +169,9 @@ pub(crate) fn objects() -> Vec<Value> {
     objects
 }
 
-/// The roles that let existing bindings keep their permissions, if an earlier release wrote the stored ClusterRole `view`. They are
-/// created before `view` is reconciled, hence only once, and an administrator may delete them.
+/// The roles that let existing bindings keep their permissions, if an earlier release wrote the stored
+/// ClusterRole `view`. They are created before `view` is reconciled, hence only once, and an administrator
+/// may delete them.
 pub(crate) fn legacy_roles(view: &Value) -> Vec<Value> {
     if view.has("aggregationRule") || view["metadata"]["annotations"].has(AUTOUPDATE) {
         return Vec::new();

@@ -1,5 +1,5 @@
-//! Escalation prevention: a user can only write a role, or bind one, if it holds all of the role's permissions itself, or the verb
-//! `escalate` or `bind` for the role (Kubernetes, pkg/registry/rbac).
+//! Escalation prevention: a user can only write a role, or bind one, if it holds all of the role's
+//! permissions itself, or the verb `escalate` or `bind` for the role (Kubernetes, pkg/registry/rbac).
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use super::rule::quoted;
 use super::{GROUP, PolicyRule, Rbac, RoleRef, built_in, rules_of};
 use crate::auth::{Attributes, User};
 
-/// Limit on the string comparisons for one role. A rule's permissions are the product of its lists, so a request of a few kilobytes
-/// could otherwise take hours. Granting `admin` takes about 100,000.
+/// Limit on the string comparisons for one role. A rule's permissions are the product of its lists, so a
+/// request of a few kilobytes could otherwise take hours. Granting `admin` takes about 100,000.
 const COMPARISONS_MAX: usize = 20_000_000;
 /// Limit on the missing permissions that an error lists.
 const MISSING_MAX: usize = 100;

@@ -1,5 +1,5 @@
-//! The RBAC evaluator (rbac.authorization.k8s.io). A user's rules are those of the built-in roles of its groups, and those of the
-//! Roles and ClusterRoles that stored bindings grant.
+//! The RBAC evaluator (rbac.authorization.k8s.io). A user's rules are those of the built-in roles of its
+//! groups, and those of the Roles and ClusterRoles that stored bindings grant.
 
 pub(crate) mod aggregation;
 mod built_in;

@@ -1,8 +1,9 @@
 //! Refuses a second host with the name of a running node, such as a clone of its machine.
 //!
-//! A running node renews its Lease every two seconds, and identifies its host there. A host that joins again under its own name
-//! is admitted at once. For any other host the Lease is watched for a while: if it is renewed, the name is in use. This does not
-//! depend on the clocks of nodes, and admits the replacement of a node.
+//! A running node renews its Lease every two seconds, and identifies its host there. A host that joins again
+//! under its own name is admitted at once. For any other host the Lease is watched for a while: if it is
+//! renewed, the name is in use. This does not depend on the clocks of nodes, and admits the replacement of a
+//! node.
 
 use std::time::Duration;
 

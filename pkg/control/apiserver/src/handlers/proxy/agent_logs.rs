@@ -74,7 +74,8 @@ impl Runner {
     }
 }
 
-/// Requests a log from the agent of the Pod's node. The caller has authorized the user. `options` is the query for a kubelet.
+/// Requests a log from the agent of the Pod's node. The caller has authorized the user. `options` is the
+/// query for a kubelet.
 pub(super) async fn request(
     server: &Server,
     route: &str,

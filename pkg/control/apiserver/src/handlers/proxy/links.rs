@@ -138,7 +138,8 @@ impl Decoder {
         }
     }
 
-    /// Consumes the start of the input. One `write` fills the decoder's own buffer at most once, which bounds the output.
+    /// Consumes the start of the input. One `write` fills the decoder's own buffer at most once, which bounds
+    /// the output.
     fn step(&mut self, input: &mut Bytes) -> io::Result<Bytes> {
         let mut feed = |decoder: &mut dyn Write| {
             match decoder.write(input)? {

@@ -51,7 +51,8 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 
-/// Removed from responses, as in kube-apiserver: a backend must not grant other sites access to the API's origin.
+/// Removed from responses, as in kube-apiserver: a backend must not grant other sites access to the API's
+/// origin.
 const CORS: [HeaderName; 4] = [
     header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
     header::ACCESS_CONTROL_ALLOW_HEADERS,

@@ -1,5 +1,6 @@
-//! Which addresses the proxy may forward a request to: those of Pods, by name or behind a Service, as in kube-apiserver
-//! (registry/core/service/storage and registry/core/pod, ResourceLocation). Clients choose an object and a port, never an address.
+//! Which addresses the proxy may forward a request to: those of Pods, by name or behind a Service, as in
+//! kube-apiserver (registry/core/service/storage and registry/core/pod, ResourceLocation). Clients choose an
+//! object and a port, never an address.
 
 use std::net::{IpAddr, SocketAddr};
 

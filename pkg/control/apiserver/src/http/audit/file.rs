@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use crate::config::AuditConfig;
 
-/// An audit log with rotation. While the file cannot be written, requests continue unaudited; the server's log says so
-/// once, and again when writing works, with the number of lost lines.
+/// An audit log with rotation. While the file cannot be written, requests continue unaudited; the server's
+/// log says so once, and again when writing works, with the number of lost lines.
 #[derive(Debug)]
 pub(super) struct LogFile {
     config: AuditConfig,

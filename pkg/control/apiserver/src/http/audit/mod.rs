@@ -1,10 +1,11 @@
 //! The audit log: changes and refusals, one JSON line each.
 //!
-//! Lines are audit.k8s.io/v1 Events at level Metadata, as kube-apiserver writes them: user, source, verb, object and
-//! outcome, never the object's content. Successful reads are not logged, nor successful writes to kinds that are kept in
-//! memory only: heartbeats must not cost disk writes.
+//! Lines are audit.k8s.io/v1 Events at level Metadata, as kube-apiserver writes them: user, source, verb,
+//! object and outcome, never the object's content. Successful reads are not logged, nor successful writes to
+//! kinds that are kept in memory only: heartbeats must not cost disk writes.
 //!
-//! A full queue delays requests instead of dropping lines. A line is written even if the client has disconnected.
+//! A full queue delays requests instead of dropping lines. A line is written even if the client has
+//! disconnected.
 
 mod file;
 mod trail;

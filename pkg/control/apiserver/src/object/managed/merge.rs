@@ -1,5 +1,5 @@
-//! Compares objects, merges an applied configuration into one, and removes fields (structured-merge-diff, typed/compare.go,
-//! merge.go, remove.go).
+//! Compares objects, merges an applied configuration into one, and removes fields (structured-merge-diff,
+//! typed/compare.go, merge.go, remove.go).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

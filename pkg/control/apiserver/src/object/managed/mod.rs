@@ -1,15 +1,17 @@
-//! Field ownership: `metadata.managedFields`, and server-side apply. Pure functions, after k8s.io/apimachinery,
-//! pkg/util/managedfields, and sigs.k8s.io/structured-merge-diff.
+//! Field ownership: `metadata.managedFields`, and server-side apply. Pure functions, after
+//! k8s.io/apimachinery, pkg/util/managedfields, and sigs.k8s.io/structured-merge-diff.
 //!
-//! Each write has a manager: the `fieldManager` of the request, or the first word of its `User-Agent`. An update gives the
-//! manager the fields that it adds and changes, and takes them from others. An apply gives the manager the fields of the
-//! applied configuration, and fails if others' fields would change, unless it is forced. The schema says what a field is:
-//! lists with keys are owned item by item, atomic ones as a whole.
+//! Each write has a manager: the `fieldManager` of the request, or the first word of its `User-Agent`. An
+//! update gives the manager the fields that it adds and changes, and takes them from others. An apply gives
+//! the manager the fields of the applied configuration, and fails if others' fields would change, unless it
+//! is forced. The schema says what a field is: lists with keys are owned item by item, atomic ones as a
+//! whole.
 //!
-//! As in structured-merge-diff, a `Set` is the content of `fieldsV1`, `walk` finds the fields of an object, `merge` compares
-//! and merges objects, and `updater` decides. Owners are updated between defaulting and admission: the writer owns
-//! defaults, and nobody owns allocated values or what kube-apiserver's strategies fill in (`Kind::filled_in`). An object
-//! without owners, because an older version wrote it or because they were reset, gets owners at its first apply.
+//! As in structured-merge-diff, a `Set` is the content of `fieldsV1`, `walk` finds the fields of an object,
+//! `merge` compares and merges objects, and `updater` decides. Owners are updated between defaulting and
+//! admission: the writer owns defaults, and nobody owns allocated values or what kube-apiserver's strategies
+//! fill in (`Kind::filled_in`). An object without owners, because an older version wrote it or because they
+//! were reset, gets owners at its first apply.
 
 mod last_applied;
 mod merge;
@@ -107,7 +109,8 @@ pub(crate) fn create(writer: Writer<'_>, given: &Value, new: &mut Value) {
     owners.write(new);
 }
 
-/// Updates the owners for an update or a patch. `new` has the managed fields that the client sent, and gets those to store.
+/// Updates the owners for an update or a patch. `new` has the managed fields that the client sent, and gets
+/// those to store.
 pub(crate) fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
     let stored = || Owners::of(live).unwrap_or_default();
     let owners = match () {
@@ -263,7 +266,8 @@ fn strip(owners: &mut Owners, manager: &Manager) {
     }
 }
 
-/// The fields that a write of this (sub)resource cannot change (`GetResetFields` of kube-apiserver's strategies).
+/// The fields that a write of this (sub)resource cannot change (`GetResetFields` of kube-apiserver's
+/// strategies).
 fn reset_fields(kind: &Kind, subresource: &str) -> Set {
     let names: &[&str] = match subresource {
         "" if kind.status => &["status"],

@@ -1,4 +1,5 @@
-//! Reads and writes `metadata.managedFields` (apimachinery, pkg/util/managedfields/internal/managedfields.go).
+//! Reads and writes `metadata.managedFields` (apimachinery,
+//! pkg/util/managedfields/internal/managedfields.go).
 
 use std::collections::BTreeMap;
 use std::fmt;

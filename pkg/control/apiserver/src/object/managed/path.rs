@@ -93,8 +93,8 @@ impl PathElement {
     }
 }
 
-/// The default of a key field. Only the `protocol` of ports has one; the package that the schemas are generated from omits
-/// defaults.
+/// The default of a key field. Only the `protocol` of ports has one; the package that the schemas are
+/// generated from omits defaults.
 fn key_default(name: &str) -> Option<Value> {
     (name == "protocol").then(|| "TCP".into())
 }

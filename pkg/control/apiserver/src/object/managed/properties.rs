@@ -41,8 +41,8 @@ fn says(object: &Value, part: &Value) -> bool {
 }
 
 proptest! {
-    /// Applying twice equals applying once; what a manager applied stays until another takes it by force; and when all
-    /// managers apply nothing, nothing is left.
+    /// Applying twice equals applying once; what a manager applied stays until another takes it by force; and
+    /// when all managers apply nothing, nothing is left.
     #[test]
     fn applies_settle_and_respect_each_other(parts in prop::collection::vec((0..3_usize, any_part(), any::<bool>()), 1..10)) {
         let mut object = Object::service();

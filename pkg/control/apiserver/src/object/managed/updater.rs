@@ -22,8 +22,8 @@ pub(crate) struct Applied {
 }
 
 impl Updater<'_> {
-    /// The owners after a write other than an apply: the manager gets the fields that it added and changed, which others lose,
-    /// and all managers lose the removed ones.
+    /// The owners after a write other than an apply: the manager gets the fields that it added and changed,
+    /// which others lose, and all managers lose the removed ones.
     pub(crate) fn update(
         &self,
         live: &Value,
@@ -49,7 +49,8 @@ impl Updater<'_> {
         (owners, comparison)
     }
 
-    /// Merges an applied configuration into an object, and removes the fields that the manager applied before and that have no owner now.
+    /// Merges an applied configuration into an object, and removes the fields that the manager applied before
+    /// and that have no owner now.
     ///
     /// # Errors
     /// The conflicts: fields of other managers that would change, unless `force` is set.

@@ -1,5 +1,5 @@
-//! Finds the fields of a value: scalars, the items of lists with keys, and atomic values, which are owned as a whole
-//! (structured-merge-diff, typed/tofieldset.go, validate.go).
+//! Finds the fields of a value: scalars, the items of lists with keys, and atomic values, which are owned as
+//! a whole (structured-merge-diff, typed/tofieldset.go, validate.go).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ pub(crate) enum MergeType {
     List,
 }
 
-/// The shape of these values, which have the same path. Without a schema the values decide (`__untyped_deduced_`): maps are
-/// merged by key, lists are atomic.
+/// The shape of these values, which have the same path. Without a schema the values decide
+/// (`__untyped_deduced_`): maps are merged by key, lists are atomic.
 pub(crate) fn shape(schema: Option<SchemaNode>, values: [Option<&Value>; 2]) -> MergeType {
     let given = || values.into_iter().flatten().filter(|v| !v.is_null());
     match schema.map(SchemaNode::type_) {
@@ -83,7 +83,8 @@ fn gather(value: &Value, schema: Option<SchemaNode>, at: &mut Path, found: &mut 
                 let below = schema.and_then(|s| s.child(name));
                 at.within(PathElement::Field(name.clone()), |at| {
                     gather(value, below, at, found);
-                    // The keys of maps are owned along with their values, struct fields only if they are empty.
+                    // The keys of maps are owned along with their values, struct fields only if they are
+                    // empty.
                     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                     if empty || schema.and_then(|s| s.property(name)).is_none() {
                         found.insert(at);

@@ -65,8 +65,8 @@ pub(crate) fn parse(how: PatchKind, body: &[u8]) -> Result<(Value, Vec<String>),
     Ok((patch, strict_errors))
 }
 
-/// 422 for a patch whose result cannot be decoded. As in kube-apiserver, the message shows a strategic patch in Go's format,
-/// and for other patches the patched object.
+/// 422 for a patch whose result cannot be decoded. As in kube-apiserver, the message shows a strategic patch
+/// in Go's format, and for other patches the patched object.
 pub(crate) fn unreadable(how: PatchKind, patch: &Value, new: &Value, why: &str) -> ApiError {
     let shown = match how {
         PatchKind::Strategic => managed::go_text(patch),

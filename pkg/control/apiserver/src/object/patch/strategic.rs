@@ -1,11 +1,12 @@
 //! Strategic merge patches, after k8s.io/apimachinery, pkg/util/strategicpatch.
 //!
-//! Like RFC 7396, but lists are merged where the schema says so: objects by the schema's merge key, plain values as sets.
-//! Directives in the patch express what a plain merge cannot: `$patch` (`replace`, `delete`, `merge`) in a map or an item,
-//! `$retainKeys` (union types), `$setElementOrder/LIST`, `$deleteFromPrimitiveList/LIST`.
+//! Like RFC 7396, but lists are merged where the schema says so: objects by the schema's merge key, plain
+//! values as sets. Directives in the patch express what a plain merge cannot: `$patch` (`replace`, `delete`,
+//! `merge`) in a map or an item, `$retainKeys` (union types), `$setElementOrder/LIST`,
+//! `$deleteFromPrimitiveList/LIST`.
 //!
-//! In a merged list, the items of the patch keep the patch's order, and the others their own. A new item precedes every unnamed item
-//! that is not placed yet, so a patch with only new items prepends them.
+//! In a merged list, the items of the patch keep the patch's order, and the others their own. A new item
+//! precedes every unnamed item that is not placed yet, so a patch with only new items prepends them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -178,7 +179,8 @@ fn positions<'a>(list: impl IntoIterator<Item = &'a Value>, key: Option<&str>) -
     positions
 }
 
-/// Sorts the items that `order` names. The others keep their position in `before` relative to those, where possible.
+/// Sorts the items that `order` names. The others keep their position in `before` relative to those, where
+/// possible.
 fn ordered(items: Vec<Value>, order: &Positions, before: &Positions, key: Option<&str>) -> Vec<Value> {
     let place = |positions: &Positions, item: &Value| positions.get(identity(item, key)).copied();
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
@@ -220,7 +222,8 @@ fn merge_lists(
         return Err(StrategicError::NoMergeKey(name.to_string()));
     }
 
-    // With `$setElementOrder`, Kubernetes counts as many new items as existing ones as the patch deletes, because it merges in place.
+    // With `$setElementOrder`, Kubernetes counts as many new items as existing ones as the patch deletes,
+    // because it merges in place.
     let existing = if order.is_some() { length } else { original.len() };
     let order = positions(order.unwrap_or(&patch), key);
     let mut slots = positions(&original, key);
@@ -271,7 +274,8 @@ fn key_missing(item: &Value, key: &str) -> StrategicError {
     }
 }
 
-/// A value of the patch that has nothing to merge with: directives and nulls have no meaning, and are removed.
+/// A value of the patch that has nothing to merge with: directives and nulls have no meaning, and are
+/// removed.
 fn without_directives(value: Value) -> Value {
     match value {
         Value::Object(fields) => Value::Object(plain(fields)),

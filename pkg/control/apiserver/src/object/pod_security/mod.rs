@@ -1,5 +1,6 @@
-//! Pod Security admission: evaluates pods against the Pod Security Standards that the labels of their namespace select. Rules and
-//! messages are those of k8s.io/pod-security-admission in Kubernetes 1.34, without exemptions or cluster-wide defaults.
+//! Pod Security admission: evaluates pods against the Pod Security Standards that the labels of their
+//! namespace select. Rules and messages are those of k8s.io/pod-security-admission in Kubernetes 1.34,
+//! without exemptions or cluster-wide defaults.
 
 mod baseline;
 mod pod;
@@ -71,8 +72,8 @@ pub(crate) fn template_pointer(kind: &Kind) -> Option<&'static str> {
     }
 }
 
-/// Whether an update of a pod can start a new process. Other updates are exempt, so that a pod that predates the policy can still be
-/// labelled, scheduled and released from its finalizers.
+/// Whether an update of a pod can start a new process. Other updates are exempt, so that a pod that predates
+/// the policy can still be labelled, scheduled and released from its finalizers.
 pub(crate) fn starts_containers(old: &Value, new: &Value) -> bool {
     fn images(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
         let containers = Pod::new(pod).containers();

@@ -64,7 +64,8 @@ impl Policy {
             errors,
         };
 
-        // Without a label of its own, `warn` follows `enforce`, so that users learn why a workload gets no pods.
+        // Without a label of its own, `warn` follows `enforce`, so that users learn why a workload gets no
+        // pods.
         if warn.level.is_none() && enforce.level.flatten() > Some(Level::Privileged) {
             policy.warn.level = policy.enforce.level;
             if warn.version.is_none() {

@@ -21,8 +21,8 @@ const MAGIC: &[u8] = b"k8s\0";
 /// Limit on nested messages. The deepest in Kubernetes has about ten levels.
 const DEPTH_MAX: usize = 40;
 
-/// Decodes a body into the object that its client would have sent as JSON. Fails with 400 for a malformed body, and with 415
-/// for kinds that `messages.txt` lacks.
+/// Decodes a body into the object that its client would have sent as JSON. Fails with 400 for a malformed
+/// body, and with 415 for kinds that `messages.txt` lacks.
 pub(crate) fn decode(body: &[u8]) -> Result<Value, ApiError> {
     let envelope = body
         .strip_prefix(MAGIC)

@@ -123,7 +123,8 @@ fn an_ingress_as_kubectl_sends_it() {
     );
 }
 
-/// `kubectl delete --now` and the last deletion of a kubelet mean no grace period, which is not the default one.
+/// `kubectl delete --now` and the last deletion of a kubelet mean no grace period, which is not the default
+/// one.
 #[test]
 fn zeros_that_a_client_has_set_are_kept() {
     let options = Writer::default().int(1, 0).int(3, 0);

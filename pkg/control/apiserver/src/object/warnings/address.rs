@@ -1,5 +1,5 @@
-//! Warnings about addresses and networks that are not canonical (apimachinery, pkg/util/validation/ip.go: GetWarningsForIP,
-//! GetWarningsForCIDR).
+//! Warnings about addresses and networks that are not canonical (apimachinery, pkg/util/validation/ip.go:
+//! GetWarningsForIP, GetWarningsForCIDR).
 
 use std::net::IpAddr;
 

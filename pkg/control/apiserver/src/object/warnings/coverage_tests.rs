@@ -1,4 +1,5 @@
-//! Accounts for every field of the API: some code carries it out, clients use it, or writing it gives a warning.
+//! Accounts for every field of the API: some code carries it out, clients use it, or writing it gives a
+//! warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -80,7 +81,8 @@ fn entries() -> Vec<Entry> {
     entries
 }
 
-/// Every field that holds a value, of every kind that can be written, as in `("Service", "spec.ports[].port")`.
+/// Every field that holds a value, of every kind that can be written, as in `("Service",
+/// "spec.ports[].port")`.
 fn fields() -> BTreeSet<(String, String)> {
     let index: Value = serde_json::from_slice(schema::index()).unwrap();
     let mut fields = BTreeSet::new();

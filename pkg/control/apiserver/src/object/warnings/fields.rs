@@ -158,7 +158,8 @@ pub(super) fn rows(kind: &Kind, subresource: &str) -> impl Iterator<Item = &'sta
         .filter(move |(kind, path, _)| applies && *kind == name && path.starts_with("status.") == of_status)
 }
 
-/// Whether a write can cause a row's warning. For fields without effect, only the write that sets the field does.
+/// Whether a write can cause a row's warning. For fields without effect, only the write that sets the field
+/// does.
 pub(super) fn sets(
     (_, path, rule): &Row,
     before: &LazyCell<Option<Value>, impl FnOnce() -> Option<Value>>,

@@ -1,5 +1,5 @@
-//! Warnings about a written object (`Warning` headers): those of Kubernetes' strategies (WarningsOnCreate, WarningsOnUpdate),
-//! and svcnet's own about fields that have no effect.
+//! Warnings about a written object (`Warning` headers): those of Kubernetes' strategies (WarningsOnCreate,
+//! WarningsOnUpdate), and svcnet's own about fields that have no effect.
 
 mod address;
 #[cfg(test)]
@@ -106,8 +106,8 @@ pub(crate) fn bounded(warnings: &[String]) -> Vec<String> {
     kept
 }
 
-/// Kubernetes accepts finalizers of custom resources without a domain, but advises against them (apiextensions-apiserver,
-/// pkg/registry/customresource/strategy.go).
+/// Kubernetes accepts finalizers of custom resources without a domain, but advises against them
+/// (apiextensions-apiserver, pkg/registry/customresource/strategy.go).
 fn finalizers(object: &Value) -> Vec<String> {
     let named = object.pointer("/metadata/finalizers").and_then(Value::as_array);
     let named = named.into_iter().flatten().filter_map(Value::as_str);

@@ -1,5 +1,5 @@
-//! Warnings about Pods (kubernetes, pkg/api/pod/warnings.go, 1.33), except those that concern only schedulers, or annotations
-//! that fields replaced long ago.
+//! Warnings about Pods (kubernetes, pkg/api/pod/warnings.go, 1.33), except those that concern only
+//! schedulers, or annotations that fields replaced long ago.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,8 @@ use svcnet_api::FieldPath;
 
 use super::{list, text};
 
-/// Renamed labels of Nodes: the previous name, the version of the change, the name (kubernetes, pkg/api/node/util.go).
+/// Renamed labels of Nodes: the previous name, the version of the change, the name (kubernetes,
+/// pkg/api/node/util.go).
 const NODE_LABELS: [(&str, &str, &str); 5] = [
     ("beta.kubernetes.io/arch", "1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "1.14", "kubernetes.io/os"),
@@ -29,7 +30,8 @@ const NODE_LABELS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// A port is compared with this many earlier ones of the same number. More warnings would not fit into a response.
+/// A port is compared with this many earlier ones of the same number. More warnings would not fit into a
+/// response.
 const COMPARED_PORTS_MAX: usize = 16;
 
 pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {

@@ -1,5 +1,5 @@
-//! Warns if the key of a TLS Secret does not belong to its certificate (kubernetes, pkg/registry/core/secret/strategy.go). The
-//! messages are those of Go's `tls.X509KeyPair`.
+//! Warns if the key of a TLS Secret does not belong to its certificate (kubernetes,
+//! pkg/registry/core/secret/strategy.go). The messages are those of Go's `tls.X509KeyPair`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,11 +1,12 @@
-//! Garbage collection by `metadata.ownerReferences`, as in kube-controller-manager: dependents are deleted after their
-//! owners.
+//! Garbage collection by `metadata.ownerReferences`, as in kube-controller-manager: dependents are deleted
+//! after their owners.
 //!
-//! An index of owners and dependents follows the store's watches. An object whose owners are all gone is deleted; if some
-//! remain, it loses the references to the others. Owners of kinds that svcnet does not serve count as present.
-//! A deletion's `propagationPolicy` becomes a finalizer: `foregroundDeletion` holds an owner until the dependents that
-//! block it are gone, `orphan` until no object names it any more. A dependent that itself waits for the owner does not block it, so a
-//! cycle of owners is deleted too. Failed operations are retried with back-off.
+//! An index of owners and dependents follows the store's watches. An object whose owners are all gone is
+//! deleted; if some remain, it loses the references to the others. Owners of kinds that svcnet does not serve
+//! count as present. A deletion's `propagationPolicy` becomes a finalizer: `foregroundDeletion` holds an
+//! owner until the dependents that block it are gone, `orphan` until no object names it any more. A dependent
+//! that itself waits for the owner does not block it, so a cycle of owners is deleted too. Failed operations
+//! are retried with back-off.
 
 mod index;
 mod queue;
@@ -104,7 +105,8 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         unlisted: stored_kinds().count(),
     };
     while !shutdown.is_cancelled() {
-        // Updates come first, so that checks see a recent index, and many changes of one object cause one check.
+        // Updates come first, so that checks see a recent index, and many changes of one object cause one
+        // check.
         for _ in 0..updates.len() {
             if let Ok(update) = updates.try_recv() {
                 collector.update(update);
@@ -158,7 +160,8 @@ struct Collector {
     registry: Arc<Registry>,
     index: Index,
     queue: Queue,
-    /// Number of kinds that are not listed yet. Nothing is checked before, because the index would lack dependents.
+    /// Number of kinds that are not listed yet. Nothing is checked before, because the index would lack
+    /// dependents.
     unlisted: usize,
 }
 
@@ -220,7 +223,8 @@ impl Collector {
         }
     }
 
-    /// Deletes an object whose owners are all gone or being deleted, or removes the references to those that are.
+    /// Deletes an object whose owners are all gone or being deleted, or removes the references to those that
+    /// are.
     async fn dependent(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
         if meta.owners.is_empty() || meta.terminating {
             return Ok(());
@@ -261,7 +265,8 @@ impl Collector {
         deleted.map(|_| ())
     }
 
-    /// Releases an owner in foreground deletion once no dependent blocks it. The index has queued the dependents themselves.
+    /// Releases an owner in foreground deletion once no dependent blocks it. The index has queued the
+    /// dependents themselves.
     async fn foreground(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
         let waiting = self.index.waiting_for(&meta.uid);
         let is_blocked = self

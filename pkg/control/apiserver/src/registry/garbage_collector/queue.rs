@@ -1,4 +1,5 @@
-//! The objects that the garbage collector has to check. Each is queued at most once, and has at most one retry deadline.
+//! The objects that the garbage collector has to check. Each is queued at most once, and has at most one
+//! retry deadline.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -44,7 +45,8 @@ impl Queue {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Schedules a retry with exponential back-off. Returns whether this is the object's first failure in a row.
+    /// Schedules a retry with exponential back-off. Returns whether this is the object's first failure in a
+    /// row.
     pub(super) fn retry(&mut self, id: &Id, now: Instant) -> bool {
         let previous = self.cancel_retry(id);
         let delay = previous.map_or(RETRY_DELAY_MIN, |delay| (delay * 2).min(RETRY_DELAY_MAX));

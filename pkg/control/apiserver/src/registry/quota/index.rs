@@ -1,7 +1,8 @@
 //! The usage of each quota, maintained incrementally.
 //!
-//! A tally lists its namespace once. Each later query first applies the store's changes since the previous one, so the result is
-//! exact, and its cost depends on the number of changes instead of the number of objects.
+//! A tally lists its namespace once. Each later query first applies the store's changes since the previous
+//! one, so the result is exact, and its cost depends on the number of changes instead of the number of
+//! objects.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -152,8 +153,8 @@ fn counted(quota: &Value, kind: &Kind, stored: &[u8]) -> Option<Value> {
     counts(quota, kind, &object).then_some(object)
 }
 
-/// When a terminating pod stops using its resources, so that the pods of an unreachable node do not block their replacements
-/// (`QuotaV1Pod` in Kubernetes).
+/// When a terminating pod stops using its resources, so that the pods of an unreachable node do not block
+/// their replacements (`QuotaV1Pod` in Kubernetes).
 fn expiry(kind: &Kind, object: &Value) -> Option<(Timestamp, String)> {
     let deleted = deletion_time(object).filter(|_| kind.graceful)?;
     let deadline = later(deleted, SignedDuration::from_secs(grace_period(object)));

@@ -1,10 +1,12 @@
 //! ResourceQuota admission.
 //!
-//! Usage comes from an index that follows the store ([`index`]), not from the quota's status, which any administrator can overwrite.
-//! Writes that increase usage hold a lock of their namespace from the check until the commit.
+//! Usage comes from an index that follows the store ([`index`]), not from the quota's status, which any
+//! administrator can overwrite. Writes that increase usage hold a lock of their namespace from the check
+//! until the commit.
 //!
-//! Servers that share an etcd do not share that lock. As kube-apiserver does, they write the new usage to the status of each charged
-//! quota, here in the object's own transaction. Of two concurrent charges one fails its compare-and-swap, and is checked again.
+//! Servers that share an etcd do not share that lock. As kube-apiserver does, they write the new usage to the
+//! status of each charged quota, here in the object's own transaction. Of two concurrent charges one fails
+//! its compare-and-swap, and is checked again.
 
 mod index;
 mod status;
@@ -83,7 +85,8 @@ impl Registry {
             .lock()
             .await;
 
-        // Each quota is read again, and before its usage: the usage then includes every charge up to the quota's revision.
+        // Each quota is read again, and before its usage: the usage then includes every charge up to the
+        // quota's revision.
         let mut writes = Vec::new();
         for increase in self.increases(quotas, request, old, new) {
             let quota = &increase.quota;
@@ -157,8 +160,8 @@ impl Increase {
     }
 }
 
-/// By how much a write increases the amounts that a quota limits. An update that moves an object into the quota's scope requests
-/// all that the object uses.
+/// By how much a write increases the amounts that a quota limits. An update that moves an object into the
+/// quota's scope requests all that the object uses.
 fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Usage {
     let counted = old.filter(|old| counts(quota, kind, old));
     let before = counted.map(|old| usage(kind, old)).unwrap_or_default();

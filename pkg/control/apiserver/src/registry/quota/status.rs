@@ -99,7 +99,8 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
     let (mut hard, mut shown) = (Map::new(), Map::new());
     for (name, limit) in spec.entries("hard") {
         let amount = used.get(name).copied().unwrap_or_default();
-        // The notation of a sum depends on the order of its terms, so servers that share a store compare values.
+        // The notation of a sum depends on the order of its terms, so servers that share a store compare
+        // values.
         let stored = status["used"][name].as_str().map(Total::of);
         is_correct &= status["hard"][name] == limit
             && stored.is_some_and(|stored| !stored.exceeds(amount) && !amount.exceeds(stored));

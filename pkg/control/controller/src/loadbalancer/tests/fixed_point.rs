@@ -1,6 +1,6 @@
-//! After any changes, every Service has the addresses that it may have. The rules are written a second time here, after
-//! MetalLB's (internal/allocator/allocator.go: `checkSharing`, `isPoolCompatibleWithService`, `findBestPoolForService`), and
-//! read only the objects.
+//! After any changes, every Service has the addresses that it may have. The rules are written a second time
+//! here, after MetalLB's (internal/allocator/allocator.go: `checkSharing`, `isPoolCompatibleWithService`,
+//! `findBestPoolForService`), and read only the objects.
 
 use std::collections::VecDeque;
 

@@ -146,8 +146,8 @@ impl Inquiry<'_> {
     }
 }
 
-/// `lost` has the failed paths from the ingresses of `nodes` nodes to the endpoints, and `broken` the ingresses that the client does
-/// not reach.
+/// `lost` has the failed paths from the ingresses of `nodes` nodes to the endpoints, and `broken` the
+/// ingresses that the client does not reach.
 fn outcome(
     resolution: &Resolution,
     nodes: usize,

@@ -1,7 +1,8 @@
 //! Real images, from the containerd or podman of this machine: `svcnet lab up --containers`.
 //!
-//! The engine pulls, stores and mounts an image, with the user's own registries and credentials. The container runs in the same sandbox as
-//! any other of the lab, with that mount as its root, so it needs neither a runtime nor a kubelet on each node.
+//! The engine pulls, stores and mounts an image, with the user's own registries and credentials. The
+//! container runs in the same sandbox as any other of the lab, with that mount as its root, so it needs
+//! neither a runtime nor a kubelet on each node.
 //!
 //! ```text
 //! DIRECTORY/

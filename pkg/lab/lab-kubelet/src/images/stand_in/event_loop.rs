@@ -1,4 +1,5 @@
-//! Serves all connections of a stand-in on one thread. While no client is connected, it waits without a timer.
+//! Serves all connections of a stand-in on one thread. While no client is connected, it waits without a
+//! timer.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;

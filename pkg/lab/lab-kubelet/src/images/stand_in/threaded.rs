@@ -1,4 +1,5 @@
-//! Serves TLS and gRPC on the same ports as HTTP, because the stand-in for an unknown image cannot know which one its probes use.
+//! Serves TLS and gRPC on the same ports as HTTP, because the stand-in for an unknown image cannot know which
+//! one its probes use.
 //!
 //! Each such connection gets a thread, so that the event loop stays simple and an idle stand-in has only one.
 

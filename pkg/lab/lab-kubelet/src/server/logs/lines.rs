@@ -1,4 +1,5 @@
-//! Lines of a container's log file: `TIME stdout|stderr F|P TEXT`. `P` marks a part of a line, whose rest follows.
+//! Lines of a container's log file: `TIME stdout|stderr F|P TEXT`. `P` marks a part of a line, whose rest
+//! follows.
 
 use jiff::Timestamp;
 

@@ -26,7 +26,8 @@ const HEADERS: u32 = 8;
 
 /// The reset status `REFUSED_STREAM`: the stream was not processed.
 const REFUSED: u32 = 3;
-/// A header block without headers: an uncompressed block of four bytes, and an empty one that makes the reader deliver it.
+/// A header block without headers: an uncompressed block of four bytes, and an empty one that makes the
+/// reader deliver it.
 const NO_HEADERS: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
 /// The beginning of a zlib stream.
 const ZLIB: [u8; 2] = [0x78, 1];

@@ -7,7 +7,8 @@ use flate2::{Decompress, FlushDecompress, Status};
 /// Limit on the headers of a frame, in bytes. kubectl sends fewer than 100.
 const HEADERS_MAX: usize = 16 << 10;
 
-/// The dictionary with which clients compress (SPDY/3, section 2.6.10.1): these names, each after its length, then the text.
+/// The dictionary with which clients compress (SPDY/3, section 2.6.10.1): these names, each after its length,
+/// then the text.
 const NAMES: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language accept-ranges age allow \
     authorization cache-control connection content-base content-encoding content-language content-length content-location content-md5 \
     content-range content-type date etag expect expires from host if-match if-modified-since if-none-match if-range \

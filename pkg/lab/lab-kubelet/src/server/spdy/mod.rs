@@ -1,7 +1,7 @@
 //! SPDY/3.1, as kubectl up to 1.29 speaks it for commands, and every kubectl for port-forward.
 //!
-//! The other side is always moby/spdystream. It sends no WINDOW_UPDATE and expects none, opens all streams itself, and waits for the
-//! reply to each.
+//! The other side is always moby/spdystream. It sends no WINDOW_UPDATE and expects none, opens all streams
+//! itself, and waits for the reply to each.
 
 mod connection;
 mod frames;

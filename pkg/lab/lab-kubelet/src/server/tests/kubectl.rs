@@ -162,8 +162,8 @@ impl Cluster {
     }
 }
 
-/// The kubectls of this machine between which the protocols changed, and the newest one. They are beside the one on the PATH, as
-/// `kubectl.1.NN`.
+/// The kubectls of this machine between which the protocols changed, and the newest one. They are beside the
+/// one on the PATH, as `kubectl.1.NN`.
 fn kubectls() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut found = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));

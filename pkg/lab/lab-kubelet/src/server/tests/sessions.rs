@@ -213,7 +213,8 @@ impl Spdy {
         self.client.write_all(&encode(frame)).await.unwrap();
     }
 
-    /// What the server sends until these streams have ended. The reader cannot be kept, as it may not be cancelled.
+    /// What the server sends until these streams have ended. The reader cannot be kept, as it may not be
+    /// cancelled.
     async fn until_ended(&mut self, mut streams: Vec<u32>) -> BTreeMap<u32, Vec<u8>> {
         let mut reader = Reader::new(&mut self.client);
         let mut got: BTreeMap<u32, Vec<u8>> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Expected answers by section of the Kubernetes DNS specification, and a comparison of updated zones with new ones.
+//! Expected answers by section of the Kubernetes DNS specification, and a comparison of updated zones with
+//! new ones.
 
 mod cluster;
 mod incremental;

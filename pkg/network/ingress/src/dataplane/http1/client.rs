@@ -44,8 +44,8 @@ impl Backend {
         }
     }
 
-    /// Whether the connection can accept a request. For requests that must not be sent twice, `check_socket` also
-    /// checks the socket's state in the kernel.
+    /// Whether the connection can accept a request. For requests that must not be sent twice, `check_socket`
+    /// also checks the socket's state in the kernel.
     pub(in crate::dataplane) fn is_open(&mut self, check_socket: bool) -> bool {
         self.connection.is_idle(check_socket)
     }

@@ -130,8 +130,8 @@ impl Connection {
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
-    /// Whether the peer has neither closed the connection nor sent anything. With `check_socket`, also checks the kernel's state,
-    /// because the runtime may not have seen the latest event.
+    /// Whether the peer has neither closed the connection nor sent anything. With `check_socket`, also checks
+    /// the kernel's state, because the runtime may not have seen the latest event.
     pub(super) fn is_idle(&mut self, check_socket: bool) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         if !self.received.is_empty() || self.poll_receive(&mut context).is_ready() {

@@ -1,8 +1,8 @@
-//! HTTP/1 for clients and backends. One task serves a client's connection and the backend's: it reads a head, edits it,
-//! writes it, and relays the bodies without channels or further tasks.
+//! HTTP/1 for clients and backends. One task serves a client's connection and the backend's: it reads a head,
+//! edits it, writes it, and relays the bodies without channels or further tasks.
 //!
-//! Framing is strict, to prevent request smuggling (RFC 9112, section 11.2). Heads and chunks are always generated, never
-//! copied.
+//! Framing is strict, to prevent request smuggling (RFC 9112, section 11.2). Heads and chunks are always
+//! generated, never copied.
 //!
 //! HTTP/2 goes through hyper, which is also the reference that the fuzz targets compare this module with.
 

@@ -203,7 +203,8 @@ impl Client {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Polls for the next request head. With `release_buffers`, the connection holds no buffer while it waits.
+    /// Polls for the next request head. With `release_buffers`, the connection holds no buffer while it
+    /// waits.
     fn poll_head(
         &self,
         context: &mut Context<'_>,
@@ -376,8 +377,8 @@ impl Client {
         timeout(DRAIN_TIMEOUT, skipped).await.unwrap_or(false)
     }
 
-    /// Closes the connection gracefully: reads until the client has closed it too, because the kernel resets connections
-    /// with unread data, and the client could then lose the response.
+    /// Closes the connection gracefully: reads until the client has closed it too, because the kernel resets
+    /// connections with unread data, and the client could then lose the response.
     async fn close(&self) {
         let is_read = self.has_read_body() && self.lock().received.is_empty();
         let closed = async {

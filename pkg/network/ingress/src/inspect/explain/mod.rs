@@ -65,8 +65,8 @@ impl Objects {
     }
 }
 
-/// Without a client, source ranges are shown but not applied. `denied` returns why NetworkPolicies deny connections from
-/// the ingress to an endpoint.
+/// Without a client, source ranges are shown but not applied. `denied` returns why NetworkPolicies deny
+/// connections from the ingress to an endpoint.
 pub fn explain(
     view: &View,
     url: &str,

@@ -1,4 +1,5 @@
-//! The result of explaining a URL as data, so that `svcnet why` can check the network on both sides of the ingress.
+//! The result of explaining a URL as data, so that `svcnet why` can check the network on both sides of the
+//! ingress.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -117,7 +117,8 @@ impl Reader<'_> {
         word.to_string()
     }
 
-    /// The words in the parentheses of an `if`. The last one may be a regular expression that contains parentheses.
+    /// The words in the parentheses of an `if`. The last one may be a regular expression that contains
+    /// parentheses.
     fn condition(&mut self) -> Result<Vec<String>, String> {
         let (mut quote, mut before) = (None, ' ');
         let end = self.rest.find(|c: char| {

@@ -78,8 +78,8 @@ impl Annotations {
         without.unwrap_or(&self.settings)
     }
 
-    /// The refused annotation that closes the paths of the Ingress. As in ingress-nginx, snippets have no effect where they are
-    /// not allowed.
+    /// The refused annotation that closes the paths of the Ingress. As in ingress-nginx, snippets have no
+    /// effect where they are not allowed.
     pub fn closed_by(&self, snippets: bool) -> Option<&Finding> {
         let closes = |finding: &&Finding| matches!(finding.effect, Effect::Refused { closes: true, .. });
         let mut applying = self

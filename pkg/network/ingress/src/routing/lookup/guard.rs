@@ -28,8 +28,8 @@ impl RouteMatch<'_> {
         }
     }
 
-    /// Whether nginx would choose a snippet's location over that of the Ingress. Regular expressions have lower precedence
-    /// here, even where nginx tries them first: the snippet's author wanted its restriction.
+    /// Whether nginx would choose a snippet's location over that of the Ingress. Regular expressions have
+    /// lower precedence here, even where nginx tries them first: the snippet's author wanted its restriction.
     fn is_more_specific(&self, location: &LocationMatch) -> bool {
         match (location, &self.route.matcher) {
             (LocationMatch::Exact(_), _) => true,

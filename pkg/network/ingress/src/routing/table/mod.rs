@@ -1,5 +1,5 @@
-//! The routing table, in which each request is looked up. A change creates a new table, which replaces the old one
-//! atomically and shares its unchanged parts.
+//! The routing table, in which each request is looked up. A change creates a new table, which replaces the
+//! old one atomically and shares its unchanged parts.
 
 pub mod gateway_port;
 mod host_names;
@@ -32,8 +32,8 @@ pub use host_names::HostNames;
 pub struct Table {
     /// The hosts, keyed by host name, by wildcard (`*.a.b`), or by the empty name for rules without a host.
     pub names: HostNames,
-    /// The `defaultBackend` of an Ingress without rules, or the Service of `--default-backend-service`, for requests
-    /// that no rule matches.
+    /// The `defaultBackend` of an Ingress without rules, or the Service of `--default-backend-service`, for
+    /// requests that no rule matches.
     pub fallback: Option<Route>,
     /// The Service of `--default-backend-service`.
     pub default_backend: Option<Arc<Backend>>,
@@ -277,8 +277,8 @@ impl Table {
         }
     }
 
-    /// Whether an Ingress serves the wildcard above a request's host with a wildcard certificate. As in ingress-nginx, a wildcard
-    /// in a certificate alone is not enough.
+    /// Whether an Ingress serves the wildcard above a request's host with a wildcard certificate. As in
+    /// ingress-nginx, a wildcard in a certificate alone is not enough.
     pub(crate) fn has_wildcard_tls(&self, request: &Request<'_>) -> bool {
         // The first check saves two allocations per request on a cluster without TLS.
         !self.certificates.is_empty()

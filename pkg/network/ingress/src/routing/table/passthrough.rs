@@ -25,7 +25,8 @@ impl Passthrough {
         self.0.is_empty()
     }
 
-    /// The backend of the most specific TLSRoute for a server name, or why there is none. See [`pick`] for `dice`.
+    /// The backend of the most specific TLSRoute for a server name, or why there is none. See [`pick`] for
+    /// `dice`.
     pub fn find(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
         let found = hostnames(name).find_map(|hostname| self.0.get(&hostname))?;
         match found {
@@ -53,8 +54,8 @@ impl Passthrough {
 }
 
 impl Table {
-    /// The backend for TLS connections with a server name, or why there is none. `None` if the ingress terminates the
-    /// connections. See [`pick`] for `dice`.
+    /// The backend for TLS connections with a server name, or why there is none. `None` if the ingress
+    /// terminates the connections. See [`pick`] for `dice`.
     pub fn pass_through(&self, name: &str, dice: f64) -> Option<Result<&Arc<Backend>, &str>> {
         let listed = hostnames(name).filter_map(|hostname| self.passthrough.0.get_key_value(&hostname));
         let mut applying = listed.filter(|(hostname, entry)| match entry {

@@ -69,7 +69,8 @@ impl Routes {
         self.0.keys()
     }
 
-    /// The route for a request to a host, with the hostname under which it is listed. `path` is the normalised one.
+    /// The route for a request to a host, with the hostname under which it is listed. `path` is the
+    /// normalised one.
     pub fn find(&self, request: &Request<'_>, host: &str, path: &str) -> Option<(&str, &Route, Captures)> {
         let listed = hostnames(host).filter_map(|name| self.0.get_key_value(&name));
         let mut found = listed.filter_map(|(name, routes)| {

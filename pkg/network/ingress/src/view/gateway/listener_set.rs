@@ -34,7 +34,8 @@ impl View {
         allowed.is_some_and(|allowed| self.includes(allowed, &key.namespace, &set.namespace))
     }
 
-    /// The listeners of a Gateway, each with its ListenerSet, by precedence: its own, then those of the oldest set.
+    /// The listeners of a Gateway, each with its ListenerSet, by precedence: its own, then those of the
+    /// oldest set.
     pub fn listeners<'v>(
         &'v self,
         key: &ObjectKey,

@@ -58,7 +58,8 @@ pub(crate) struct ReferencedObjects {
     receiver: mpsc::Receiver<Found>,
     watches: HashMap<Name, AbortOnDropHandle<()>>,
     unavailable: HashMap<Name, Unavailable>,
-    /// The objects that were needed at startup and have been unknown since. `None` before the first [`Self::watch`].
+    /// The objects that were needed at startup and have been unknown since. `None` before the first
+    /// [`Self::watch`].
     unknown_since_start: Option<HashSet<Name>>,
 }
 
@@ -122,8 +123,9 @@ impl ReferencedObjects {
         })
     }
 
-    /// An object that running nodes have, and this one has lacked since it started. Objects that are referred to later do not
-    /// count: if the server fails at that moment, all nodes lack them, and must keep serving the other hosts.
+    /// An object that running nodes have, and this one has lacked since it started. Objects that are referred
+    /// to later do not count: if the server fails at that moment, all nodes lack them, and must keep serving
+    /// the other hosts.
     pub(crate) fn unknown_since_start(&self) -> Option<&Name> {
         self.unknown_since_start.iter().flatten().min()
     }
@@ -289,7 +291,8 @@ async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender:
             }
         };
 
-        // After a denial, the watcher would resume without a list, and never deliver the unchanged object again.
+        // After a denial, the watcher would resume without a list, and never deliver the unchanged object
+        // again.
         let is_revoked = unavailable.is_none() && found.is_err();
         unavailable = found.as_ref().err().copied();
         if let Some(file) = &file {

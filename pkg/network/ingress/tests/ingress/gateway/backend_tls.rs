@@ -5,7 +5,8 @@ use crate::world::{C, signed, signed_with};
 
 const CA: &str = "caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]";
 
-/// A route to the Service `c`, whose pod has a certificate for `*.pod.test` from the authority in the ConfigMap `ca`.
+/// A route to the Service `c`, whose pod has a certificate for `*.pod.test` from the authority in the
+/// ConfigMap `ca`.
 fn serve(s: &mut Site<'_>, clients: Option<&str>) {
     let (authority, certificate, key) = signed_with("*.pod.test", &["spiffe://test/c"]);
     tls_pod(C, (&certificate, &key), clients);

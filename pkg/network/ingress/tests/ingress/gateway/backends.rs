@@ -20,7 +20,8 @@ fn http2_pod(s: &mut Site<'_>, port: serde_json::Value) {
     s.w.cluster.service("c", json!({"ports": [port]}));
 }
 
-/// The Service `c`, whose pod fails as `/HOW/TIMES` says, and then succeeds. Returns the number of its requests.
+/// The Service `c`, whose pod fails as `/HOW/TIMES` says, and then succeeds. Returns the number of its
+/// requests.
 fn failing_pod(s: &mut Site<'_>) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let seen = count.clone();

@@ -69,7 +69,8 @@ fn each_port_accepts_the_clients_of_its_authorities() {
             ["a a refused", "a a a"]
         );
 
-        // Ingresses may share the port of the nodes, so that requests are rejected there instead of handshakes.
+        // Ingresses may share the port of the nodes, so that requests are rejected there instead of
+        // handshakes.
         s.has_pool = false;
         serve(
             s,

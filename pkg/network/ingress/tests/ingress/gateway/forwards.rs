@@ -1,4 +1,5 @@
-//! TCPRoutes and UDPRoutes: the endpoints that the kernel gets for each port. The lab's tests send packets through them.
+//! TCPRoutes and UDPRoutes: the endpoints that the kernel gets for each port. The lab's tests send packets
+//! through them.
 
 use serde_json::{Value, json};
 use svcnet_ingress::gateway::attach::attach;
@@ -8,7 +9,8 @@ use svcnet_runtime::Index;
 
 use super::site::{Site, key, site};
 
-/// Runs a test for TCP and for UDP, with listeners `one` at port 1001 and `two` at 1002, and the kind of their routes.
+/// Runs a test for TCP and for UDP, with listeners `one` at port 1001 and `two` at 1002, and the kind of
+/// their routes.
 fn both(test: impl Fn(&mut Site<'_>, &str) + Sync) {
     for protocol in ["TCP", "UDP"] {
         site(|s| {

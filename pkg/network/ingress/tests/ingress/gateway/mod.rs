@@ -1,4 +1,5 @@
-//! The Gateway API: what the conformance tests of kubernetes-sigs/gateway-api expect, as setup, request and outcome.
+//! The Gateway API: what the conformance tests of kubernetes-sigs/gateway-api expect, as setup, request and
+//! outcome.
 
 mod addresses;
 mod attachment;

@@ -44,7 +44,8 @@ pub(super) struct Site<'w> {
     files: tempfile::TempDir,
 }
 
-/// Runs a test with the Gateway `g`, which listens for HTTP at port 80, and the Secret `s` with a certificate for `*.test`.
+/// Runs a test with the Gateway `g`, which listens for HTTP at port 80, and the Secret `s` with a certificate
+/// for `*.test`.
 pub(super) fn site(test: impl FnOnce(&mut Site<'_>) + Send) {
     world(|w| {
         let mut site = Site {
@@ -79,7 +80,8 @@ fn parse(spec: &str) -> Value {
 }
 
 impl Site<'_> {
-    /// Creates or replaces `KIND NAME` as the API server does. Gateways have svcnet's class, and others the parent `g` by default.
+    /// Creates or replaces `KIND NAME` as the API server does. Gateways have svcnet's class, and others the
+    /// parent `g` by default.
     pub(super) fn apply(&mut self, object: &str, spec: &str) {
         let (kind, name) = object.split_once(' ').unwrap();
         let (key, mut spec) = (key(name), parse(spec));
@@ -145,7 +147,8 @@ impl Site<'_> {
             .endpoints_at(name, "web", pod.port(), &[(&pod.ip().to_string(), true, true)]);
     }
 
-    /// A Secret with a certificate, and a ConfigMap of the same name with its authority. Returns curl's options to use it.
+    /// A Secret with a certificate, and a ConfigMap of the same name with its authority. Returns curl's
+    /// options to use it.
     pub(super) fn certificate(&mut self, name: &str, host: &str) -> [String; 4] {
         let (authority, certificate, key) = signed(host);
         self.w
@@ -231,7 +234,8 @@ impl Site<'_> {
         Response::parse(&response)
     }
 
-    /// For each request, which `; ` separates: the name of the pod, or status and location. 0 stands for no response.
+    /// For each request, which `; ` separates: the name of the pod, or status and location. 0 stands for no
+    /// response.
     pub(super) fn get(&self, at: &str, requests: &str) -> String {
         let outcomes = requests
             .split("; ")
@@ -292,7 +296,8 @@ impl Site<'_> {
         write.map_or(Value::Null, |write| write.status)
     }
 
-    /// Asserts conditions, written as `TYPE=STATUS[:REASON]`, of `KIND NAME[ /POINTER]`, and that all are of its latest generation.
+    /// Asserts conditions, written as `TYPE=STATUS[:REASON]`, of `KIND NAME[ /POINTER]`, and that all are of
+    /// its latest generation.
     #[track_caller]
     pub(super) fn says(&self, place: &str, wanted: &str) {
         let (object, pointer) = place
@@ -352,7 +357,8 @@ fn outcome(response: &Response) -> String {
     }
 }
 
-/// A server for HTTPS that responds with `tls:SERVER_NAME`. With an authority, it requires a certificate that this has signed.
+/// A server for HTTPS that responds with `tls:SERVER_NAME`. With an authority, it requires a certificate that
+/// this has signed.
 pub(super) fn tls_pod(address: &str, (certificate, key): (&str, &str), authority: Option<&str>) {
     let provider = Arc::new(default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());

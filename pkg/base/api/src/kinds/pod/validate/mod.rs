@@ -229,7 +229,8 @@ mod tests {
         }
     }
 
-    /// `refusals.json` has what kube-apiserver 1.34.3 answered to pods of one container, most of which cannot run.
+    /// `refusals.json` has what kube-apiserver 1.34.3 answered to pods of one container, most of which cannot
+    /// run.
     #[test]
     fn pods_are_refused_as_in_kubernetes() {
         let rows: Vec<Value> = serde_json::from_str(include_str!("refusals.json")).unwrap();

@@ -1,4 +1,5 @@
-//! `spec.os`. Pod Security exempts Windows pods from checks of fields that only Linux has, and relies on these rules to refuse them.
+//! `spec.os`. Pod Security exempts Windows pods from checks of fields that only Linux has, and relies on
+//! these rules to refuse them.
 
 use crate::field::FieldError;
 use crate::rules::Field;
