@@ -14,6 +14,7 @@ fn main() {
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         name_commit();
         warn_if_dynamic();
+        fold_identical_code();
     }
 }
 
@@ -74,5 +75,34 @@ fn warn_if_dynamic() {
             "cargo::warning=this svcnet needs shared libraries, starts slower and uses more memory than the released one: \
              docs/install.md gives the flags for `cargo install`"
         );
+    }
+}
+
+/// Has the linker merge functions with identical machine code, mostly instances of generic code.
+///
+/// GNU ld lacks the option, so it is only passed to rustc's own LLD: the default linker on x86-64 in toolchains
+/// from rustup, but not in those of most distributions.
+fn fold_identical_code() {
+    const TARGET: &str = "x86_64-unknown-linux-gnu";
+
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let has_other_linker = env::var_os("RUSTC_LINKER").is_some()
+        || ["linker", "fuse-ld", "link-self-contained"]
+            .iter()
+            .any(|flag| flags.contains(flag));
+    if has_other_linker || !env::var("TARGET").is_ok_and(|target| target == TARGET) {
+        return;
+    }
+
+    let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
+    let Ok(output) = Command::new(rustc).args(["--print", "sysroot"]).output() else {
+        return;
+    };
+    let sysroot = Path::new(String::from_utf8_lossy(&output.stdout).trim()).to_path_buf();
+    if sysroot
+        .join(format!("lib/rustlib/{TARGET}/bin/gcc-ld/ld.lld"))
+        .exists()
+    {
+        println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
     }
 }

@@ -77,7 +77,7 @@ impl SigningKey {
         })
     }
 
-    /// A token with these claims. Fails only if the system gives no random numbers.
+    /// A token with these claims. Fails only if the random number generator fails.
     pub(crate) fn sign(&self, claims: &Value) -> Option<String> {
         let head = json!({"alg": ALGORITHM, "kid": self.id});
         let [head, claims] = [&head, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
@@ -113,7 +113,7 @@ impl SigningKey {
 }
 
 fn no_random() -> CommitError {
-    CommitError::Unavailable("the system gives no random numbers".into())
+    CommitError::Unavailable("the random number generator failed".into())
 }
 
 /// A new key, plain and encrypted.

@@ -9,7 +9,8 @@ pub(crate) mod policies;
 #[cfg_attr(not(feature = "ingress"), path = "../without_ingress/routes.rs")]
 pub(crate) mod routes;
 mod services;
-#[cfg(all(test, feature = "ingress"))]
+#[cfg(test)]
+#[cfg(feature = "ingress")]
 mod tests;
 
 use std::collections::HashMap;
