@@ -1,0 +1,452 @@
+//! Where a setting comes from: flag, environment, configuration file or default, in this order.
+//!
+//! Every flag of a role is also an environment variable (`SVCNET_` and its name in capitals) and a key of the
+//! configuration file. [`GivenSettings::parse`] arranges that for all flags at once: it names the variables
+//! and makes the file's values the flags' defaults, so that clap parses all of them into the same types.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
+use std::ffi::OsString;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use clap::builder::ValueParser;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, ArgMatches, Command};
+use serde_json::Value;
+
+use crate::k3s;
+
+/// The configuration file that is read if it exists, unless `--config` specifies another.
+pub(crate) const DEFAULT_FILE: &str = "/etc/svcnet/config.yaml";
+
+/// Invalid configuration: one line for each problem.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) struct ConfigError(pub(crate) Vec<String>);
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.as_slice() {
+            [only] => f.write_str(only),
+            all => {
+                write!(f, "the configuration has {} problems:", all.len())?;
+                all.iter().try_for_each(|line| write!(f, "\n  {line}"))
+            }
+        }
+    }
+}
+
+/// Whether a configuration file that the user names must exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileRequirement {
+    MustExist,
+    /// Used by `config set`, which creates the file.
+    MayBeMissing,
+}
+
+/// The configuration file.
+#[derive(Debug, Clone, Default)]
+struct File {
+    path: PathBuf,
+    values: BTreeMap<String, String>,
+}
+
+impl File {
+    /// Reads the file that the arguments or the environment name, else [`DEFAULT_FILE`] if it exists.
+    fn read(args: &[OsString], command: &Command, named: FileRequirement) -> Result<Self, ConfigError> {
+        let name = config_path_in(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
+        let may_be_missing = name.is_none() || named == FileRequirement::MayBeMissing;
+        let path = name.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
+        match svcnet_text::read(&path) {
+            Ok(text) => Self::parse(&path, &text, &flags_of_all_roles(command)),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound && may_be_missing => Ok(Self {
+                path,
+                values: BTreeMap::new(),
+            }),
+            Err(e) => Err(ConfigError(vec![format!("{} (--config): {e}", path.display())])),
+        }
+    }
+
+    fn parse(path: &Path, text: &str, flags: &BTreeSet<String>) -> Result<Self, ConfigError> {
+        let shown = path.display();
+        let read: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
+            let mut lines = vec![format!("{shown}: {}", yaml_error(&error))];
+            lines.extend(svcnet_text::odd_blank(text).map(|hint| format!("{shown}: {hint}")));
+            ConfigError(lines)
+        })?;
+        let mut problems = Vec::new();
+        let mut values = BTreeMap::new();
+        for (key, value) in read.unwrap_or_default() {
+            if !flags.contains(&key) {
+                let similar = || nearest(&key, flags).map(|near| format!("did you mean {near}?"));
+                let hint = k3s::hint(&key, "").or_else(similar).unwrap_or_else(|| {
+                    "`svcnet server --help` and `svcnet agent --help` list the keys".to_string()
+                });
+                problems.push(format!("{shown}: unknown key {key}: {hint}"));
+            } else if let Some(text) = text_of(&value) {
+                values.insert(key, text);
+            } else if !value.is_null() {
+                problems.push(format!(
+                    "{shown}: {key}: must be one value or a list of plain values"
+                ));
+            }
+        }
+        if problems.is_empty() {
+            Ok(Self {
+                path: path.to_path_buf(),
+                values,
+            })
+        } else {
+            Err(ConfigError(problems))
+        }
+    }
+}
+
+/// Formats a YAML error for users; the library's default messages are meant for programmers.
+fn yaml_error(error: &serde_saphyr::Error) -> String {
+    match error.without_snippet() {
+        serde_saphyr::Error::DuplicateMappingKey {
+            key: Some(key),
+            location,
+        } => format!(
+            "line {}: {key} is set twice: remove one, or give several values as a list",
+            location.line()
+        ),
+        _ => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
+    }
+}
+
+/// Converts a YAML value to the text that its flag would accept.
+fn text_of(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Array(items) => {
+            let items = items
+                .iter()
+                .map(|item| if item.is_array() { None } else { text_of(item) });
+            Some(items.collect::<Option<Vec<String>>>()?.join(","))
+        }
+        Value::Null | Value::Object(_) => None,
+    }
+}
+
+/// Finds the value of `--config`, which is needed before the arguments can be parsed.
+fn config_path_in(args: &[OsString]) -> Option<PathBuf> {
+    let mut args = args.iter().take_while(|arg| *arg != "--");
+    while let Some(arg) = args.next() {
+        if arg == "--config" {
+            return args.next().map(PathBuf::from);
+        }
+        if let Some(path) = arg.to_str().and_then(|arg| arg.strip_prefix("--config=")) {
+            return Some(path.into());
+        }
+    }
+    None
+}
+
+/// Whether the command reads the environment and the configuration file.
+pub(crate) fn takes_settings(command: &Command) -> bool {
+    command
+        .get_arguments()
+        .any(|arg| arg.get_long() == Some("config"))
+}
+
+/// Returns the flag's name, unless it takes no value: switches such as `--dry-run` are not settings.
+fn setting(arg: &Arg) -> Option<String> {
+    let flag = arg.get_long().filter(|_| arg.get_action().takes_values());
+    flag.map(str::to_string)
+}
+
+fn flags_of_all_roles(command: &Command) -> BTreeSet<String> {
+    let roles = command.get_subcommands().filter(|role| takes_settings(role));
+    let flags = roles.flat_map(Command::get_arguments).filter_map(setting);
+    flags.filter(|flag| flag != "config").collect()
+}
+
+fn variable(flag: &str) -> String {
+    format!("SVCNET_{}", flag.to_uppercase().replace('-', "_"))
+}
+
+/// Which settings were given, and where.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GivenSettings {
+    /// Flags on the command line.
+    flags: BTreeSet<String>,
+    /// None for commands that read neither the environment nor the file.
+    file: Option<File>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source<'a> {
+    Flag,
+    Environment,
+    File(&'a Path),
+}
+
+impl GivenSettings {
+    /// Reads the configuration file only for commands with `--config`: a broken one does not stop `svcnet
+    /// lab`.
+    pub(crate) fn read(
+        args: &[OsString],
+        command: &Command,
+        named: FileRequirement,
+    ) -> Result<Self, ConfigError> {
+        let role = args.get(1).and_then(|role| command.find_subcommand(role));
+        let file = role
+            .filter(|role| takes_settings(role))
+            .map(|_| File::read(args, command, named));
+        Ok(Self::new(args, file.transpose()?))
+    }
+
+    fn new(args: &[OsString], file: Option<File>) -> Self {
+        let words = args.iter().take_while(|arg| *arg != "--");
+        let flags = words.filter_map(|word| word.to_str()?.strip_prefix("--"));
+        Self {
+            flags: flags
+                .map(|flag| flag.split('=').next().unwrap_or(flag).to_string())
+                .collect(),
+            file,
+        }
+    }
+
+    /// Parses the command line. Reports all invalid settings of a role together, each under the name that the
+    /// user used.
+    pub(crate) fn parse(&self, mut command: Command, args: &[OsString]) -> anyhow::Result<ArgMatches> {
+        let Some(file) = &self.file else {
+            return Ok(command.try_get_matches_from(args)?);
+        };
+        command = with_settings(command, file);
+        let args = &join_booleans(&command, args);
+
+        let mut invalid: BTreeMap<String, String> = BTreeMap::new();
+        loop {
+            match command.clone().try_get_matches_from(args) {
+                Ok(matches) if invalid.is_empty() => return Ok(matches),
+                Ok(_) => break,
+                Err(error) => match invalid_value(&error) {
+                    Some((flag, why)) if !invalid.contains_key(&flag) => {
+                        // Accept any value for this flag from here on, to find the next invalid one.
+                        command = map_settings(command, |arg, name| {
+                            if name == flag {
+                                arg.value_parser(ValueParser::os_string())
+                            } else {
+                                arg
+                            }
+                        });
+                        let line = format!("{}: {why}", self.name(&flag));
+                        invalid.insert(flag, line);
+                    }
+                    _ if invalid.is_empty() => return Err(with_k3s_hint(error).into()),
+                    _ => break,
+                },
+            }
+        }
+        Err(ConfigError(invalid.into_values().collect()).into())
+    }
+
+    fn source(&self, flag: &str) -> Option<Source<'_>> {
+        if self.flags.contains(flag) {
+            return Some(Source::Flag);
+        }
+        let file = self.file.as_ref()?;
+        if std::env::var_os(variable(flag)).is_some() {
+            return Some(Source::Environment);
+        }
+        file.values.contains_key(flag).then_some(Source::File(&file.path))
+    }
+
+    /// The configuration file, whether it exists or not.
+    pub(crate) fn path(&self) -> &Path {
+        self.file
+            .as_ref()
+            .map_or(Path::new(DEFAULT_FILE), |file| &*file.path)
+    }
+
+    /// The settings of a role that flags and the environment set, as the configuration file would spell them.
+    pub(crate) fn overrides(&self, role: &Command, matches: &ArgMatches) -> Vec<(String, String)> {
+        let settings = role.get_arguments().filter_map(|arg| Some((setting(arg)?, arg)));
+        let overrides = settings.filter(|(flag, _)| {
+            let source = self.source(flag);
+            flag != "config" && matches!(source, Some(Source::Flag | Source::Environment))
+        });
+        let value = |arg: &Arg| {
+            let values = matches.get_raw(arg.get_id().as_str())?;
+            let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+            Some(values.join(","))
+        };
+        overrides
+            .filter_map(|(flag, arg)| Some((flag, value(arg)?)))
+            .collect()
+    }
+
+    /// The configuration file if it has this key, even if a flag or the environment overrides it.
+    pub(crate) fn file_with(&self, flag: &str) -> Option<&Path> {
+        let file = self.file.as_ref()?;
+        file.values.contains_key(flag).then_some(&*file.path)
+    }
+
+    pub(crate) fn is_flag(&self, flag: &str) -> bool {
+        self.source(flag) == Some(Source::Flag)
+    }
+
+    pub(crate) fn is_from_file(&self, flag: &str) -> bool {
+        matches!(self.source(flag), Some(Source::File(_)))
+    }
+
+    /// Whether the user gave this setting, rather than leaving it to its default.
+    pub(crate) fn has(&self, flag: &str) -> bool {
+        self.source(flag).is_some()
+    }
+
+    /// The setting's name for an error message: where the user gave it, and its flag.
+    pub(crate) fn name(&self, flag: &str) -> String {
+        match self.source(flag) {
+            None | Some(Source::Flag) => format!("--{flag}"),
+            Some(Source::Environment) => format!("{} (--{flag})", variable(flag)),
+            Some(Source::File(path)) => format!("{}: {flag} (--{flag})", path.display()),
+        }
+    }
+}
+
+/// Rewrites `--flag false` as `--flag=false`. Boolean flags require the equals sign, because an optional
+/// value would otherwise consume a subcommand that follows.
+fn join_booleans(command: &Command, args: &[OsString]) -> Vec<OsString> {
+    let role = args.get(1).and_then(|role| command.find_subcommand(role));
+    let booleans = role
+        .into_iter()
+        .flat_map(Command::get_arguments)
+        .filter(|arg| arg.is_require_equals_set());
+    let booleans: Vec<String> = booleans
+        .filter_map(Arg::get_long)
+        .map(|flag| format!("--{flag}"))
+        .collect();
+
+    let mut joined: Vec<OsString> = Vec::new();
+    for arg in args {
+        match joined.last_mut() {
+            Some(last)
+                if (arg == "true" || arg == "false") && booleans.iter().any(|flag| *last == **flag) =>
+            {
+                last.push("=");
+                last.push(arg);
+            }
+            _ => joined.push(arg.clone()),
+        }
+    }
+    joined
+}
+
+/// Applies a change to every setting of every role.
+fn map_settings(command: Command, change: impl Fn(Arg, &str) -> Arg) -> Command {
+    command.mut_subcommands(|role| {
+        if !takes_settings(&role) {
+            return role;
+        }
+        role.mut_args(|arg| match setting(&arg) {
+            Some(flag) => change(arg, &flag),
+            None => arg,
+        })
+    })
+}
+
+/// Makes clap also read the settings of all roles from the environment and the file.
+fn with_settings(command: Command, file: &File) -> Command {
+    let command = command.mut_subcommands(|role| {
+        let is_role = takes_settings(&role);
+        role.args_override_self(is_role)
+    });
+    map_settings(command, |arg, flag| {
+        let arg = arg.env(variable(flag)).hide_env(true);
+        let Some(value) = file.values.get(flag) else {
+            return arg;
+        };
+
+        // `--help` prints defaults, so it must not print those of the flags that hold secrets.
+        let is_hidden = arg.is_hide_default_value_set() || arg.is_hide_env_values_set();
+        arg.default_value(value.clone())
+            .hide_default_value(is_hidden)
+            .required(false)
+    })
+}
+
+/// Replaces clap's spelling suggestion for an unknown flag with a hint, if it is a k3s flag.
+fn with_k3s_hint(mut error: clap::Error) -> clap::Error {
+    let hint = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag))) => {
+            flag.strip_prefix("--").and_then(|flag| k3s::hint(flag, "--"))
+        }
+        _ => None,
+    };
+    if let Some(hint) = hint {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![hint.into()]),
+        );
+    }
+    error
+}
+
+/// Returns the flag whose value clap rejected, and the reason.
+fn invalid_value(error: &clap::Error) -> Option<(String, String)> {
+    let context = |kind| match error.get(kind) {
+        Some(ContextValue::String(text)) => Some(text.as_str()),
+        _ => None,
+    };
+    if error.kind() != ErrorKind::ValueValidation {
+        return None;
+    }
+    // As in `--cluster-cidr <CIDR>` and `--strict-arp[=<BOOL>]`.
+    let flag = context(ContextKind::InvalidArg)?.strip_prefix("--")?;
+    let flag = flag.split([' ', '[', '=']).next()?;
+    let (value, why) = (context(ContextKind::InvalidValue)?, error.source()?.to_string());
+    // Errors of the standard library do not repeat the value.
+    let why = if why.contains('"') {
+        why
+    } else {
+        format!("{value:?}: {why}")
+    };
+    Some((flag.to_string(), why))
+}
+
+/// Collects the semantic errors in the settings of a role.
+#[derive(Debug)]
+pub(crate) struct Problems<'a> {
+    pub(crate) given: &'a GivenSettings,
+    list: Vec<String>,
+}
+
+impl<'a> Problems<'a> {
+    pub(crate) fn new(given: &'a GivenSettings) -> Self {
+        Self {
+            given,
+            list: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, flag: &str, why: impl fmt::Display) {
+        self.list.push(format!("{}: {why}", self.given.name(flag)));
+    }
+
+    /// Fails if any problem was added.
+    pub(crate) fn check(self) -> Result<(), ConfigError> {
+        if self.list.is_empty() {
+            Ok(())
+        } else {
+            Err(ConfigError(self.list))
+        }
+    }
+}
+
+/// Returns the most similar flag, if it is close enough to suggest.
+fn nearest<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
+    let near = flags
+        .iter()
+        .map(|flag| (strsim::levenshtein(word, flag), flag))
+        .min()?;
+    (near.0 <= 1 + word.len() / 4).then_some(near.1)
+}
+
+#[cfg(test)]
+mod tests;
