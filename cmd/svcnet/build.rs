@@ -1,4 +1,5 @@
-//! Embeds the commit for `svcnet version`, and warns about builds without the flags in `.cargo/config.toml`.
+//! Embeds the commit for `svcnet version`, sets linker options, and warns about builds without the flags in
+//! `.cargo/config.toml`.
 
 use std::env;
 use std::path::Path;

@@ -1,4 +1,3 @@
-
 use svcnet_api::types::CidrList;
 
 use super::*;

@@ -46,7 +46,7 @@ impl<'a> From<&'a Lease> for IsolatedContainer<'a> {
 
 /// Enforces policies on containers. The daemon calls it from threads that may block.
 pub trait Isolation: fmt::Debug + Send + Sync {
-    /// Whether the API has this pod with this uid. If so, it is not [late](Subject::late), and the daemon
+    /// Whether the API has this pod with this uid. If so, it is not [late](IsolatedContainer::late), and the daemon
     /// need not query the API.
     fn knows(&self, pod: &PodRef) -> bool;
 
