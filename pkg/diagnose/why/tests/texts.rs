@@ -411,7 +411,7 @@ fn the_way_to_the_node_is_broken() {
             w.hop().tunnel.as_mut().unwrap().below = Route::Along(Box::new(failed));
         }),
         "the node n2 is not responding: no host has 172.30.0.12 on eth0\n\
-         hint: is the node n2 is up and connected\n"
+         hint: check that the node n2 is up and connected\n"
     );
     assert_eq!(
         broken(&|w| {

@@ -104,7 +104,7 @@ fn replies_leave_through_another_interface() {
         end(&world.why("198.51.100.7", "web:80")),
         "requests for 203.0.113.240 arrive on eth1, but n3 sends the replies to 198.51.100.7 through eth0 (gateway \
          172.30.0.1), where routers may drop them\n\
-         hint: give eth1 of n3 , which svcnet uses for such replies: ip route add default via ROUTER dev eth1 \
+         hint: add a separate default route for eth1 on n3, which svcnet uses for such replies: ip route add default via ROUTER dev eth1 \
          metric 1000\n"
     );
     world.seen.reply.as_mut().unwrap().gateway = None;
