@@ -147,7 +147,7 @@ mod tests {
     fn a_process_with_several_threads_is_not_forked() {
         // The harness runs each test in a thread of its own.
         let error = std::thread::scope(|scope| scope.spawn(fork).join().unwrap().unwrap_err());
-        assert!(error.to_string().contains("threads"), "{error}");
+        assert!(error.to_string().contains("multithreaded"), "{error}");
     }
 
     #[test]

@@ -492,7 +492,7 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
     // The endpoints on another silent node are excluded, too.
     world.seen.faults = vec![fault(ProbeTarget::Peer { node: "n2".into() })];
     world.seen.probe = Some(ProbeResult::Failed("no answer in 4 s".into()));
-    assert!(end(&world.why("visitor", "web:80")).starts_with("n2 does not respond to pings"));
+    assert!(end(&world.why("visitor", "web:80")).starts_with("n2 does not answer pings"));
     // Only the other endpoint can have refused it.
     world.seen.probe = Some(ProbeResult::Refused);
     assert!(
@@ -502,7 +502,7 @@ fn results_of_the_agents_probes_count_unless_a_connection_succeeds() {
     world.seen.probe = None;
     let text = world.why("visitor", "web:80");
     assert!(
-        text.ends_with("\nreaches web2 on n3 (one of 2)\nbut not web1 on n2: n2 does not respond to pings from the pod network: \
+        text.ends_with("\nreaches web2 on n3 (one of 2)\nbut not web1 on n2: n2 does not answer pings from the pod network: \
          run `svcnet status` on n2\n"),
         "{text}"
     );
