@@ -6,8 +6,7 @@ use flate2::read::GzDecoder;
 use svcnet_api::gateway::GROUP;
 use svcnet_api::registry::kinds;
 
-/// The definitions of the project itself (kubernetes-sigs/gateway-api, Apache-2.0): `standard-install.yaml`
-/// of its release.
+/// The upstream CRDs: `standard-install.yaml` from a release of kubernetes-sigs/gateway-api (Apache-2.0).
 static DEFINITIONS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gateway-api.yaml.gz"));
 
 /// The names of the definitions that svcnet serves, as in `gateways.gateway.networking.k8s.io`.

@@ -15,7 +15,7 @@ use crate::cli::pod::PodFlags;
 /// network but outside the cluster. They share the network 172.30.0.0/24 (n1 is .11, n2 is .12, client is
 /// .100), which is isolated from the host's own.
 ///
-/// By default, pods run as processes and svcnet stands in for their images, so no container engine is needed.
+/// By default, pods run as processes and svcnet emulates their images, so no container engine is needed.
 /// `svcnet lab up --containers` runs real images. Several labs can run at once, each with its own --lab NAME.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

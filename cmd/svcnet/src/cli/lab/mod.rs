@@ -185,7 +185,7 @@ Add a canary for requests with the header `X-Beta: always`:
     --annotation=nginx.ingress.kubernetes.io/canary-by-header=X-Beta
   curl -H 'Host: shop.test' -H 'X-Beta: always' http://172.30.0.11
 
-Pods run as processes on this machine. svcnet stands in for images such as myapp and nginx;
+Pods run as processes on this machine. svcnet emulates images such as myapp and nginx;
 any other image responds with its name.
 `svcnet lab image add{option}` runs your own program.
 `svcnet lab ui{option}` shows the lab in a browser.

@@ -156,8 +156,8 @@ impl Rule {
         })
     }
 
-    /// Writes an address into the IP header, at the offset of its family. The kernel corrects the checksums
-    /// of the transport header and of IPv4's own.
+    /// Writes an address into the IP header, at the offset of its family. The kernel updates the IPv4
+    /// header checksum and the transport checksum.
     pub(super) fn set_address(self, address: IpAddr, ipv4_offset: u32, ipv6_offset: u32) -> Self {
         self.immediate(Concat::new().ip(address).as_bytes())
             .store_address(Family::of(address), ipv4_offset, ipv6_offset)
