@@ -9,7 +9,6 @@ from http_client import Requests, fetch
 from wait import until
 from workloads import reached
 
-IMAGE = "docker.io/library/svcnet:0.1.0"
 NEXT = "docker.io/library/svcnet:next"
 # Writes a line for each failed request, and at the end the number of all.
 LOOP = """
@@ -52,8 +51,9 @@ def check(cluster: Cluster) -> None:
         cluster.kubectl("exec", pod, "--", "sh", "-c", f"rm -f /tmp/stop; ({LOOP}) > /tmp/log 2>&1 &", url)
     for requests in outside:
         requests.start()
+    image = cluster.get("daemonset", "svcnet", "svcnet-system")["spec"]["template"]["spec"]["containers"][0]["image"]
     for machine in cluster.machines:
-        machine.run("ctr", "--namespace=k8s.io", "images", "tag", "--force", IMAGE, NEXT)
+        machine.run("ctr", "--namespace=k8s.io", "images", "tag", "--force", image, NEXT)
     cluster.svcnet.upgrade(NEXT)
     failures = [failure for requests in outside for failure in requests.stop()]
     for pod in inside:
