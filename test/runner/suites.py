@@ -1,5 +1,6 @@
 """The suites of test/release, in the order in which they run: short ones first, and concurrent ones together."""
 
+import os
 import shlex
 from dataclasses import replace
 
@@ -11,6 +12,7 @@ SAME_BUILD = {
     "CLIPPY_ARGS": "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
 }
 RELEASES = ("b11d89b", "f3e1f0b", "4684365")
+DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 
 
 def script(name: str, command: str, minutes: float, *programs: str, settings: tuple[str, ...] = ()) -> Suite:
@@ -36,7 +38,7 @@ SUITES = (
     script("package-cargo", "test/packages cargo", 90, "git", "kubectl"),
     tests("conformance", "test/conformance/run", 90, "SVCNET_CONFORMANCE_"),
     tests("runtimes", "test/runtimes/run", 45),
-    script("differential", "test/differential/run 30", 60),
+    script("differential", f"test/differential/run {DIFFERENTIAL_MINUTES}", 60, settings=("SVCNET_DIFFERENTIAL_",)),
     *(
         script(f"kubernetes-{family}", f"test/kubernetes/run --family {family}", 60, "containerd", "runc")
         for family in ("ipv4", "ipv6", "dual")
