@@ -61,12 +61,13 @@ class Running:
 
 
 class Runner:
-    """Runs suites in `root`. `folder` holds the results and logs for one binary."""
+    """Runs suites in `root`. `folder` holds the results and logs for one binary. `known` lists all suites."""
 
-    def __init__(self, root: Path, folder: Path, environment: Mapping[str, str]) -> None:
+    def __init__(self, root: Path, folder: Path, environment: Mapping[str, str], known: Sequence[Suite] = ()) -> None:
         self.root = root
         self.folder = folder
         self.environment = dict(environment)
+        self.all_settings = tuple(prefix for suite in known for prefix in suite.settings)
         folder.mkdir(parents=True, exist_ok=True)
 
     def log(self, suite: Suite) -> Path:
@@ -74,6 +75,11 @@ class Runner:
 
     def settings(self, suite: Suite) -> dict[str, str]:
         return {name: value for name, value in sorted(self.environment.items()) if name.startswith(suite.settings)}
+
+    def environment_of(self, suite: Suite) -> dict[str, str]:
+        """Omits the settings of other suites: a soak's length would also lengthen its short version in `all`."""
+        common = {name: value for name, value in self.environment.items() if not name.startswith(self.all_settings)}
+        return {**common, **self.settings(suite), **suite.environment}
 
     def result(self, suite: Suite) -> Result:
         try:
@@ -122,7 +128,7 @@ class Runner:
                 process = subprocess.Popen(
                     suite.command,
                     cwd=self.root,
-                    env={**self.environment, **suite.environment},
+                    env=self.environment_of(suite),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=subprocess.STDOUT,

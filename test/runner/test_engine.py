@@ -55,6 +55,14 @@ class Engine(unittest.TestCase):
         self.assertFalse(self.runner().has_passed(suite))
         self.assertRegex(self.runner().table([suite]), "NOT RUN .* other settings; SOAK_MINUTES=1")
 
+    def test_a_suite_gets_no_settings_of_other_suites(self):
+        script = 'echo "$SOAK_MINUTES,$UNRELATED"'
+        suites = [fake("soak", script, settings=("SOAK_",)), fake("all", script)]
+        environment = {"PATH": os.environ["PATH"], "SOAK_MINUTES": "1", "UNRELATED": "x"}
+        runner = Runner(self.root, self.root / "a", environment, suites)
+        runner.run(suites, 1)
+        self.assertEqual([runner.log(suite).read_text() for suite in suites], ["1,x\n", ",x\n"])
+
     def test_a_damaged_result_is_no_pass(self):
         (self.runner().folder / "good.json").write_text('{"outcome": "passed"')
         self.assertFalse(self.runner().has_passed(fake("good", "true")))
