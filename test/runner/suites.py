@@ -35,7 +35,7 @@ SUITES = (
     replace(tests("core", "test/core", 90, "SVCNET_CORE_BIN"), needs_core=True),
     script("semver", "test/semver", 90, "cargo-semver-checks"),
     script("package-deb", "test/packages deb", 20, "dpkg-deb", "kubectl"),
-    script("package-cargo", "test/packages cargo", 90, "git", "kubectl"),
+    script("package-cargo", "test/packages cargo", 90, "git", "kubectl", settings=("SVCNET_INSTALL_PROFILE",)),
     tests("conformance", "test/conformance/run", 90, "SVCNET_CONFORMANCE_"),
     tests("runtimes", "test/runtimes/run", 45),
     script("differential", f"test/differential/run {DIFFERENTIAL_MINUTES}", 60, settings=("SVCNET_DIFFERENTIAL_",)),
