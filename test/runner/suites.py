@@ -13,6 +13,7 @@ SAME_BUILD = {
 }
 RELEASES = ("b11d89b", "f3e1f0b", "4684365")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
+SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 
 
 def script(name: str, command: str, minutes: float, *programs: str, settings: tuple[str, ...] = ()) -> Suite:
@@ -51,7 +52,7 @@ SUITES = (
     tests("vm-ipvs-beside", "test/vm/run --timeout 1200 ipvs-beside", 30),
     tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),
     tests("vm-wireguard", "test/vm/run --memory 1536 --timeout 1600 wireguard", 40),
-    script("vm-systemd", "test/vm/systemd", 120),
+    script("vm-systemd", f"test/vm/systemd {SYSTEMD_STEPS}", 120, settings=("SVCNET_SYSTEMD_STEPS",)),
     tests("large-dashboard", "test/run --run-ignored only a_large_cluster_is_drawn", 30),
     soak("faults", 90, "SVCNET_FAULT_", is_concurrent=False),
     soak("diagnosis", 120, "SVCNET_DIAGNOSIS_", is_concurrent=False),
