@@ -70,6 +70,8 @@ struct State {
     saved: Option<History>,
     previous: (i64, Instant),
     behind_since: Option<Instant>,
+    /// Whether the log already says that the clock is behind.
+    is_reported: bool,
 }
 
 pub(super) fn system_time() -> TimeSource {
@@ -99,6 +101,7 @@ impl Clock {
             saved,
             previous,
             behind_since: None,
+            is_reported: false,
         };
         Self {
             path,
@@ -136,6 +139,7 @@ impl Clock {
             );
         }
         state.history.latest = state.history.latest.max(now);
+        state.report_if_behind(now);
 
         self.save(&mut state);
         Reading {
@@ -193,6 +197,22 @@ impl Clock {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Warns once until the clock is set. The server reissues its own certificates for the wrong date, so no
+    /// failure would reveal it.
+    fn report_if_behind(&mut self, now: i64) {
+        let is_behind = now < self.history.latest.saturating_sub(HOUR);
+        if is_behind && !self.is_reported {
+            let [today, known] = [now, self.history.latest].map(|seconds| {
+                let time = jiff::Timestamp::from_second(seconds).unwrap_or_default();
+                time.strftime("%Y-%m-%d %H:%M UTC").to_string()
+            });
+            tracing::warn!("this host's clock says {today}, but it is at least {known}: set the clock");
+        }
+        self.is_reported = is_behind;
     }
 }
 
