@@ -309,7 +309,7 @@ YAML
   page=$("$bin" lab ui)
   cat <<TEXT
 
-These pods are processes of this machine. svcnet stands in for the image myapp, as for nginx and others; \`svcnet lab image add\` runs your
+These pods run as processes on this machine. svcnet emulates the image myapp, as well as nginx and others; \`svcnet lab image add\` runs your
 own program. The lab is still running. Try:
   svcnet lab exec n1                        # a shell in which kubectl talks to the lab; there:
   kubectl exec -it deploy/shop -- sh        # a shell in a pod: curl http://beta

@@ -173,7 +173,7 @@ fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Re
     if overlay.encapsulated > 0 {
         let checksums = match overlay.checksums {
             Checksums::Untested => "not tested",
-            Checksums::Right => "right",
+            Checksums::Right => "correct",
             Checksums::Corrupted => "INCORRECT with hardware offload, so computed in software (slower)",
             Checksums::Off => "computed in software, as configured on the interface",
         };

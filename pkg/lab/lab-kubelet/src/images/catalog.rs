@@ -205,7 +205,7 @@ fn text(path: &str, text: &str) -> ImageFile {
     }
 }
 
-/// A program that stands in for that of the image, for users who start it themselves: `sh -c '…; nginx'`.
+/// A program that emulates the image's own, for users who start it themselves: `sh -c '…; nginx'`.
 fn script(path: &str, kind: &str) -> ImageFile {
     ImageFile {
         executable: true,
@@ -257,7 +257,7 @@ const WELCOME: &str = "<!DOCTYPE html>
 <head><title>Welcome to nginx!</title></head>
 <body>
 <h1>Welcome to nginx!</h1>
-<p>A server of svcnet stands in for nginx in this lab. It serves the files in this directory: change them, and reload.</p>
+<p>svcnet emulates nginx in this lab. It serves the files in this directory: edit them, and reload the page.</p>
 </body>
 </html>
 ";

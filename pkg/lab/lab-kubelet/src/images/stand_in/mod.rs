@@ -1,4 +1,4 @@
-//! The servers that stand in for those of images: `svcnet stand-in KIND [ARGUMENT]...`, inside a container.
+//! Emulations of the servers in images: `svcnet stand-in KIND [ARGUMENT]...`, inside a container.
 //!
 //! Hundreds of them run in a lab, so an idle one must cost almost nothing: a single thread that waits without
 //! a timer.
