@@ -50,8 +50,11 @@ async fn answer(request: Request<Body>, objects: PathBuf, events: PathBuf) -> io
             .await
             .map_err(io::Error::other)?
             .to_bytes();
-        let mut file = File::options().create(true).append(true).open(&events)?;
-        file.write_all(&[&body[..], b"\n"].concat())?;
+        // The announcer also creates ServiceL2Status objects, before or after the Event.
+        if plural == "events" {
+            let mut file = File::options().create(true).append(true).open(&events)?;
+            file.write_all(&[&body[..], b"\n"].concat())?;
+        }
         return respond(StatusCode::CREATED, Full::new(body).boxed_unsync());
     }
     let content = read(&objects)?;
