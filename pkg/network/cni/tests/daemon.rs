@@ -66,11 +66,8 @@ fn add_attaches_check_verifies_and_del_detaches() {
     );
     let links = container.json("ip -j link");
     let up = |name: &str| {
-        links
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|l| l["ifname"] == name && l["flags"].to_string().contains("UP"))
+        let mut links = links.as_array().unwrap().iter();
+        links.any(|l| l["ifname"] == name && l["flags"].to_string().contains("UP"))
     };
     assert!(up("lo") && up("eth0"), "{links}");
     assert_eq!(container.json("ip -j link show eth0")[0]["mtu"], 1450);
