@@ -96,24 +96,33 @@ mod tests {
         }
     }
 
-    /// This test itself continues to run.
+    /// This test itself continues to run. It measures constants, because one fault can map a folio of 2 MiB,
+    /// and so the code that takes the measurement can map all other code again.
     #[test]
-    fn dropped_code_is_mapped_again() {
+    fn dropped_pages_are_mapped_again() {
+        static CONSTANTS: [u8; 8 << 20] = [1; 8 << 20];
+        let is_intact = || {
+            let constants = std::hint::black_box(&CONSTANTS);
+            constants.iter().step_by(4096).all(|byte| *byte == 1)
+        };
         let resident = || {
             let smaps = std::fs::read_to_string("/proc/self/smaps").unwrap();
-            let here = drop_code_pages as fn() as usize;
+            let here = CONSTANTS.as_ptr() as usize;
             let mut ranges = unmodified_ranges(&smaps).into_iter();
-            let text = ranges.find(|range| range.contains(&here)).unwrap();
-            let (_, mapping) = smaps.split_once(&format!("{:x}-", text.start)).unwrap();
+            let range = ranges.find(|range| range.contains(&here)).unwrap();
+            let (_, mapping) = smaps.split_once(&format!("{:x}-", range.start)).unwrap();
             let rss = mapping
                 .lines()
                 .find_map(|line| line.strip_prefix("Rss:"))
                 .unwrap();
             rss.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
         };
+
+        assert!(is_intact());
         let before = resident();
         drop_code_pages();
         assert!(resident() < before);
+        assert!(is_intact());
     }
 
     #[test]
