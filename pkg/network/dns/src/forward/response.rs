@@ -78,7 +78,12 @@ impl Response {
             .extend(answer.additionals.into_iter().map(for_client));
         reply.metadata.authentic_data = answer.metadata.authentic_data;
         reply.metadata.truncation = answer.metadata.truncation;
-        reply.metadata.response_code = ResponseCode::from_low(answer.metadata.response_code.low());
+        // Extended codes concern only the exchange with the upstream. Their low bits alone have another
+        // meaning: BADVERS (16) would become NOERROR (RFC 6891, 6.1.3).
+        reply.metadata.response_code = match answer.metadata.response_code {
+            code if code.high() == 0 => code,
+            _ => ResponseCode::ServFail,
+        };
     }
 }
 
