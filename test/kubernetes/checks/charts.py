@@ -34,8 +34,13 @@ class Chart:
 # helm does not wait for all pods of a new version.
 ROLLOUT = "kubectl -n $NAMESPACE rollout status {workload} --timeout=200s >&2"
 PROXY = f"{ROLLOUT} && kubectl get --raw /api/v1/namespaces/$NAMESPACE/services/{{service}}/proxy/{{path}}"
-# Rules of the ingress change a moment after the Service.
+# Rules of the ingress change a moment after the Service. The autoscaler applies a new minimum only at its next sync.
 THROUGH_INGRESS = f"""
+minimum=$(kubectl -n $NAMESPACE get hpa -o jsonpath='{{.items[0].spec.minReplicas}}')
+for _ in $(seq 100); do
+  [ "$(kubectl -n $NAMESPACE get deployment board-board -o jsonpath='{{.spec.replicas}}')" -lt "$minimum" ] || break
+  sleep 1
+done
 {ROLLOUT.format(workload="deployment/board-board")}
 node=$(kubectl get node n1 -o jsonpath='{{.status.addresses[0].address}}')
 page=$(curl --silent --retry 20 --retry-delay 1 --retry-all-errors --fail --max-time 5 -H 'Host: board.test' "$node")
