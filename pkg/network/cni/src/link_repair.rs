@@ -91,6 +91,11 @@ pub(crate) fn repair_pod_end(
 
     // Keep a route to the same destination that the pod has added itself.
     let observed = pod.all_routes(None)?;
+    // The pod may have taken over since the first check. It adds its link before it deletes a route, so read
+    // the links after the routes.
+    if is_customized(netns, end, &pod.links()?, &observed)? {
+        return Ok(restored > 0);
+    }
     for route in link.routes(index) {
         if !observed
             .iter()

@@ -92,12 +92,8 @@ fn add_attaches_check_verifies_and_del_detaches() {
     let error = node.plugin("CHECK", &container, &other).unwrap_err();
     assert_eq!(error["details"], "prevResult lacks the address 10.244.1.2");
     // With a link of its own, the container is not repaired.
-    assert!(container.run("ip link add tun0 up type veth").0);
-    // A repair that began before the link existed may still restore the route once.
-    eventually("CHECK fails", || {
-        container.run("ip route del default");
-        node.plugin("CHECK", &container, &config).is_err()
-    });
+    let damage = ["ip link add tun0 up type veth", "ip route del default"];
+    assert!(damage.iter().all(|words| container.run(words).0));
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
     assert_eq!(error["code"], 103);
     assert_eq!(error["details"], "there is no route to 0.0.0.0/0");
