@@ -210,7 +210,7 @@ impl State {
                 let time = jiff::Timestamp::from_second(seconds).unwrap_or_default();
                 time.strftime("%Y-%m-%d %H:%M UTC").to_string()
             });
-            tracing::warn!("this host's clock says {today}, but it is at least {known}: set the clock");
+            tracing::warn!("this host's clock says {today}, before the last known time, {known}: check it");
         }
         self.is_reported = is_behind;
     }
