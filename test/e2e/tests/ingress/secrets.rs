@@ -64,5 +64,23 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
 
     assert!(lab.lab(&["node", "start"], &["n1", "--no-wait"]).ok);
     until("the ingress is ready", || reports("[+]ingress ok"));
-    assert_ne!(status("https://w.test/"), "000");
+    // Only a handshake: the backend stopped with its node, so a request would wait for the connect timeout.
+    let address = format!("{NODE}:443");
+    let handshake = lab.exec(
+        "client",
+        &[
+            "openssl",
+            "s_client",
+            "-connect",
+            &address,
+            "-servername",
+            "w.test",
+        ],
+    );
+    assert!(
+        handshake.out.contains(&pair.cert.pem()),
+        "{}{}",
+        handshake.out,
+        handshake.err
+    );
 }
