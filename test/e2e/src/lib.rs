@@ -1,6 +1,7 @@
 //! The lab as a test fixture: a cluster of network namespaces that lives as long as its test.
 
 pub mod chain;
+mod guard;
 #[expect(clippy::unwrap_used, reason = "a fixture: a test fails by panicking")]
 mod machine;
 mod upstream;
@@ -10,6 +11,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+pub use guard::LabGuard;
 pub use machine::Machine;
 pub use upstream::Upstream;
 
@@ -21,6 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 pub struct Lab {
     name: String,
     scratch: tempfile::TempDir,
+    _guard: LabGuard,
 }
 
 /// A command's output and exit status.
@@ -208,7 +211,11 @@ impl Lab {
         );
         let scratch =
             tempfile::tempdir().unwrap_or_else(|error| panic!("no directory for the test: {error}"));
-        let lab = Self { name, scratch };
+        let lab = Self {
+            _guard: LabGuard::new(&name),
+            name,
+            scratch,
+        };
         let up = run(Command::new(binary())
             .args(["lab", "up", "--name", &lab.name])
             .args(args));

@@ -3,12 +3,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use nix::pty::openpty;
 use nix::sys::signal::Signal;
-use svcnet_e2e::{Lab, binary, svcnet, until};
+use svcnet_e2e::{Lab, LabGuard, binary, svcnet, until};
 
 /// Names under /run/netns and /etc/netns, and processes, that belong to a lab.
 fn traces(lab: &str) -> Vec<String> {
@@ -94,6 +95,36 @@ fn a_lab_whose_processes_were_all_killed_goes_down() {
     let name = lab.name().to_string();
     drop(lab);
     assert_eq!(traces(&name), [""; 0]);
+}
+
+#[test]
+fn a_killed_test_leaves_no_lab() {
+    const IS_VICTIM: &str = "SVCNET_E2E_VICTIM";
+    if std::env::var_os(IS_VICTIM).is_some() {
+        let lab = Lab::up(&["--nodes", "1"]);
+        eprintln!("{}", lab.name());
+        // Blocks until this process is killed, or its parent exits.
+        std::io::stdin().read_line(&mut String::new()).unwrap();
+        return;
+    }
+
+    let mut victim = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "lab::a_killed_test_leaves_no_lab", "--nocapture"])
+        .env(IS_VICTIM, "1")
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(victim.stderr.take().unwrap()).lines();
+    let name = lines.next().unwrap().unwrap();
+    assert!(!traces(&name).is_empty(), "{name:?} is not a lab");
+
+    let group = nix::unistd::Pid::from_raw(i32::try_from(victim.id()).unwrap());
+    nix::sys::signal::killpg(group, Signal::SIGKILL).unwrap();
+    victim.wait().unwrap();
+    until("the lab is gone", || traces(&name).is_empty().then_some(()));
 }
 
 /// Scenario 28: pods on different nodes reach each other by address without translation, and large packets
@@ -239,11 +270,13 @@ struct Starting {
     name: String,
     up: std::process::Child,
     terminal: Option<OwnedFd>,
+    _guard: LabGuard,
 }
 
 impl Starting {
     fn new(name: &str) -> Self {
         let name = format!("t{}{name}", std::process::id());
+        let guard = LabGuard::new(&name);
         let terminal = openpty(None, None).unwrap();
         // The child must not inherit this end, or it would stay open. Clones are closed on exec.
         let master = terminal.master.try_clone().unwrap();
@@ -264,6 +297,7 @@ impl Starting {
             name,
             up,
             terminal: Some(master),
+            _guard: guard,
         }
     }
 
@@ -277,7 +311,6 @@ impl Drop for Starting {
     fn drop(&mut self) {
         _ = self.up.kill();
         _ = self.up.wait();
-        svcnet(&["lab", "down", "--lab", &self.name]);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use svcnet_e2e::{Ran, binary, svcnet, until};
+use svcnet_e2e::{LabGuard, Ran, binary, until};
 
 /// A command and the output that the page shows for it.
 type Step = (String, Vec<String>);
@@ -36,25 +36,17 @@ fn steps(section: &str) -> Vec<Step> {
     steps
 }
 
-/// Deletes the lab of a tour that failed half-way.
-struct Lab(String);
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        svcnet(&["lab", "--lab", &self.0, "down"]);
-    }
-}
-
 /// Runs the steps in a lab of their own.
 fn run(steps: &[Step]) {
     let dir = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(binary(), dir.path().join("svcnet")).unwrap();
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
-    let lab = Lab(format!("tour{}", std::process::id()));
+    let lab = format!("tour{}", std::process::id());
+    let _guard = LabGuard::new(&lab);
     let run = |command: &str, node: Option<&str>| {
         let inside = node.map(|node| format!("svcnet lab exec {node} "));
         let script = format!("{}bash -c \"$0\"", inside.unwrap_or_default());
-        let in_lab = |text: &str| text.replace("svcnet lab ", &format!("svcnet lab --lab {} ", lab.0));
+        let in_lab = |text: &str| text.replace("svcnet lab ", &format!("svcnet lab --lab {lab} "));
         let mut shell = Command::new("bash");
         shell
             .args(["-c", &in_lab(&script), &in_lab(command)])
