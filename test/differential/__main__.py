@@ -14,6 +14,7 @@ from .case import Part
 from .parts.api import Api
 from .parts.apply import Apply
 from .parts.authorization import Authorization
+from .parts.custom import Custom
 from .parts.dns import Dns
 from .parts.endpoints import Endpoints
 from .parts.loadbalancer import LoadBalancer
@@ -28,6 +29,7 @@ PARTS: dict[str, Callable[[Both], Part]] = {
     "api": Api,
     "apply": Apply,
     "authorization": Authorization,
+    "custom": Custom,
     "endpoints": Endpoints,
     "workloads": Workloads,
     "loadbalancer": LoadBalancer,
@@ -39,9 +41,9 @@ PARTS: dict[str, Callable[[Both], Part]] = {
 SHORT_PARTS = [name for name in PARTS if name not in ("policy", "workloads")]
 
 # Minutes of comparisons in `test/run`. The programs need some more to start.
-SHORT = 1.2
-# Seconds of these for `authorization`. The other parts share the rest.
-SHORT_AUTHORIZATION = 6
+SHORT = 1.5
+# Seconds of these for some parts. The others share the rest.
+SHORT_SECONDS = {"authorization": 6, "custom": 18}
 
 
 def arguments() -> argparse.Namespace:
@@ -52,7 +54,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("words", nargs="*", metavar="MINUTES | PART", help=f"10 minutes unless given; parts: {', '.join(PARTS)}")
     parser.add_argument("--seed", type=int, help="repeat the run with this seed")
     parser.add_argument("--case", type=int, help="only this case of the seed")
-    parser.add_argument("--short", action="store_true", help="always the same input, for less than two minutes")
+    parser.add_argument("--short", action="store_true", help="always the same input, for about two minutes")
     given = parser.parse_intermixed_args()
     given.minutes = SHORT if given.short else 10.0
     given.parts = []
@@ -76,7 +78,7 @@ def seconds(name: str, names: list[str], given: argparse.Namespace) -> float:
     total: float = given.minutes * 60
     if not given.short:
         return total / len(names)
-    return SHORT_AUTHORIZATION if name == "authorization" else (total - SHORT_AUTHORIZATION) / (len(names) - 1)
+    return SHORT_SECONDS.get(name, (total - sum(SHORT_SECONDS.values())) / (len(names) - len(SHORT_SECONDS)))
 
 
 def main() -> int:

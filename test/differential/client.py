@@ -23,6 +23,7 @@ APPLY = "application/apply-patch+yaml"
 class Answer:
     status: int
     body: dict[str, Any]
+    warnings: tuple[str, ...] = ()
 
     @property
     def accepted(self) -> bool:
@@ -55,8 +56,8 @@ class Client:
         self.namespace = namespace
         self.connection = http.client.HTTPSConnection(host, int(port), context=context, timeout=30)
 
-    def ask(self, method: str, path: str, body: Any = None, content_type: str = JSON) -> Answer:
-        headers = self.headers | {"Content-Type": content_type}
+    def ask(self, method: str, path: str, body: Any = None, content_type: str = JSON, accept: str = "") -> Answer:
+        headers = self.headers | {"Content-Type": content_type} | ({"Accept": accept} if accept else {})
         data = None if body is None else json.dumps(body)
         try:
             return self.once(method, path, data, headers)
@@ -73,6 +74,6 @@ class Client:
         response = self.connection.getresponse()
         text = response.read()
         try:
-            return Answer(response.status, json.loads(text) if text else {})
+            return Answer(response.status, json.loads(text) if text else {}, tuple(response.headers.get_all("Warning", ())))
         except ValueError:
             return Answer(response.status, {"message": text.decode(errors="replace")})

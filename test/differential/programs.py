@@ -37,7 +37,7 @@ class Programs:
         lines = (self.logs / f"{name}.log").read_text(errors="replace").splitlines()
         return "\n".join(["  " + line for line in lines[-8:]])
 
-    def until(self, name: str, what: str, probe: Callable[[], object]) -> None:
+    def until(self, name: str, what: str, probe: Callable[[], object], pause: float = 0.1) -> None:
         """Waits until the probe returns a true value. An error of the network means: not yet."""
         end = time.monotonic() + TIMEOUT
         while time.monotonic() < end:
@@ -47,7 +47,7 @@ class Programs:
                     return
             except OSError:
                 pass
-            time.sleep(0.1)
+            time.sleep(pause)
         raise Failure(f"after {TIMEOUT} s, {what} is still not so:\n{self.tail(name)}")
 
 

@@ -1,0 +1,1 @@
+"""Random CustomResourceDefinitions and their objects, for the part `custom`."""
