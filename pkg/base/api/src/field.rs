@@ -70,6 +70,10 @@ pub struct FieldError {
     pub detail: String,
 }
 
+/// Identifies the errors of [`FieldError::type_invalid`]. [`Problem`] is exhaustive, so it cannot get a variant
+/// for them.
+const TYPE_INVALID: &str = " in body must be of type ";
+
 impl FieldError {
     fn new(path: FieldPath, problem: Problem, detail: impl Into<String>) -> Self {
         Self {
@@ -87,6 +91,22 @@ impl FieldError {
     /// `PATH: Invalid value: STRUCT: DETAIL`
     pub fn invalid_struct(path: FieldPath, value: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(path, Problem::InvalidStruct(value.into()), detail)
+    }
+
+    /// `PATH: Invalid value: ACTUAL: NAME in body must be of type EXPECTED: ACTUAL`, for a value that does not have
+    /// the type or format of its OpenAPI schema. `actual` is already quoted.
+    pub fn type_invalid(path: FieldPath, name: &str, expected: &str, actual: &str) -> Self {
+        Self::invalid_struct(path, actual, format!("{name}{TYPE_INVALID}{expected}: {actual}"))
+    }
+
+    /// `PATH: Internal error: DETAIL`. It is represented as an invalid struct without a text.
+    pub fn internal(path: FieldPath, detail: impl Into<String>) -> Self {
+        Self::invalid_struct(path, "", detail)
+    }
+
+    pub fn is_type_invalid(&self) -> bool {
+        matches!(&self.problem, Problem::InvalidStruct(actual)
+            if self.detail.ends_with(actual) && self.detail.contains(TYPE_INVALID))
     }
 
     /// `PATH: Required value: DETAIL`
@@ -138,7 +158,9 @@ impl FieldError {
 
     /// The entry in `Status.details.causes`.
     pub fn to_cause(&self) -> Value {
-        let reason = match self.problem {
+        let reason = match &self.problem {
+            Problem::InvalidStruct(value) if value.is_empty() => "InternalError",
+            _ if self.is_type_invalid() => "FieldValueTypeInvalid",
             Problem::Invalid(_) | Problem::InvalidStruct(_) => "FieldValueInvalid",
             Problem::Required => "FieldValueRequired",
             Problem::NotFound(_) => "FieldValueNotFound",
@@ -154,6 +176,7 @@ impl FieldError {
     fn body(&self) -> String {
         let head = match &self.problem {
             Problem::Invalid(value) => format!("Invalid value: {}", go_value(value)),
+            Problem::InvalidStruct(value) if value.is_empty() => "Internal error".to_string(),
             Problem::InvalidStruct(value) => format!("Invalid value: {value}"),
             Problem::Required => "Required value".to_string(),
             Problem::NotFound(value) => format!("Not found: {}", go_value(value)),
@@ -168,7 +191,9 @@ impl FieldError {
                 )
             }
             Problem::Forbidden => "Forbidden".to_string(),
+            Problem::TooLong(1) => "Too long: may not be more than 1 byte".to_string(),
             Problem::TooLong(max) => format!("Too long: may not be more than {max} bytes"),
+            Problem::TooMany(count, 1) => format!("Too many: {count}: must have at most 1 item"),
             Problem::TooMany(count, max) => format!("Too many: {count}: must have at most {max} items"),
         };
         if self.detail.is_empty() {
