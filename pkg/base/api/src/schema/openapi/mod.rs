@@ -1,58 +1,27 @@
 //! The documents at `/openapi/v3`. kubectl prints descriptions from them (`explain`), reads merge keys
 //! (`apply`, `edit`), and looks up supported query parameters. Older clients use `/openapi/v2`.
 
+mod custom;
 mod paths;
 mod v2;
+mod writer;
 
-use std::io::Write;
 use std::sync::OnceLock;
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use serde_json::{Map, Value, json};
-use sha2::{Digest, Sha512};
 
-use super::{SOURCES, Source, inflate};
+use self::custom::Format;
+use self::writer::Writer;
+use super::{SOURCES, Source};
+use crate::kind::Kind;
 use crate::registry::GroupVersion;
 
+pub use custom::Published;
 pub(super) use paths::definition;
+pub use writer::Document;
 
 /// The Kubernetes version of the schemas.
 const VERSION: &str = concat!("v", crate::kubernetes_version!(), ".0");
-
-/// An OpenAPI document. It is kept compressed, because it is rarely requested.
-#[derive(Debug)]
-pub struct Document {
-    gzip: Vec<u8>,
-    hash: String,
-}
-
-impl Document {
-    fn of(text: &str) -> Self {
-        let hash = Sha512::digest(text)
-            .iter()
-            .map(|byte| format!("{byte:02X}"))
-            .collect();
-        Self {
-            gzip: deflate(text.as_bytes()),
-            hash,
-        }
-    }
-
-    pub fn json(&self) -> Vec<u8> {
-        inflate(&self.gzip)
-    }
-
-    /// The JSON text, for clients that accept gzip.
-    pub fn gzip(&self) -> &[u8] {
-        &self.gzip
-    }
-
-    /// Digest of the text. Clients cache by it: it is the `ETag` and part of the URLs in the index.
-    pub fn hash(&self) -> &str {
-        &self.hash
-    }
-}
 
 /// `/openapi/v3`: the URL of each group version's document.
 pub fn index() -> &'static [u8] {
@@ -82,33 +51,107 @@ pub fn document(path: &str) -> Option<&'static Document> {
 /// makes it invalid.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// `/openapi/v2`: all group versions in one document.
+/// `/openapi/v3/apis/GROUP/VERSION` for the custom kinds of one group version. It includes the built-in kinds of
+/// that group version, if there are any.
+pub fn custom_document(kinds: &[(&Kind, Published)]) -> Document {
+    let is_shared = |source: &&Source| {
+        let mut kinds = kinds.iter();
+        kinds.any(|(kind, _)| (kind.group, kind.version) == (source.group, source.version))
+    };
+    let sources: Vec<&Source> = SOURCES.iter().filter(is_shared).collect();
+
+    let mut writer = Writer::new();
+    writer.section(&format!(
+        "{{\"openapi\":\"3.0.0\",\"info\":{},\"paths\":{{",
+        info()
+    ));
+    each_path(&sources, kinds, &mut |path, item| writer.member(path, item));
+
+    writer.section("},\"components\":{\"schemas\":{");
+    let built_in = sources.iter().map(|source| source.parse());
+    for (name, schema) in built_in.chain([custom::shared_definitions()]).flatten() {
+        writer.member(&name, &schema);
+    }
+    for (kind, published) in kinds {
+        for (name, schema) in published.definitions(kind, Format::V3) {
+            writer.member(&name, &schema);
+        }
+    }
+    writer.section("}}}");
+    writer.finish()
+}
+
+/// `/openapi/v2`: all built-in group versions in one document.
 pub fn v2_document() -> &'static Document {
     static DOCUMENT: OnceLock<Document> = OnceLock::new();
-    DOCUMENT.get_or_init(|| Document::of(&v2_whole().to_string()))
+    DOCUMENT.get_or_init(|| custom_v2_document(&[]))
 }
 
 pub fn v2_protobuf() -> Vec<u8> {
-    static DOCUMENT: OnceLock<Vec<u8>> = OnceLock::new();
-    inflate(DOCUMENT.get_or_init(|| deflate(&v2::encode(&v2_whole()))))
+    static DOCUMENT: OnceLock<Document> = OnceLock::new();
+    DOCUMENT.get_or_init(|| custom_v2_protobuf(&[])).json()
 }
 
-fn v2_whole() -> Value {
-    let (mut definitions, mut paths) = (Map::new(), Map::new());
-    for source in &SOURCES {
-        if let Ok(Value::Object(own)) = serde_json::from_slice(&source.inflate()) {
-            definitions.extend(own);
+/// `/openapi/v2` with the built-in kinds and these custom kinds. The caller caches it.
+pub fn custom_v2_document(kinds: &[(&Kind, Published)]) -> Document {
+    let sources: Vec<&Source> = SOURCES.iter().collect();
+    let mut writer = Writer::new();
+    writer.section(&format!("{{\"swagger\":\"2.0\",\"info\":{},\"paths\":{{", info()));
+    each_path(&sources, kinds, &mut |path, item| {
+        writer.member(path, &v2::path_item(item))
+    });
+
+    writer.section("},\"definitions\":{");
+    each_v2_definition(kinds, &mut |name, schema| writer.member(name, schema));
+    writer.section("}}");
+    writer.finish()
+}
+
+/// The same document as [`V2_PROTOBUF`]: [`Document::json`] and [`Document::gzip`] return the protobuf message.
+pub fn custom_v2_protobuf(kinds: &[(&Kind, Published)]) -> Document {
+    let sources: Vec<&Source> = SOURCES.iter().collect();
+    let mut writer = Writer::new();
+    writer.write(&v2::encode_header(&info()));
+    each_path(&sources, kinds, &mut |path, item| {
+        if writer.claim(path) {
+            writer.write(&v2::encode_path(path, &v2::path_item(item)));
         }
-        paths::add(source.group_version(), &mut paths);
-    }
-    v2::document(&definitions, &paths)
+    });
+    each_v2_definition(kinds, &mut |name, schema| {
+        if writer.claim(name) {
+            writer.write(&v2::encode_definition(name, schema));
+        }
+    });
+    writer.finish()
 }
 
-#[expect(clippy::expect_used, reason = "writing to memory cannot fail")]
-fn deflate(plain: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(plain).expect("invariant: memory takes it");
-    encoder.finish().expect("invariant: memory takes it")
+fn info() -> Value {
+    json!({"title": "Kubernetes", "version": VERSION})
+}
+
+fn each_path(sources: &[&Source], kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, &Value)) {
+    for source in sources {
+        let mut paths = Map::new();
+        paths::add(source.group_version(), &mut paths);
+        paths.iter().for_each(|(path, item)| visit(path, item));
+    }
+    for (kind, _) in kinds {
+        let mut paths = Map::new();
+        paths::add_custom(kind, &mut paths);
+        paths.iter().for_each(|(path, item)| visit(path, item));
+    }
+}
+
+/// Built-in definitions come first, so that a custom kind with the same name cannot replace one.
+fn each_v2_definition(kinds: &[(&Kind, Published)], visit: &mut dyn FnMut(&str, &Value)) {
+    for (name, schema) in SOURCES.iter().flat_map(Source::parse) {
+        visit(&name, &v2::schema(&schema));
+    }
+    for (kind, published) in kinds {
+        for (name, schema) in published.definitions(kind, Format::V2) {
+            visit(&name, &schema);
+        }
+    }
 }
 
 impl Source {
@@ -119,19 +162,29 @@ impl Source {
         }
     }
 
+    fn parse(&self) -> Map<String, Value> {
+        serde_json::from_slice(&self.inflate()).unwrap_or_default()
+    }
+
     #[expect(clippy::expect_used, reason = "the input is part of the binary")]
     fn document(&self) -> Document {
         let definitions = String::from_utf8(self.inflate()).expect("invariant: built-in schemas are UTF-8");
         let mut paths = Map::new();
         paths::add(self.group_version(), &mut paths);
-        let info = json!({"title": "Kubernetes", "version": VERSION});
+        let info = info();
         let paths = Value::Object(paths);
         let text = format!(
             "{{\"openapi\":\"3.0.0\",\"info\":{info},\"paths\":{paths},\"components\":{{\"schemas\":{definitions}}}}}"
         );
-        Document::of(&text)
+
+        let mut writer = Writer::new();
+        writer.write(text.as_bytes());
+        writer.finish()
     }
 }
+
+#[cfg(test)]
+mod custom_tests;
 
 #[cfg(test)]
 mod tests {

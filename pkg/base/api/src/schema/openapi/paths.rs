@@ -5,6 +5,17 @@ use serde_json::{Map, Value, json};
 use crate::kind::Kind;
 use crate::registry::GroupVersion;
 
+/// The prefix of references.
+pub(super) const SCHEMAS: &str = "#/components/schemas/";
+/// The prefix of the definitions that all groups share.
+pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
+pub(super) const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
+
+/// Adds the paths of a kind that a CustomResourceDefinition defines.
+pub(super) fn add_custom(kind: &Kind, paths: &mut Map<String, Value>) {
+    add_paths(paths, kind, &format!("apis/{}", kind.api_version()));
+}
+
 /// Adds the paths of a group version's kinds and reviews.
 pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
     let root = version.path();
@@ -85,6 +96,16 @@ fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
             json!({
                 "get": operation(kind, Verb::Get), "put": operation(kind, Verb::Update),
                 "patch": operation(kind, Verb::Patch), "parameters": shared(true),
+            }),
+        );
+    }
+    if kind.scales && kind.defined.is_some() {
+        let scale = |verb| operation_on(kind, verb, SCALE);
+        paths.insert(
+            format!("{collection}/{{name}}/scale"),
+            json!({
+                "get": scale(Verb::Get), "put": scale(Verb::Update), "patch": scale(Verb::Patch),
+                "parameters": shared(true),
             }),
         );
     }
@@ -194,12 +215,17 @@ const WRITE_PARAMETERS: [[&str; 3]; 4] = [
 ];
 
 fn operation(kind: &Kind, verb: Verb) -> Value {
-    let schema = |name: String| json!({"application/json": {"schema": {"$ref": format!("#/components/schemas/{name}")}}});
-    let meta = |name: &str| format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}");
+    operation_on(kind, verb, &definition(kind))
+}
+
+/// `object` is the name of the definition that the operation reads and writes.
+fn operation_on(kind: &Kind, verb: Verb, object: &str) -> Value {
+    let schema = |name: String| json!({"application/json": {"schema": {"$ref": format!("{SCHEMAS}{name}")}}});
+    let meta = |name: &str| format!("{META}{name}");
     let answer = match verb {
-        Verb::List => format!("{}List", definition(kind)),
+        Verb::List => list_definition(kind),
         Verb::Delete | Verb::DeleteCollection => meta("Status"),
-        _ => definition(kind),
+        _ => object.to_string(),
     };
     let mut operation = json!({
         "parameters": verb.parameters(),
@@ -209,7 +235,7 @@ fn operation(kind: &Kind, verb: Verb) -> Value {
     });
     let body = match verb {
         Verb::Get | Verb::List => return operation,
-        Verb::Create | Verb::Update => json!({"content": schema(definition(kind)), "required": true}),
+        Verb::Create | Verb::Update => json!({"content": schema(object.to_string()), "required": true}),
         Verb::Delete | Verb::DeleteCollection => json!({"content": schema(meta("DeleteOptions"))}),
         Verb::Patch => {
             let patch = json!({"schema": {"$ref": format!("#/components/schemas/{}", meta("Patch"))}});
@@ -217,7 +243,9 @@ fn operation(kind: &Kind, verb: Verb) -> Value {
                 "application/json-patch+json": patch, "application/merge-patch+json": patch,
             });
             // kubectl uses only the patch types that are listed here.
-            if !kind.is_custom() {
+            if kind.defined.is_some() {
+                content["application/apply-patch+yaml"] = patch;
+            } else if !kind.is_custom() {
                 content["application/strategic-merge-patch+json"] = patch;
             }
             json!({"content": content, "required": true})
@@ -229,7 +257,24 @@ fn operation(kind: &Kind, verb: Verb) -> Value {
 
 /// Name of a kind's schema.
 pub(in crate::schema) fn definition(kind: &Kind) -> String {
+    qualified(kind, kind.kind)
+}
+
+pub(super) fn list_definition(kind: &Kind) -> String {
+    qualified(kind, &list_kind(kind))
+}
+
+pub(super) fn list_kind(kind: &Kind) -> String {
+    match &kind.defined {
+        Some(defined) => defined.list_kind.to_string(),
+        None => format!("{}List", kind.kind),
+    }
+}
+
+fn qualified(kind: &Kind, name: &str) -> String {
+    let reversed = kind.group.rsplit('.').collect::<Vec<_>>().join(".");
     let package = match kind.group {
+        _ if kind.defined.is_some() => reversed.as_str(),
         "" => "io.k8s.api.core",
         "discovery.k8s.io" => "io.k8s.api.discovery",
         "coordination.k8s.io" => "io.k8s.api.coordination",
@@ -244,10 +289,12 @@ pub(in crate::schema) fn definition(kind: &Kind) -> String {
         "rbac.authorization.k8s.io" => "io.k8s.api.rbac",
         "scheduling.k8s.io" => "io.k8s.api.scheduling",
         "apiextensions.k8s.io" => "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions",
-        "gateway.networking.k8s.io" => "io.k8s.networking.gateway",
-        _ => "io.metallb",
+        "admissionregistration.k8s.io" => "io.k8s.api.admissionregistration",
+        "apiregistration.k8s.io" => "io.k8s.kube-aggregator.pkg.apis.apiregistration",
+        "metrics.k8s.io" => "io.k8s.metrics.pkg.apis.metrics",
+        _ => reversed.as_str(),
     };
-    format!("{package}.{}.{}", kind.version, kind.kind)
+    format!("{package}.{}.{name}", kind.version)
 }
 
 fn parameter(name: &str, place: &str, type_: &str, description: &str) -> Value {

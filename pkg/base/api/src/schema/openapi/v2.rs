@@ -6,25 +6,14 @@
 
 use serde_json::{Map, Value, json};
 
+use super::paths::SCHEMAS;
 use crate::rules::Fields;
 
-const SCHEMAS: &str = "#/components/schemas/";
 /// Fields that both versions share. Defaults are omitted, as in kube-apiserver.
 const KEPT: [&str; 4] = ["description", "format", "required", "type"];
 
-/// Converts version 3's definitions, and paths from [`super::paths::add`].
-pub(super) fn document(definitions: &Map<String, Value>, paths: &Map<String, Value>) -> Value {
-    let paths: Map<String, Value> = paths
-        .iter()
-        .map(|(path, item)| (path.clone(), path_item(item)))
-        .collect();
-    json!({
-        "swagger": "2.0", "info": {"title": "Kubernetes", "version": super::VERSION},
-        "paths": paths, "definitions": schemas(definitions),
-    })
-}
-
-fn path_item(item: &Value) -> Value {
+/// Converts a path from [`super::paths`].
+pub(super) fn path_item(item: &Value) -> Value {
     let convert = |(name, part): (&String, &Value)| {
         let part = match part {
             Value::Array(parameters) => parameters.iter().map(parameter).collect(),
@@ -84,7 +73,8 @@ fn schemas(all: &Map<String, Value>) -> Map<String, Value> {
         .collect()
 }
 
-fn schema(schema: &Value) -> Value {
+/// Converts a built-in definition.
+pub(super) fn schema(schema: &Value) -> Value {
     let mut converted = extensions(schema);
     let reference = schema.list("allOf").first().unwrap_or(schema).text("$ref");
     if let Some(name) = reference.strip_prefix(SCHEMAS) {
@@ -117,24 +107,26 @@ fn extensions(value: &Value) -> Map<String, Value> {
         .collect()
 }
 
-pub(super) fn encode(document: &Value) -> Vec<u8> {
-    let mut info = Message::default();
-    info.text(1, document["info"].text("title"));
-    info.text(2, document["info"].text("version"));
+// A document is its header, followed by any number of paths and definitions: decoders merge the occurrences of
+// a message field.
+
+pub(super) fn encode_header(info: &Value) -> Vec<u8> {
+    let mut inner = Message::default();
+    inner.text(1, info.text("title"));
+    inner.text(2, info.text("version"));
+
     let mut message = Message::default();
-    message.text(1, document.text("swagger"));
-    message.message(2, &info);
-    let mut all = Message::default();
-    for (path, item) in document["paths"].as_object().into_iter().flatten() {
-        all.message(2, &named(path, &path_item_message(item)));
-    }
-    message.message(8, &all);
-    let mut all = Message::default();
-    for (name, definition) in document["definitions"].as_object().into_iter().flatten() {
-        all.message(1, &named(name, &schema_message(definition)));
-    }
-    message.message(9, &all);
+    message.text(1, "2.0");
+    message.message(2, &inner);
     message.0
+}
+
+pub(super) fn encode_path(path: &str, item: &Value) -> Vec<u8> {
+    wrapped(8, &wrapped(2, &named(path, &path_item_message(item)))).0
+}
+
+pub(super) fn encode_definition(name: &str, schema: &Value) -> Vec<u8> {
+    wrapped(9, &wrapped(1, &named(name, &schema_message(schema)))).0
 }
 
 fn path_item_message(item: &Value) -> Message {
@@ -167,11 +159,17 @@ fn schema_message(schema: &Value) -> Message {
     let mut message = Message::default();
     message.text(1, schema.text("$ref"));
     message.text(2, schema.text("format"));
+    message.text(3, schema.text("title"));
     message.text(4, schema.text("description"));
+    constraints(&mut message, schema);
     for name in schema.list("required") {
         message.text(19, name.as_str().unwrap_or_default());
     }
-    if schema.has("additionalProperties") {
+    if let Some(is_allowed) = schema["additionalProperties"].as_bool() {
+        let mut inner = Message::default();
+        inner.integer(2, is_allowed.into());
+        message.message(21, &inner);
+    } else if schema.has("additionalProperties") {
         let inner = schema_message(&schema["additionalProperties"]);
         message.message(21, &wrapped(1, &inner));
     }
@@ -192,6 +190,39 @@ fn schema_message(schema: &Value) -> Message {
     }
     extension_messages(&mut message, 31, schema);
     message
+}
+
+/// The keywords that only the schemas of custom kinds have.
+fn constraints(message: &mut Message, schema: &Value) {
+    for (field, name) in [(6, "multipleOf"), (7, "maximum"), (9, "minimum")] {
+        if let Some(number) = schema[name].as_f64() {
+            message.double(field, number);
+        }
+    }
+    for (field, name) in [(8, "exclusiveMaximum"), (10, "exclusiveMinimum")] {
+        if schema.flag(name) {
+            message.integer(field, 1);
+        }
+    }
+    for (field, name) in [
+        (11, "maxLength"),
+        (12, "minLength"),
+        (14, "maxItems"),
+        (15, "minItems"),
+        (17, "maxProperties"),
+        (18, "minProperties"),
+    ] {
+        if let Some(number) = schema[name].as_u64() {
+            message.integer(field, number);
+        }
+    }
+
+    message.text(13, schema.text("pattern"));
+    for value in schema.list("enum") {
+        let mut any = Message::default();
+        any.text(2, &value.to_string());
+        message.message(20, &any);
+    }
 }
 
 /// Extensions have YAML values, hence JSON works.
@@ -216,7 +247,7 @@ fn wrapped(field: u32, inner: &Message) -> Message {
     message
 }
 
-/// An encoder for protobuf messages that consist of strings and nested messages.
+/// An encoder for protobuf messages.
 #[derive(Default)]
 struct Message(Vec<u8>);
 
@@ -230,6 +261,18 @@ impl Message {
 
     fn message(&mut self, field: u32, message: &Message) {
         self.bytes(field, &message.0);
+    }
+
+    fn integer(&mut self, field: u32, number: u64) {
+        // Wire type 0: varint.
+        self.varint(u64::from(field << 3));
+        self.varint(number);
+    }
+
+    fn double(&mut self, field: u32, number: f64) {
+        // Wire type 1: 64 bits.
+        self.varint(u64::from(field << 3 | 1));
+        self.0.extend_from_slice(&number.to_le_bytes());
     }
 
     fn bytes(&mut self, field: u32, bytes: &[u8]) {

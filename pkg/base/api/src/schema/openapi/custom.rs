@@ -1,0 +1,256 @@
+//! The definitions of custom kinds, as kube-apiserver derives them from a CustomResourceDefinition.
+
+use std::io::Write;
+use std::sync::OnceLock;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde_json::{Map, Value, json};
+
+use super::paths::{META, SCALE, SCHEMAS, definition, list_definition, list_kind};
+use crate::kind::Kind;
+use crate::rules::Fields;
+use crate::schema::{SOURCES, inflate};
+
+const CONVENTIONS: &str =
+    "More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
+const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
+
+/// The `openAPIV3Schema` of a custom kind. It is compressed, so that a document can be built from the schemas of
+/// all kinds while only one of them is parsed.
+#[derive(Debug, Clone)]
+pub struct Published(Vec<u8>);
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Format {
+    V2,
+    V3,
+}
+
+impl Published {
+    #[expect(clippy::expect_used, reason = "writing to memory cannot fail")]
+    pub fn new(schema: Value) -> Self {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        let written = encoder.write_all(schema.to_string().as_bytes());
+        Self(
+            written
+                .and_then(|()| encoder.finish())
+                .expect("invariant: memory takes it"),
+        )
+    }
+
+    /// The definitions of the kind and of its list, by name.
+    pub(super) fn definitions(&self, kind: &Kind, format: Format) -> [(String, Value); 2] {
+        let mut schema: Value = serde_json::from_slice(&inflate(&self.0)).unwrap_or_default();
+        if !schema.is_object() || format == Format::V2 && schema.flag(PRESERVES) {
+            // kubectl would reject unknown fields next to any property.
+            schema = json!({"type": "object"});
+        } else {
+            let is_embedded = schema.flag("x-kubernetes-embedded-resource");
+            convert(&mut schema, format);
+            if !is_embedded {
+                add_properties(&mut schema, type_properties());
+                add_properties(&mut schema, [("metadata", object_metadata(format))]);
+            }
+        }
+
+        let mut list = list(kind, format);
+        for (schema, name) in [(&mut schema, kind.kind), (&mut list, list_kind(kind).as_str())] {
+            schema["x-kubernetes-group-version-kind"] =
+                json!([{"group": kind.group, "kind": name, "version": kind.version}]);
+            if !kind.selectable_fields.is_empty() {
+                let fields = kind
+                    .selectable_fields
+                    .iter()
+                    .map(|path| json!({"fieldPath": path}));
+                schema["x-kubernetes-selectable-fields"] = fields.collect();
+            }
+        }
+        [(definition(kind), schema), (list_definition(kind), list)]
+    }
+}
+
+/// The JSON parser has limited the depth of the recursion.
+fn convert(schema: &mut Value, format: Format) {
+    if !schema.is_object() {
+        return;
+    }
+    remove(schema, &["example", "externalDocs"]);
+    match format {
+        Format::V2 => restrict_to_v2(schema),
+        Format::V3 => unfold_int_or_string(schema),
+    }
+
+    for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
+        match (keyword.as_str(), value) {
+            ("properties", Value::Object(properties)) => {
+                properties.values_mut().for_each(|each| convert(each, format))
+            }
+            ("items" | "additionalProperties", value) => convert(value, format),
+            _ => {}
+        }
+    }
+
+    if schema.flag("x-kubernetes-embedded-resource") && !(format == Format::V2 && schema.flag(PRESERVES)) {
+        describe_embedded(schema, format);
+    }
+}
+
+/// Removes what version 2 cannot express, and whatever kubectl would then reject valid objects for.
+fn restrict_to_v2(schema: &mut Value) {
+    if schema.flag("nullable") || schema.flag(PRESERVES) {
+        remove(schema, &["items", "properties"]);
+    }
+    let is_untyped = match schema.text("type") {
+        "array" => !schema.has("items"),
+        "object" => schema.flag(PRESERVES),
+        _ => false,
+    };
+    if is_untyped || schema.flag("nullable") {
+        remove(schema, &["type"]);
+    }
+    remove(schema, &["allOf", "anyOf", "oneOf", "not", "nullable", "default"]);
+
+    let is_nullable = |name: &Value| schema["properties"][name.as_str().unwrap_or_default()].flag("nullable");
+    let required: Vec<Value> = schema
+        .list("required")
+        .iter()
+        .filter(|name| !is_nullable(name))
+        .cloned()
+        .collect();
+    if required.is_empty() || schema["additionalProperties"].flag("nullable") {
+        remove(schema, &["required"]);
+    } else {
+        schema["required"] = required.into();
+    }
+}
+
+/// Spells out `x-kubernetes-int-or-string` for clients that do not know it.
+fn unfold_int_or_string(schema: &mut Value) {
+    if !schema.flag("x-kubernetes-int-or-string") {
+        return;
+    }
+
+    let either = json!([{"type": "integer"}, {"type": "string"}]);
+    if !schema.has("anyOf") {
+        if schema["allOf"][0]["anyOf"] != either {
+            schema["anyOf"] = either;
+        }
+    } else if schema["anyOf"] != either && schema["allOf"][0]["anyOf"] != either {
+        let mut all = vec![json!({"anyOf": either})];
+        all.extend_from_slice(schema.list("allOf"));
+        schema["allOf"] = all.into();
+    }
+}
+
+fn describe_embedded(schema: &mut Value, format: Format) {
+    let api_version = format!(
+        "apiVersion defines the versioned schema of this representation of an object. {CONVENTIONS}#resources"
+    );
+    let kind = format!(
+        "kind is a string value representing the type of this object. In CamelCase. {CONVENTIONS}#types-kinds"
+    );
+    add_properties(
+        schema,
+        [("apiVersion", text(&api_version)), ("kind", text(&kind))],
+    );
+    add_properties(schema, [("metadata", object_metadata(format))]);
+
+    let mut required = schema.list("required").to_vec();
+    for name in ["kind", "apiVersion"] {
+        if !required.iter().any(|each| each == name) {
+            required.push(name.into());
+        }
+    }
+    schema["required"] = required.into();
+}
+
+fn list(kind: &Kind, format: Format) -> Value {
+    let metadata = format!("Standard list metadata. {CONVENTIONS}#types-kinds");
+    let mut list = json!({
+        "description": format!("{} is a list of {}", list_kind(kind), kind.kind),
+        "type": "object",
+        "required": ["items"],
+        "properties": {
+            "items": {
+                "description": format!("List of {}. {CONVENTIONS}", kind.plural),
+                "type": "array",
+                "items": reference(&definition(kind), format),
+            },
+            "metadata": described(&format!("{META}ListMeta"), &metadata, format),
+        },
+    });
+    add_properties(&mut list, type_properties());
+    list
+}
+
+fn type_properties() -> [(&'static str, Value); 2] {
+    let api_version = format!(
+        "APIVersion defines the versioned schema of this representation of an object. Servers should convert \
+         recognized schemas to the latest internal value, and may reject unrecognized values. {CONVENTIONS}#resources"
+    );
+    let kind = format!(
+        "Kind is a string value representing the REST resource this object represents. Servers may infer this \
+         from the endpoint the client submits requests to. Cannot be updated. In CamelCase. {CONVENTIONS}#types-kinds"
+    );
+    [("apiVersion", text(&api_version)), ("kind", text(&kind))]
+}
+
+fn object_metadata(format: Format) -> Value {
+    let description = format!("Standard object's metadata. {CONVENTIONS}#metadata");
+    described(&format!("{META}ObjectMeta"), &description, format)
+}
+
+fn text(description: &str) -> Value {
+    json!({"description": description, "type": "string"})
+}
+
+fn reference(name: &str, format: Format) -> Value {
+    let prefix = if format == Format::V2 {
+        "#/definitions/"
+    } else {
+        SCHEMAS
+    };
+    json!({"$ref": format!("{prefix}{name}")})
+}
+
+/// Version 3 ignores the siblings of a reference.
+fn described(name: &str, description: &str, format: Format) -> Value {
+    let mut schema = reference(name, format);
+    if format == Format::V3 {
+        schema = json!({"allOf": [schema]});
+    }
+    schema["description"] = description.into();
+    schema
+}
+
+fn add_properties<const N: usize>(schema: &mut Value, properties: [(&str, Value); N]) {
+    if !schema["properties"].is_object() {
+        schema["properties"] = json!({});
+    }
+    for (name, property) in properties {
+        schema["properties"][name] = property;
+    }
+}
+
+fn remove(schema: &mut Value, keywords: &[&str]) {
+    if let Some(schema) = schema.as_object_mut() {
+        schema.retain(|keyword, _| !keywords.contains(&keyword.as_str()));
+    }
+}
+
+/// The built-in definitions that custom kinds and their paths refer to, in version 3.
+pub(super) fn shared_definitions() -> Map<String, Value> {
+    static SHARED: OnceLock<Published> = OnceLock::new();
+    let shared = SHARED.get_or_init(|| {
+        let apps = SOURCES.iter().find(|source| source.group == "apps");
+        let text = apps.map(|source| source.inflate()).unwrap_or_default();
+        let mut all: Map<String, Value> = serde_json::from_slice(&text).unwrap_or_default();
+        all.retain(|name, _| {
+            let is_unused = |name: &str| name.starts_with("LabelSelector") || name == "WatchEvent";
+            name.starts_with(SCALE) || name.strip_prefix(META).is_some_and(|name| !is_unused(name))
+        });
+        Published::new(all.into())
+    });
+    serde_json::from_slice(&inflate(&shared.0)).unwrap_or_default()
+}
