@@ -16,7 +16,10 @@ pub use complete::complete;
 pub use custom::custom_schema;
 pub use decode::{decode, encode_error};
 pub use model::{SchemaNode, Type};
-pub use openapi::{Document, V2_PROTOBUF, document, index, v2_document, v2_protobuf};
+pub use openapi::{
+    Document, Published, V2_PROTOBUF, custom_document, custom_v2_document, custom_v2_protobuf, document,
+    index, v2_document, v2_protobuf,
+};
 
 use std::io::Read;
 
