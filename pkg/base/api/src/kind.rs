@@ -107,6 +107,15 @@ pub struct Kind {
     pub exclusive_addresses: bool,
     /// Whether a deletion returns the object rather than a Status.
     pub returns_deleted: bool,
+    /// Set for a kind that a CustomResourceDefinition defines at run time.
+    pub defined: Option<Defined>,
+}
+
+/// The properties that only the kinds of CustomResourceDefinitions have.
+#[derive(Debug, Clone, Copy)]
+pub struct Defined {
+    /// As in `WidgetList`.
+    pub list_kind: &'static str,
 }
 
 /// Converts the objects of a view.
@@ -160,7 +169,16 @@ impl Kind {
 
     /// Whether Kubernetes itself would serve the kind as a custom resource.
     pub fn is_custom(&self) -> bool {
-        self.group.contains('.') && !self.group.ends_with(".k8s.io") || self.group == GROUP_GATEWAY
+        let is_foreign = self.group.contains('.') && !self.group.ends_with(".k8s.io");
+        is_foreign || self.group == GROUP_GATEWAY || self.defined.is_some()
+    }
+
+    /// The kind of its lists, as in `PodList`.
+    pub fn list_kind(&self) -> String {
+        match self.defined {
+            Some(defined) => defined.list_kind.to_string(),
+            None => format!("{}List", self.kind),
+        }
     }
 
     /// `services` or `endpointslices.discovery.k8s.io`, as in error messages.

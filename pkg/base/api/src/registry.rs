@@ -11,7 +11,7 @@ use crate::{kinds, metadata};
 
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
 
-static KINDS: [Kind; 64] = [
+static KINDS: [Kind; 70] = [
     kinds::namespace::KIND,
     kinds::node::KIND,
     kinds::pod::KIND,
@@ -76,6 +76,12 @@ static KINDS: [Kind; 64] = [
     kinds::rbac::CLUSTER_ROLE,
     kinds::rbac::CLUSTER_ROLE_BINDING,
     kinds::custom_resource_definition::KIND,
+    kinds::admission_registration::MUTATING_WEBHOOKS,
+    kinds::admission_registration::VALIDATING_WEBHOOKS,
+    kinds::admission_registration::POLICY,
+    kinds::admission_registration::POLICY_BINDING,
+    kinds::api_service::KIND,
+    kinds::certificate_signing_request::KIND,
 ];
 
 impl Kind {

@@ -15,7 +15,10 @@
 //! come from the store's memory; writes go through `registry`. Kinds and their special cases are entries of
 //! `svcnet_api::registry`: no code here knows a kind by name.
 
+#![allow(dead_code, clippy::unused_async, reason = "SKELETON")]
+
 mod account_secrets;
+mod aggregation;
 mod auth;
 mod bootstrap;
 mod compat;
@@ -30,12 +33,14 @@ mod http;
 mod kubeconfigs;
 mod namespace_objects;
 mod object;
+mod outbound;
 mod pki;
 #[cfg(any(test, fuzzing))]
 mod readable;
 mod records;
 mod registry;
 mod server;
+mod signing_requests;
 mod standby;
 
 use std::io::ErrorKind;
@@ -46,11 +51,13 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow};
 use futures::FutureExt as _;
 use rustls::ServerConfig;
+use svcnet_runtime::task::spawn;
 pub use svcnet_store::{
     Contents, Endpoint, EtcdConfig, Finding, OpenError, Problem, Restored, Salvaged, is_snapshot,
 };
 use svcnet_store::{Keyring, KeyringError, Store};
 use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::{SigningKey, TOKEN_COLLECTION, Tokens};
@@ -67,7 +74,7 @@ use crate::kubeconfigs::Kubeconfigs;
 use crate::pki::{Authority, ClusterKeys, Serving, Token};
 use crate::records::Records;
 pub use crate::registry::Advertiser;
-use crate::registry::{compaction, garbage_collector, quota};
+use crate::registry::{compaction, garbage_collector, interception, quota};
 use crate::server::Server;
 pub use compat::*;
 
@@ -179,43 +186,13 @@ impl ApiServer {
     /// None at present: failures at run time are logged and shown at `/readyz`.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let server = self.server.clone();
-        let bootstrap = svcnet_runtime::task::spawn(bootstrap::run(server.clone(), self.kubeconfigs.port()));
-        let renewer = svcnet_runtime::task::spawn(self.kubeconfigs.clone().run(server.clone()));
-        let collector = garbage_collector::run(server.registry.clone(), server.shutdown.clone());
-        let collector = svcnet_runtime::task::spawn(collector);
-        let publisher = svcnet_runtime::task::spawn(namespace_objects::run(server.clone()));
-        let tokens = svcnet_runtime::task::spawn(account_secrets::run(server.clone()));
-        let quotas =
-            svcnet_runtime::task::spawn(quota::run(server.registry.clone(), server.shutdown.clone()));
-        let compactor =
-            svcnet_runtime::task::spawn(compaction::run(server.registry.clone(), server.shutdown.clone()));
-        let roles = svcnet_runtime::task::spawn(default_roles::run(
-            server.registry.clone(),
-            server.shutdown.clone(),
-        ));
-        let registry = server.registry.clone();
-        let indexing = async move { registry.authorizer.follow_pods().await };
-        let indexer = svcnet_runtime::task::spawn(
-            server
-                .shutdown
-                .clone()
-                .run_until_cancelled_owned(indexing)
-                .map(drop),
-        );
-        let (stopping, port) = (server.clone(), self.kubeconfigs.port());
-        let stopper = svcnet_runtime::task::spawn(async move {
-            shutdown.cancelled().await;
-            bootstrap::leave(&stopping, port).await;
-            stopping.shutdown.cancel();
-        });
+        let tasks = self.spawn_tasks(shutdown);
         for address in &self.kubeconfigs.addresses {
             tracing::info!(%address, "serving the API");
         }
         let frontend = handlers::frontend(&server);
         connections::serve(frontend, self.listeners, self.plain, self.tls).await;
-        for task in [
-            bootstrap, renewer, collector, publisher, tokens, quotas, compactor, roles, indexer, stopper,
-        ] {
+        for task in tasks {
             _ = task.await;
         }
         if let Some(audit) = &server.audit {
@@ -223,6 +200,37 @@ impl ApiServer {
         }
         server.registry.store.close().await;
         Ok(())
+    }
+
+    /// Starts the background tasks. They exit once `shutdown` is cancelled.
+    fn spawn_tasks(&self, shutdown: CancellationToken) -> Vec<JoinHandle<()>> {
+        let (server, port) = (&self.server, self.kubeconfigs.port());
+        let (registry, stopping) = (&server.registry, &server.shutdown);
+
+        let followed = registry.clone();
+        let indexer = async move { followed.authorizer.follow_pods().await };
+        let leaving = server.clone();
+        let stopper = async move {
+            shutdown.cancelled().await;
+            bootstrap::leave(&leaving, port).await;
+            leaving.shutdown.cancel();
+        };
+
+        vec![
+            spawn(bootstrap::run(server.clone(), port)),
+            spawn(self.kubeconfigs.clone().run(server.clone())),
+            spawn(garbage_collector::run(registry.clone(), stopping.clone())),
+            spawn(namespace_objects::run(server.clone())),
+            spawn(account_secrets::run(server.clone())),
+            spawn(quota::run(registry.clone(), stopping.clone())),
+            spawn(compaction::run(registry.clone(), stopping.clone())),
+            spawn(default_roles::run(registry.clone(), stopping.clone())),
+            spawn(interception::run(registry.clone(), stopping.clone())),
+            spawn(aggregation::run(server.clone())),
+            spawn(signing_requests::run(server.clone())),
+            spawn(stopping.clone().run_until_cancelled_owned(indexer).map(drop)),
+            spawn(stopper),
+        ]
     }
 
     /// Serves `page` at `/ui/` to authenticated users.

@@ -1,8 +1,7 @@
-//! CustomResourceDefinition. svcnet has none, since its kinds are built in, but kubectl lists them before it
-//! reports "no matches for kind", and aborts a whole `apply` if it cannot.
+//! CustomResourceDefinition. Its defaults and validation need a CEL compiler, and are in `svcnet-crd`.
 
 use crate::columns::{CREATED_AT, NAME};
-use crate::kind::{Column, Kind};
+use crate::kind::Kind;
 
 pub(crate) const KIND: Kind = Kind {
     group: "apiextensions.k8s.io",
@@ -13,13 +12,10 @@ pub(crate) const KIND: Kind = Kind {
     categories: &["api-extensions"],
     namespaced: false,
     status: true,
-    volatile: true,
-    columns: &COLUMNS,
-    always_empty: Some(
-        "svcnet does not accept CustomResourceDefinitions: its kinds are built in, and `kubectl \
-         api-resources` lists them",
-    ),
+    status_keeps: &["labels", "annotations", "finalizers", "ownerReferences"],
+    revision_required: true,
+    generation: true,
+    columns: &[NAME, CREATED_AT],
+    filled_in: &[&["status"]],
     ..Kind::BASE
 };
-
-const COLUMNS: [Column; 2] = [NAME, CREATED_AT];

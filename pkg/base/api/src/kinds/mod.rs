@@ -1,7 +1,10 @@
 //! One file for each kind: its table entry, defaults and checks.
 
+pub(crate) mod admission_registration;
 #[cfg(test)]
 mod answers_tests;
+pub(crate) mod api_service;
+pub(crate) mod certificate_signing_request;
 pub(crate) mod conditions;
 pub(crate) mod config_map;
 pub(crate) mod csi_driver;
@@ -40,7 +43,7 @@ pub(crate) mod subresource;
 pub(crate) mod workloads;
 
 use crate::columns::{AGE, NAME};
-use crate::kind::{Kind, NameRule};
+use crate::kind::{Defined, Kind, NameRule};
 use crate::{gateway as gateway_api, metallb};
 
 impl Kind {
@@ -86,7 +89,20 @@ impl Kind {
         class: None,
         exclusive_addresses: false,
         returns_deleted: false,
+        defined: None,
     };
+
+    /// The base of a kind that a CustomResourceDefinition defines. The caller sets its names and subresources,
+    /// and applies its schema and further columns.
+    pub const fn custom(defined: Defined) -> Self {
+        Self {
+            columns: &[NAME],
+            revision_required: true,
+            generation: true,
+            defined: Some(defined),
+            ..Self::BASE
+        }
+    }
 
     /// A custom resource of MetalLB.
     pub(crate) const METALLB: Self = Self {

@@ -2,10 +2,14 @@
 //! committed. No step knows a kind by name: its special cases are fields of [`Kind`].
 
 mod address_pools;
+pub(crate) mod catalog;
+mod certificates;
 pub(crate) mod compaction;
 mod default_class;
 mod delete;
 pub(crate) mod garbage_collector;
+pub(crate) mod interception;
+mod limit_range;
 mod migration;
 mod namespace;
 mod notes;
@@ -39,6 +43,7 @@ pub(crate) use self::write::{Outcome, WriteRequest, WriteResult, unavailable};
 use crate::auth::{Authorizer, TOKEN_COLLECTION};
 use crate::config::Config;
 use crate::object;
+use crate::outbound::Outbound;
 
 /// Number of locks that the writers of all objects share.
 const LOCKS: usize = 256;
@@ -49,6 +54,9 @@ pub(crate) struct Registry {
     pub(crate) store: Store,
     pub(crate) servers: Servers,
     pub(crate) authorizer: Authorizer,
+    pub(crate) catalog: catalog::Catalog,
+    pub(crate) interceptors: interception::Interceptors,
+    pub(crate) outbound: Outbound,
     allocations: SharedAllocations,
     collections: HashMap<(&'static str, &'static str), Collection>,
     locks: Vec<Mutex<()>>,
@@ -89,6 +97,9 @@ impl Registry {
             servers: Servers::new(&store, config.advertise_address),
             authorizer: Authorizer::new(&store, config.ingress_secrets.clone()),
             allocations: SharedAllocations::new(&store, config.clone()),
+            catalog: catalog::Catalog,
+            interceptors: interception::Interceptors::new(&store),
+            outbound: Outbound::new(&store, config.clone()),
             config,
             store,
             locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),

@@ -14,12 +14,27 @@ struct Content {
 }
 
 impl AdmissionNotes {
-    /// Replaces the notes of an earlier attempt of the same write.
+    /// Adds a warning, unless an earlier attempt of the same write has added it.
+    pub(crate) fn warn(&self, warning: String) {
+        let warnings = &mut self.content().warnings;
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+
+    /// Adds an audit annotation, or replaces that of an earlier attempt of the same write.
+    pub(crate) fn annotate(&self, key: String, value: String) {
+        let annotations = &mut self.content().annotations;
+        annotations.retain(|(known, _)| *known != key);
+        annotations.push((key, value));
+    }
+
+    /// Adds warnings and audit annotations.
     pub(super) fn set(&self, warnings: Vec<String>, annotations: Vec<(String, String)>) {
-        *self.content() = Content {
-            warnings,
-            annotations,
-        };
+        warnings.into_iter().for_each(|warning| self.warn(warning));
+        for (key, value) in annotations {
+            self.annotate(key, value);
+        }
     }
 
     pub(crate) fn take_warnings(&self) -> Vec<String> {

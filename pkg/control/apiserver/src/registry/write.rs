@@ -9,8 +9,8 @@ use svcnet_store::{Change, CommitError, Entry, Key, SyncError, Write};
 
 use super::update::{bump_generation, counts, name_mismatch, prepare, set_namespace};
 use super::{
-    AdmissionNotes, Registry, address_pools, default_class, delete, namespace, pod_security, runtime_class,
-    service_account,
+    AdmissionNotes, Registry, address_pools, certificates, default_class, delete, limit_range, namespace,
+    pod_security, runtime_class, service_account,
 };
 use crate::auth::{Attributes, User};
 use crate::object::{self, managed};
@@ -45,6 +45,8 @@ pub(crate) struct WriteRequest {
     pub(crate) manager: String,
     /// Whether the object comes from a server-side apply, which has set its managed fields.
     pub(crate) applies: bool,
+    /// `CreateOptions`, `UpdateOptions` or `DeleteOptions`, for admission. Null for the defaults.
+    pub(crate) options: Value,
     pub(crate) notes: AdmissionNotes,
 }
 
@@ -86,6 +88,7 @@ impl WriteRequest {
             dry_run: false,
             manager: MANAGER.to_string(),
             applies: false,
+            options: Value::Null,
             notes: AdmissionNotes::default(),
         }
     }
@@ -286,8 +289,12 @@ impl Registry {
             service_account::set(self, request, &mut new)?;
             runtime_class::set(self, request, &mut new)?;
         }
+        limit_range::set(self, request, old, &mut new)?;
+        certificates::set(self, request, old, &mut new)?;
         let reservations = self.admit(&request.admission(operation, old), Some(&mut new))?;
         self.validate(request, old, &new)?;
+        limit_range::check(self, request, old, &new)?;
+        certificates::check(self, request, old, &new)?;
         pod_security::admit(self, request, old, &new).await?;
         let charge = self.within_quota(request, old, &new).await?;
         let before = stored.as_ref().map(|s| s.entry.value.clone());

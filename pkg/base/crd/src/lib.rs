@@ -1,0 +1,1 @@
+//! CustomResourceDefinitions, and the schemas of custom resources. No I/O, no clock.
