@@ -1,0 +1,426 @@
+//! The type checker. It resolves names and overloads in place, and records the type of each node.
+
+mod literals;
+mod unify;
+
+use std::sync::Arc;
+
+use unify::{Unifier, most_general};
+
+use crate::error::{ISSUES_MAX, Issue};
+use crate::functions::{self, Declaration};
+use crate::syntax::{ACCUMULATOR, Call, Expr, Kind, Literal, Selection};
+use crate::types::{Opaque, Type};
+
+/// No variable, type or function has a name with more parts.
+const NAME_PARTS_MAX: usize = 4;
+
+pub(crate) fn check(root: &mut Expr, variables: &[(String, Type)]) -> Result<(), Vec<Issue>> {
+    let mut checker = Checker {
+        variables,
+        locals: Vec::new(),
+        types: Unifier::default(),
+        issues: Vec::new(),
+    };
+    checker.check(root);
+    checker.finish(root);
+
+    if checker.types.is_exhausted {
+        return Err(vec![Issue {
+            offset: root.offset,
+            message: "expression has too complex a type".into(),
+        }]);
+    }
+    let issues = if checker.issues.is_empty() {
+        literals::validate(root)
+    } else {
+        checker.issues
+    };
+    if issues.is_empty() { Ok(()) } else { Err(issues) }
+}
+
+struct Checker<'e> {
+    variables: &'e [(String, Type)],
+    locals: Vec<(Box<str>, Type)>,
+    types: Unifier,
+    issues: Vec<Issue>,
+}
+
+impl Checker<'_> {
+    fn check(&mut self, expr: &mut Expr) {
+        self.types.begin_node();
+        expr.checked = match &expr.kind {
+            Kind::Literal(literal) => literal_type(literal),
+            Kind::Name(_) | Kind::Select(..) => self.reference(expr),
+            Kind::Apply(..) => self.call(expr),
+            Kind::Logical(_) => self.logical(expr),
+            Kind::List(_) | Kind::Map(_) => self.aggregate(expr),
+            Kind::Message(name) => self.undeclared(expr.offset, name),
+            Kind::Loop(_) => self.iteration(expr),
+            Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
+            Kind::Variable(_) | Kind::Local(_) | Kind::Call(_) => return,
+        };
+    }
+
+    fn check_operands(&mut self, expr: &mut Expr) {
+        for operand in &mut expr.operands {
+            self.check(operand);
+        }
+    }
+
+    fn finish(&mut self, expr: &mut Expr) {
+        expr.checked = self.types.resolve(&expr.checked, true);
+        for operand in &mut expr.operands {
+            self.finish(operand);
+        }
+    }
+
+    fn reference(&mut self, expr: &mut Expr) -> Type {
+        if let Some((kind, found)) = qualified_name(expr).and_then(|name| self.look_up(&name)) {
+            expr.kind = kind;
+            expr.operands.clear();
+            return found;
+        }
+
+        self.check_operands(expr);
+        match &expr.kind {
+            Kind::Select(field, selection) => self.select(expr, field, *selection),
+            _ => self.undeclared(expr.offset, &qualified_name(expr).unwrap_or_default()),
+        }
+    }
+
+    fn look_up(&self, name: &str) -> Option<(Kind, Type)> {
+        if let Some(position) = self.locals.iter().rposition(|(local, _)| **local == *name) {
+            return Some((Kind::Local(position), self.locals[position].1.clone()));
+        }
+        if let Some((_, declared)) = self.variables.iter().find(|(variable, _)| variable == name) {
+            return Some((Kind::Variable(name.into()), declared.plain()));
+        }
+        let (name, named) = named_type(name)?;
+        Some((Kind::Literal(Literal::Type(name)), Type::Type(Arc::new(named))))
+    }
+
+    fn select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Type {
+        let operand = self.types.resolve(&expr.operands[0].checked, false);
+        let (target, is_optional) = match &operand {
+            Type::Optional(inner) => (&**inner, true),
+            other => (other, selection == Selection::Optional),
+        };
+
+        let declared = match target {
+            Type::Map(_, values) => Some((**values).clone()),
+            Type::Object(object) => object.field(field).map(Type::plain),
+            Type::Opaque(opaque) if !matches!(opaque, Opaque::Ip | Opaque::Cidr) => None,
+            Type::Dyn | Type::Error | Type::Param(_) => {
+                self.types.assign(&Type::Dyn, target);
+                Some(Type::Dyn)
+            }
+            _ => {
+                self.report(
+                    expr.offset,
+                    format!("type '{target}' does not support field selection"),
+                );
+                Some(Type::Dyn)
+            }
+        };
+        let selected =
+            declared.unwrap_or_else(|| self.report(expr.offset, format!("undefined field '{field}'")));
+
+        match selection {
+            Selection::Presence => Type::Bool,
+            _ if is_optional => Type::optional(selected),
+            _ => selected,
+        }
+    }
+
+    fn call(&mut self, expr: &mut Expr) -> Type {
+        let Kind::Apply(name, is_member) = &expr.kind else {
+            return Type::Error;
+        };
+        let (name, mut is_member) = (name.clone(), *is_member);
+
+        // `sets.contains(a, b)` was parsed as a call with the receiver `sets`.
+        let namespace = expr
+            .operands
+            .first()
+            .filter(|_| is_member)
+            .and_then(qualified_name);
+        let qualified = namespace.and_then(|namespace| functions::find(&format!("{namespace}.{name}")));
+        if qualified.is_some() {
+            expr.operands.remove(0);
+            is_member = false;
+        }
+
+        self.check_operands(expr);
+        match qualified.or_else(|| functions::find(&name)) {
+            Some(declaration) => self.resolve_overloads(expr, declaration, is_member),
+            None => self.undeclared(expr.offset, &name),
+        }
+    }
+
+    fn resolve_overloads(
+        &mut self,
+        expr: &mut Expr,
+        declaration: &'static Declaration,
+        is_member: bool,
+    ) -> Type {
+        let arguments: Vec<Type> = expr
+            .operands
+            .iter()
+            .map(|operand| operand.checked.clone())
+            .collect();
+        let signatures = declaration.signatures(is_member, self.types.next_variable());
+        self.types.reserve(signatures.len() as u32 * functions::VARIABLES);
+
+        let mut overloads = Vec::new();
+        let mut result = None;
+        for signature in signatures {
+            if self.types.assign_all(&arguments, &signature.parameters) {
+                overloads.push(signature.overload());
+                let returned = self.types.resolve(&signature.result, false);
+                result = Some(if result.is_none_or(|other| other == returned) {
+                    returned
+                } else {
+                    Type::Dyn
+                });
+            }
+        }
+
+        let updates_accumulator = matches!(
+            expr.operands.first(),
+            Some(Expr { kind: Kind::Local(position), checked: Type::List(..) | Type::Map(..), .. })
+                if *self.locals[*position].0 == *ACCUMULATOR
+        );
+        expr.kind = Kind::Call(Box::new(Call {
+            declaration,
+            is_member,
+            updates_accumulator,
+            overloads,
+            pattern: None,
+        }));
+        result.unwrap_or_else(|| self.no_overload(expr.offset, declaration.name, is_member, &arguments))
+    }
+
+    fn no_overload(&mut self, offset: u32, name: &str, is_member: bool, arguments: &[Type]) -> Type {
+        let mut shown: Vec<String> = arguments
+            .iter()
+            .map(|argument| self.types.resolve(argument, true).to_string())
+            .collect();
+        let receiver = if is_member {
+            shown.remove(0) + "."
+        } else {
+            String::new()
+        };
+        let arguments = shown.join(", ");
+        self.report(
+            offset,
+            format!("found no matching overload for '{name}' applied to '{receiver}({arguments})'"),
+        )
+    }
+
+    fn logical(&mut self, expr: &mut Expr) -> Type {
+        self.check_operands(expr);
+        let mut result = Type::Bool;
+        for operand in &expr.operands {
+            if !self.expect(operand, &Type::Bool) {
+                result = Type::Error;
+            }
+        }
+        result
+    }
+
+    fn aggregate(&mut self, expr: &mut Expr) -> Type {
+        self.check_operands(expr);
+        match &expr.kind {
+            Kind::List(optional) => Type::list(self.join(&expr.operands, 1, optional)),
+            Kind::Map(optional) => {
+                let values = expr.operands.get(1..).unwrap_or_default();
+                Type::map(self.join(&expr.operands, 2, &[]), self.join(values, 2, optional))
+            }
+            _ => Type::Error,
+        }
+    }
+
+    /// The common type of every `stride`-th item.
+    fn join(&mut self, items: &[Expr], stride: usize, optional: &[bool]) -> Type {
+        let mut joined: Option<Type> = None;
+        for (index, item) in items.iter().step_by(stride).enumerate() {
+            let mut current = &item.checked;
+            if optional.get(index) == Some(&true) {
+                match current {
+                    Type::Optional(inner) => current = inner,
+                    Type::Dyn => {}
+                    _ => self.mismatch(item, &Type::optional(current.clone())),
+                }
+            }
+            joined = Some(match joined {
+                None => current.clone(),
+                Some(previous) if self.types.assign(&previous, current) => {
+                    most_general(&previous, current).clone()
+                }
+                Some(_) => Type::Dyn,
+            });
+        }
+        joined.unwrap_or_else(|| self.types.fresh())
+    }
+
+    fn iteration(&mut self, expr: &mut Expr) -> Type {
+        let (Kind::Loop(names), [range, initial, condition, step, result]) =
+            (&expr.kind, &mut expr.operands[..])
+        else {
+            return Type::Error;
+        };
+        self.check(range);
+        self.check(initial);
+
+        let outer = self.locals.len();
+        self.locals.push((ACCUMULATOR.into(), initial.checked.clone()));
+        self.declare_loop_variables(names, range);
+        self.check(condition);
+        self.check(step);
+        self.expect(step, &initial.checked);
+
+        self.locals.truncate(outer + 1);
+        self.check(result);
+        self.locals.truncate(outer);
+        self.types.resolve(&result.checked, false)
+    }
+
+    fn declare_loop_variables(&mut self, names: &[Box<str>], range: &Expr) {
+        let types = match self.types.resolve(&range.checked, false) {
+            Type::List(items, _) if names.len() == 1 => [(*items).clone(), Type::Error],
+            Type::List(items, _) => [Type::Int, (*items).clone()],
+            Type::Map(keys, values) => [(*keys).clone(), (*values).clone()],
+            dynamic @ (Type::Dyn | Type::Error | Type::Param(_)) => {
+                self.types.assign(&Type::Dyn, &dynamic);
+                [Type::Dyn, Type::Dyn]
+            }
+            other => {
+                let problem = "cannot be range of a comprehension (must be list, map, or dynamic)";
+                [
+                    self.report(range.offset, format!("expression of type '{other}' {problem}")),
+                    Type::Error,
+                ]
+            }
+        };
+        self.locals.extend(names.iter().cloned().zip(types));
+    }
+
+    fn binding(&mut self, expr: &mut Expr) -> Type {
+        let [value, body] = &mut expr.operands[..] else {
+            return Type::Error;
+        };
+        self.check(value);
+        let local = match &expr.kind {
+            Kind::MapOptional(name, _) => (name.clone(), self.unwrap_optional(value, expr.offset)),
+            Kind::Bind(name) => (name.clone(), value.checked.clone()),
+            _ => return Type::Error,
+        };
+
+        self.locals.push(local);
+        self.check(body);
+        self.locals.pop();
+
+        let result = self.types.resolve(&body.checked, false);
+        match expr.kind {
+            Kind::MapOptional(_, false) => Type::optional(result),
+            Kind::MapOptional(_, true) if !self.types.assign(&result, &Type::optional(Type::Dyn)) => self
+                .no_overload(
+                    expr.offset,
+                    "_?_:_",
+                    false,
+                    &[Type::Bool, result, Type::optional(Type::Dyn)],
+                ),
+            _ => result,
+        }
+    }
+
+    fn unwrap_optional(&mut self, value: &Expr, offset: u32) -> Type {
+        let inner = self.types.fresh();
+        if self.types.assign(&value.checked, &Type::optional(inner.clone())) {
+            return self.types.resolve(&inner, false);
+        }
+        self.no_overload(offset, "hasValue", true, std::slice::from_ref(&value.checked))
+    }
+
+    fn expect(&mut self, expr: &Expr, expected: &Type) -> bool {
+        let is_assignable = self.types.assign(&expr.checked, expected);
+        if !is_assignable {
+            self.mismatch(expr, expected);
+        }
+        is_assignable
+    }
+
+    fn mismatch(&mut self, expr: &Expr, expected: &Type) {
+        self.report(
+            expr.offset,
+            format!("expected type '{expected}' but found '{}'", expr.checked),
+        );
+    }
+
+    fn undeclared(&mut self, offset: u32, name: &str) -> Type {
+        self.report(
+            offset,
+            format!("undeclared reference to '{name}' (in container '')"),
+        )
+    }
+
+    fn report(&mut self, offset: u32, message: String) -> Type {
+        if self.issues.len() < ISSUES_MAX {
+            self.issues.push(Issue { offset, message });
+        }
+        Type::Error
+    }
+}
+
+/// The text of an expression such as `a.b.c`.
+fn qualified_name(mut expr: &Expr) -> Option<String> {
+    let mut parts = Vec::new();
+    while parts.len() < NAME_PARTS_MAX {
+        match &expr.kind {
+            Kind::Select(field, Selection::Required) => parts.insert(0, &**field),
+            Kind::Name(name) => {
+                parts.insert(0, name);
+                return Some(parts.join("."));
+            }
+            _ => break,
+        }
+        expr = expr.operands.first()?;
+    }
+    None
+}
+
+fn literal_type(literal: &Literal) -> Type {
+    match literal {
+        Literal::Null => Type::Null,
+        Literal::Bool(_) => Type::Bool,
+        Literal::Int(_) => Type::Int,
+        Literal::Uint(_) => Type::Uint,
+        Literal::Double(_) => Type::Double,
+        Literal::String(_) => Type::String,
+        Literal::Bytes(_) => Type::Bytes,
+        Literal::Type(_) => Type::Type(Arc::new(Type::Dyn)),
+    }
+}
+
+/// The types that an expression can refer to, as in `type(x) == int`.
+fn named_type(name: &str) -> Option<(&'static str, Type)> {
+    Some(match name {
+        "bool" => ("bool", Type::Bool),
+        "int" => ("int", Type::Int),
+        "uint" => ("uint", Type::Uint),
+        "double" => ("double", Type::Double),
+        "string" => ("string", Type::String),
+        "bytes" => ("bytes", Type::Bytes),
+        "null_type" => ("null_type", Type::Null),
+        "list" => ("list", Type::list(Type::Dyn)),
+        "map" => ("map", Type::map(Type::Dyn, Type::Dyn)),
+        "type" => ("type", Type::Type(Arc::new(Type::Dyn))),
+        "optional_type" => ("optional_type", Type::optional(Type::Dyn)),
+        "google.protobuf.Duration" => ("google.protobuf.Duration", Type::Duration),
+        "google.protobuf.Timestamp" => ("google.protobuf.Timestamp", Type::Timestamp),
+        "net.IP" => ("net.IP", Type::Opaque(Opaque::Ip)),
+        "net.CIDR" => ("net.CIDR", Type::Opaque(Opaque::Cidr)),
+        _ => return None,
+    })
+}

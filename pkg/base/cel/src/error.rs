@@ -1,0 +1,114 @@
+//! Errors, with the texts of cel-go.
+
+use std::fmt::{self, Write as _};
+use std::sync::Arc;
+
+/// Everything that is wrong with an expression. For each problem, it displays `ERROR: <input>:1:5: ...`, the line of
+/// the source and a caret. Kubernetes puts `compilation failed: ` before that.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompileError(String);
+
+/// Why an evaluation has no result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EvalError {
+    /// The expression cost more than [`crate::Budget::PER_EXPRESSION`].
+    CostLimit,
+    /// The expression cost more than what remained of the budget.
+    OutOfBudget,
+    /// Any other error, such as `no such key: x`. The operators `&&` and `||` can absorb it.
+    Failed(Arc<str>),
+}
+
+pub(crate) type Result<T, E = EvalError> = std::result::Result<T, E>;
+
+/// A problem at a byte offset of the source.
+#[derive(Debug)]
+pub(crate) struct Issue {
+    pub(crate) offset: u32,
+    pub(crate) message: String,
+}
+
+/// As in cel-go.
+pub(crate) const ISSUES_MAX: usize = 100;
+/// Longer lines are not quoted, so that the message is not many times as large as the source.
+const QUOTED_BYTES_MAX: usize = 16384;
+
+impl CompileError {
+    pub(crate) fn new(source: &str, mut issues: Vec<Issue>) -> Self {
+        svcnet_sort::CompactSort::compact_sort_by_key(&mut issues[..], |issue| issue.offset);
+
+        let mut text = String::new();
+        for Issue { offset, message } in issues {
+            let (before, after) = source.split_at_checked(offset as usize).unwrap_or((source, ""));
+            let left = before.rsplit('\n').next().unwrap_or_default();
+            let right = after.split('\n').next().unwrap_or_default();
+            let (line, column) = (before.matches('\n').count() + 1, left.chars().count() + 1);
+            let separator = if text.is_empty() { "" } else { "\n" };
+            let _ = write!(text, "{separator}ERROR: <input>:{line}:{column}: {message}");
+
+            if !source.is_empty() && left.len() + right.len() <= QUOTED_BYTES_MAX {
+                let quoted = format!("{left}{right}").replace('\t', " ");
+                let dots: String = left
+                    .chars()
+                    .map(|c| if c.is_ascii() { '.' } else { '．' })
+                    .collect();
+                let is_wide = right.starts_with(|c: char| !c.is_ascii());
+                let _ = write!(
+                    text,
+                    "\n | {quoted}\n | {dots}{}",
+                    if is_wide { '＾' } else { '^' }
+                );
+            }
+        }
+        Self(text)
+    }
+
+    pub(crate) fn without_location(message: &str) -> Self {
+        Self(format!("ERROR: <input>:-1:0: {message}"))
+    }
+}
+
+impl fmt::Display for CompileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for CompileError {}
+
+impl EvalError {
+    pub fn new(message: impl AsRef<str>) -> Self {
+        Self::Failed(message.as_ref().into())
+    }
+
+    pub(crate) fn no_overload() -> Self {
+        Self::new("no such overload")
+    }
+
+    /// Whether the evaluation must stop, whatever operator encloses the failure.
+    pub(crate) fn is_fatal(&self) -> bool {
+        !matches!(self, Self::Failed(_))
+    }
+}
+
+impl fmt::Display for EvalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::CostLimit => "operation cancelled: actual cost limit exceeded",
+            Self::OutOfBudget => {
+                "validation failed due to running out of cost budget, no further validation rules will be run"
+            }
+            Self::Failed(message) => message,
+        })
+    }
+}
+
+impl std::error::Error for EvalError {}
+
+/// Returns an [`EvalError::Failed`] with a formatted message.
+macro_rules! fail {
+    ($($argument:tt)*) => {
+        return Err($crate::error::EvalError::new(format!($($argument)*)))
+    };
+}
+pub(crate) use fail;

@@ -1,0 +1,231 @@
+//! The estimated cost of functions, and the sizes of their results.
+
+use super::size::{Entries, Facts, Path, Size};
+use crate::budget::{regex_cost, scaled, selector_cost, traversal};
+use crate::functions::{Function as F, Library, Overload, Shape};
+use crate::syntax::{Call, Expr, Kind, Literal};
+use crate::types::{Opaque, Type};
+
+/// The cost of a call without its operands, and the size of its result.
+type Outcome = (u64, Option<Size>);
+
+pub(super) struct Estimate<'c, 'e> {
+    pub(super) call: &'c Call,
+    pub(super) expr: &'c Expr,
+    pub(super) operands: &'c [Facts<'e>],
+    pub(super) origin: Option<&'e Type>,
+}
+
+impl<'e> Estimate<'_, 'e> {
+    pub(super) fn facts(&self, operands_cost: u64) -> Facts<'e> {
+        let mut facts = Facts::costing(0);
+        for overload in &self.call.overloads {
+            let (cost, size) = match self.call.declaration.library {
+                Library::Operator | Library::Conversion => self.standard(*overload),
+                Library::String | Library::Regex => self.string(),
+                Library::List => self.list(),
+                _ => self.kubernetes(*overload),
+            };
+            facts.cost = facts.cost.max(cost);
+            facts.size = facts.size.into_iter().chain(size).reduce(Size::union);
+        }
+        facts.cost = facts.cost.saturating_add(operands_cost);
+
+        let is_container = |overload: &Overload| matches!(overload.0, Shape::List | Shape::Map);
+        match (self.call.declaration.function, self.operands) {
+            (F::Conditional, [condition, left, right]) => {
+                facts.cost = condition.cost.saturating_add(left.cost.max(right.cost));
+                facts.size = Some(left.size().union(right.size()));
+                facts.entries = Entries::union(left.entries, right.entries);
+            }
+            (F::ToDyn, [inner]) => (facts.size, facts.entries) = (inner.size, inner.entries),
+            (F::Add, [left, right]) => facts.entries = Entries::union(left.entries, right.entries),
+            (F::Index, [container, _]) if self.call.overloads.iter().any(is_container) => {
+                facts.size = container.entries.map(|entries| entries.values);
+                facts.path = container.path.items(self.origin);
+            }
+            _ => {}
+        }
+        facts
+    }
+
+    fn standard(&self, overload: Overload) -> Outcome {
+        let (first, second) = (self.size(0), self.size(1));
+        let is_text = matches!(overload.0, Shape::String | Shape::Bytes);
+        let comparison = (traversal(first.max.min(second.max)), None);
+
+        match self.call.declaration.function {
+            F::Equal => match (&self.expr.operands[0].checked, &self.expr.operands[1].checked) {
+                (Type::Opaque(Opaque::Format), Type::Opaque(_)) => (7, None),
+                (Type::Opaque(_), Type::Opaque(_)) => (1, None),
+                _ => comparison,
+            },
+            F::NotEqual => comparison,
+            F::Less | F::LessOrEqual | F::Greater | F::GreaterOrEqual if is_text => comparison,
+            F::Add if is_text => (traversal(first.plus(second).max), Some(first.plus(second))),
+            F::Add if overload.0 == Shape::List => (1, Some(first.plus(second))),
+            F::In if overload.1 == Shape::List => (second.max, None),
+            F::ToBytes if overload.0 == Shape::String => (
+                traversal(first.max),
+                Some(Size {
+                    max: first.max.wrapping_mul(4),
+                    ..first
+                }),
+            ),
+            F::ToString if overload.0 == Shape::Bytes => (
+                traversal(first.max),
+                Some(Size {
+                    min: first.min / 4,
+                    ..first
+                }),
+            ),
+            _ => (1, None),
+        }
+    }
+
+    fn string(&self) -> Outcome {
+        let (text, argument) = (self.size(0), self.size(1));
+        match self.call.declaration.function {
+            F::Contains => (traversal(text.max).saturating_mul(traversal(argument.max)), None),
+            F::StartsWith | F::EndsWith => (traversal(argument.max), None),
+            F::Matches if self.call.is_member => (regex_cost(text.max, argument.max), None),
+            F::Find | F::FindAll => (regex_cost(text.max, argument.max), Some(Size::up_to(text.max))),
+            F::IndexOf | F::LastIndexOf => self.list_traversal(),
+            F::LowerAscii | F::UpperAscii | F::Substring | F::Trim => (traversal(text.max), Some(text)),
+            F::Replace => (
+                scaled(text.max, 0.2),
+                Some(replaced_size(text, argument, self.size(2))),
+            ),
+            F::Split => {
+                let count = self.integer(2).map_or(text.max, |limit| limit as u64);
+                (scaled(text.max, 0.2), Some(Size::up_to(count)))
+            }
+            F::Join => {
+                let mut size = self.item_size().map_or(Size::exactly(0), |item| text.times(item));
+                if self.operands.len() > 1 {
+                    let gaps = Size {
+                        min: text.min.saturating_sub(1),
+                        max: text.max.saturating_sub(1),
+                    };
+                    size = size.plus(argument.times(gaps));
+                }
+                (traversal(size.max), Some(size))
+            }
+            F::Format => (traversal(text.max), None),
+            F::Quote => {
+                let size = Size {
+                    min: text.min.wrapping_add(2),
+                    max: text.max.wrapping_mul(2).wrapping_add(2),
+                };
+                (traversal(text.max), Some(size))
+            }
+            _ => (1, None),
+        }
+    }
+
+    fn list(&self) -> Outcome {
+        let (first, second) = (self.size(0), self.size(1));
+        let allocating = |factor, size: Size| (scaled(size.max, factor).saturating_add(11), Some(size));
+        let count = |index, unknown| self.integer(index).map_or(unknown, |value| value.max(0) as u64);
+        let sorting = |index: usize| {
+            let is_text = matches!(
+                self.item_type(index),
+                None | Some(Type::String | Type::Bytes | Type::Dyn)
+            );
+            allocating(
+                if is_text { 2.1 } else { 2.0 },
+                self.size(index).times(self.size(index)),
+            )
+        };
+
+        match self.call.declaration.function {
+            F::Slice => allocating(1.0, Size::exactly(count(2, first.max).wrapping_sub(count(1, 0)))),
+            F::Range => allocating(1.0, Size::exactly(count(0, u64::MAX))),
+            F::Reverse => allocating(1.0, first),
+            F::Flatten if self.operands.len() == 1 => allocating(1.0, first),
+            F::Flatten => allocating(count(1, u64::MAX) as f64, first),
+            F::Distinct => allocating(2.0, first.times(first)),
+            F::Sort => sorting(0),
+            F::SortByKeys => sorting(1),
+            F::SetContains | F::SetIntersects => (first.times(second).max.saturating_add(1), None),
+            F::SetEquivalent => (scaled(first.times(second).max, 2.0).saturating_add(1), None),
+            _ => self.list_traversal(),
+        }
+    }
+
+    fn kubernetes(&self, overload: Overload) -> Outcome {
+        let (first, second) = (self.size(0), self.size(1));
+        let parsing = if overload.1 == Shape::String {
+            traversal(second.max)
+        } else {
+            0
+        };
+        let cost = match self.call.declaration.function {
+            F::Check => 350_000,
+            F::FieldSelector | F::LabelSelector => selector_cost(second.max),
+            F::ToUrl => return (traversal(first.max), Some(first)),
+            F::ToIp if self.call.is_member => 1,
+            F::ToIp
+            | F::IsIp
+            | F::ToCidr
+            | F::IsCidr
+            | F::ToQuantity
+            | F::IsQuantity
+            | F::ToSemver
+            | F::IsSemver => traversal(first.max),
+            F::IsCanonical => scaled(first.max, 0.2),
+            F::ContainsIp => parsing.saturating_add(4),
+            F::ContainsCidr => parsing.saturating_add(7),
+            F::Validate => scaled(traversal(second.max), 32.0),
+            _ => 1,
+        };
+        (cost, None)
+    }
+
+    fn list_traversal(&self) -> Outcome {
+        let size = self.size(0).max;
+        let cost = match (self.item_type(0), self.item_size()) {
+            (Some(Type::String | Type::Bytes), Some(item)) => size.saturating_mul(traversal(item.max) + 1),
+            (Some(_), _) => size,
+            (None, _) => traversal(size),
+        };
+        (cost, None)
+    }
+
+    fn size(&self, index: usize) -> Size {
+        self.operands.get(index).map_or(Size::UNKNOWN, Facts::size)
+    }
+
+    fn item_type(&self, index: usize) -> Option<&Type> {
+        self.expr.operands[index].checked.parameters().next()
+    }
+
+    /// The size of the receiver's items, if it is known to be a list.
+    fn item_size(&self) -> Option<Size> {
+        self.item_type(0)?;
+        let declared = match self.operands[0].path {
+            Path::None => None,
+            path => path.items(None).size(),
+        };
+        Some(declared.unwrap_or(Size::UNKNOWN))
+    }
+
+    fn integer(&self, index: usize) -> Option<i64> {
+        match self.expr.operands.get(index)?.kind {
+            Kind::Literal(Literal::Int(value)) => Some(value),
+            _ => None,
+        }
+    }
+}
+
+fn replaced_size(text: Size, old: Size, new: Size) -> Size {
+    let extreme = |text: u64, old: u64, new: u64, is_unchanged: bool| match old {
+        0 => text.saturating_add(1).saturating_mul(new).saturating_add(text),
+        _ if is_unchanged => text,
+        _ => text.div_ceil(old).saturating_mul(new),
+    };
+    Size {
+        min: extreme(text.min, old.max, new.min, old.max <= new.min),
+        max: extreme(text.max, old.min, new.max, new.max <= old.min),
+    }
+}

@@ -1,0 +1,204 @@
+//! The worst-case cost of an expression, computed as Kubernetes does for the rules of a CRD.
+//!
+//! Kubernetes finds the size of a value by following its path, such as `self.items.@items.name`, through the schema.
+//! It ignores the first step, assuming that it is `self`. A path that begins elsewhere, at the result of a function
+//! for example, therefore has the size of `self`. That is reproduced here, because CRDs depend on the low estimates.
+
+mod calls;
+mod size;
+
+use size::{Entries, Facts, Path, Size};
+
+use crate::syntax::{Call, Expr, Kind, Literal, Selection};
+use crate::types::Type;
+
+pub(crate) fn estimate(root: &Expr, variables: &[(String, Type)]) -> u64 {
+    let mut estimator = Estimator {
+        variables,
+        locals: Vec::new(),
+        origin: None,
+    };
+    estimator.origin = estimator.declared("self");
+    estimator.visit(root).cost
+}
+
+struct Estimator<'e> {
+    variables: &'e [(String, Type)],
+    locals: Vec<Facts<'e>>,
+    origin: Option<&'e Type>,
+}
+
+impl<'e> Estimator<'e> {
+    fn declared(&self, name: &str) -> Option<&'e Type> {
+        let (_, declared) = self.variables.iter().find(|(variable, _)| variable == name)?;
+        Some(match declared {
+            Type::Optional(inner) => inner,
+            other => other,
+        })
+    }
+
+    /// Boxed to keep the frames of the recursion small.
+    fn visit(&mut self, expr: &Expr) -> Box<Facts<'e>> {
+        let mut facts = match &expr.kind {
+            Kind::Loop(names) => self.iteration(expr, names.len()),
+            Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
+            _ => {
+                let mut operands = Vec::new();
+                for operand in &expr.operands {
+                    operands.push(*self.visit(operand));
+                }
+                self.combine(expr, &operands)
+            }
+        };
+        facts.complete(&expr.checked);
+        facts
+    }
+
+    fn combine(&self, expr: &Expr, operands: &[Facts<'e>]) -> Box<Facts<'e>> {
+        let inner = operands
+            .iter()
+            .fold(0, |sum: u64, operand| sum.saturating_add(operand.cost));
+        let costing = |cost: u64| Facts::costing(inner.saturating_add(cost));
+        let sized = |cost, size: usize| Facts {
+            size: Some(Size::exactly(size as u64)),
+            ..costing(cost)
+        };
+
+        Box::new(match &expr.kind {
+            Kind::Literal(Literal::String(text)) => sized(0, text.chars().count()),
+            Kind::Literal(Literal::Bytes(bytes)) => sized(0, bytes.len()),
+            Kind::Literal(Literal::Type(_)) => Facts {
+                path: Path::To(self.origin),
+                ..costing(1)
+            },
+            Kind::Literal(_) => sized(0, 1),
+            Kind::Variable(name) => Facts {
+                path: Path::To(self.declared(name)),
+                ..costing(1)
+            },
+            Kind::Local(position) => {
+                let local = self.locals[*position];
+                Facts {
+                    cost: 1,
+                    size: local.path.size().or(local.size),
+                    ..local
+                }
+            }
+            Kind::Select(_, Selection::Optional) => costing(1),
+            Kind::Select(field, Selection::Required) => {
+                let is_charged = match &expr.operands[0].checked {
+                    Type::Map(..) | Type::Object(_) => 1,
+                    _ => 0,
+                };
+                Facts {
+                    path: operands[0].path.field(field, self.origin),
+                    ..costing(is_charged)
+                }
+            }
+            Kind::List(_) => {
+                let entries = Entries {
+                    is_list: true,
+                    keys: Size::exactly(1),
+                    values: Size::of_all(operands, 1),
+                };
+                Facts {
+                    entries: Some(entries),
+                    ..sized(10, operands.len())
+                }
+            }
+            Kind::Map(_) => {
+                let values = Size::of_all(operands.get(1..).unwrap_or_default(), 2);
+                let entries = Entries {
+                    is_list: false,
+                    keys: Size::of_all(operands, 2),
+                    values,
+                };
+                Facts {
+                    entries: Some(entries),
+                    ..sized(30, operands.len() / 2)
+                }
+            }
+            Kind::Call(call) => self.call(call, expr, operands).facts(inner),
+            _ => costing(0),
+        })
+    }
+
+    fn call<'c>(&self, call: &'c Call, expr: &'c Expr, operands: &'c [Facts<'e>]) -> calls::Estimate<'c, 'e> {
+        calls::Estimate {
+            call,
+            expr,
+            operands,
+            origin: self.origin,
+        }
+    }
+
+    fn iteration(&mut self, expr: &Expr, variables: usize) -> Box<Facts<'e>> {
+        let range = self.visit(&expr.operands[0]);
+        let initial = self.visit(&expr.operands[1]);
+        let outer = self.locals.len();
+        self.locals.push(*initial);
+        self.declare_loop_variables(&range, &expr.operands[0].checked, variables);
+
+        let condition = self.visit(&expr.operands[2]);
+        let step = self.visit(&expr.operands[3]);
+        self.locals.truncate(outer + 1);
+        let mut result = self.visit(&expr.operands[4]);
+        self.locals.truncate(outer);
+
+        let repeated = range
+            .size()
+            .max
+            .saturating_mul(condition.cost.saturating_add(step.cost));
+        result.cost = [range.cost, initial.cost, repeated]
+            .into_iter()
+            .fold(result.cost, u64::saturating_add);
+        if initial.entries.is_some() {
+            (result.size, result.entries) = (Some(range.size()), step.entries);
+        }
+        result
+    }
+
+    fn declare_loop_variables(&mut self, range: &Facts<'e>, checked: &Type, variables: usize) {
+        let is_list = range
+            .entries
+            .map_or(matches!(checked, Type::List(..)), |entries| entries.is_list);
+        let local = |path, size| Facts {
+            path,
+            size,
+            ..Facts::costing(0)
+        };
+        let key = local(
+            range.path.keys(self.origin),
+            range.entries.map(|entries| entries.keys),
+        );
+        let value = local(
+            range.path.items(self.origin),
+            range.entries.map(|entries| entries.values),
+        );
+
+        match variables {
+            1 if is_list => self.locals.push(value),
+            1 => self.locals.push(key),
+            _ => self.locals.extend([key, value]),
+        }
+    }
+
+    fn binding(&mut self, expr: &Expr) -> Box<Facts<'e>> {
+        let value = self.visit(&expr.operands[0]);
+        let is_optional = matches!(expr.kind, Kind::MapOptional(..));
+        self.locals
+            .push(if is_optional { Facts::costing(0) } else { *value });
+        let mut body = self.visit(&expr.operands[1]);
+        self.locals.pop();
+
+        // cel-go binds a variable with a loop over an empty list, and `optMap` evaluates its receiver twice.
+        body.cost = body.cost.saturating_add(value.cost).saturating_add(10);
+        body.path = Path::None;
+        if let Kind::MapOptional(_, is_flat) = expr.kind {
+            let calls = if is_flat { 2 } else { 3 };
+            *body = Facts::costing(body.cost.saturating_add(value.cost).saturating_add(calls));
+            body.size = Some(Size::UNKNOWN).filter(|_| !size::is_scalar(&expr.checked));
+        }
+        body
+    }
+}

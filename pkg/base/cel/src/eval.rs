@@ -1,0 +1,360 @@
+//! The evaluator: it walks the checked tree, and calls `library` for functions that need all their operands.
+
+use std::cell::Cell;
+
+use crate::budget::{Budget, Meter};
+use crate::error::{EvalError, Result, fail};
+use crate::functions::Function;
+use crate::library::{self, Context, TimeZones};
+use crate::syntax::{Call, Expr, Kind, Literal, Selection};
+use crate::value::{List, Map, Value, equal};
+
+/// The values of the declared variables.
+pub trait Activation<'a> {
+    fn variable(&self, name: &str) -> Option<Value<'a>>;
+}
+
+impl<'a, const N: usize> Activation<'a> for [(&str, Value<'a>); N] {
+    fn variable(&self, name: &str) -> Option<Value<'a>> {
+        self.iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value.clone())
+    }
+}
+
+impl<'a> Activation<'a> for Vec<(&str, Value<'a>)> {
+    fn variable(&self, name: &str) -> Option<Value<'a>> {
+        self.iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value.clone())
+    }
+}
+
+/// The stack that may be in use when a lazy field starts another evaluation. Their chain has no other limit.
+const NESTED_STACK_BYTES_MAX: usize = 512 << 10;
+
+thread_local! {
+    /// The address of the outermost evaluation's frame.
+    static STACK_BASE: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// Restores [`STACK_BASE`], also if the host's code panics.
+struct Nesting(Option<usize>);
+
+impl Drop for Nesting {
+    fn drop(&mut self) {
+        STACK_BASE.set(self.0);
+    }
+}
+
+pub(crate) fn run<'a>(
+    root: &Expr,
+    variables: &dyn Activation<'a>,
+    time_zones: TimeZones,
+    budget: &mut Budget,
+) -> Result<Value<'a>> {
+    let nesting = Nesting(STACK_BASE.get());
+    let here = std::ptr::from_ref(&nesting).addr();
+    let base = nesting.0.unwrap_or(here);
+    if base.abs_diff(here) > NESTED_STACK_BYTES_MAX {
+        fail!("variables are nested too deeply");
+    }
+    STACK_BASE.set(Some(base));
+
+    let context = Context::new(Meter::new(budget.remaining()), time_zones);
+    let mut evaluator = Evaluator {
+        variables,
+        locals: Vec::new(),
+        context,
+    };
+    let result = evaluator.eval(root);
+    budget.charge(evaluator.context.meter.spent())?;
+    result
+}
+
+struct Evaluator<'e, 'a> {
+    variables: &'e dyn Activation<'a>,
+    /// An accumulator can hold an error, which a later iteration may absorb.
+    locals: Vec<Result<Value<'a>>>,
+    context: Context,
+}
+
+impl<'a> Evaluator<'_, 'a> {
+    fn eval(&mut self, expr: &Expr) -> Result<Value<'a>> {
+        self.context.meter.step()?;
+        match &expr.kind {
+            Kind::Literal(literal) => Ok(literal_value(literal)),
+            Kind::Variable(_) | Kind::Local(_) => self.name(expr, 1),
+            Kind::Select(field, selection) => self.select(expr, field, *selection),
+            Kind::Call(call) => self.call(call, &expr.operands),
+            Kind::Logical(decisive) => self.logical(*decisive, &expr.operands),
+            Kind::List(optional) => self.list(expr, optional),
+            Kind::Map(optional) => self.map(expr, optional),
+            Kind::Loop(names) => self.iteration(&expr.operands, names.len()),
+            Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
+            Kind::Name(_) | Kind::Apply(..) | Kind::Message(_) => Err(EvalError::no_overload()),
+        }
+    }
+
+    fn name(&mut self, expr: &Expr, cost: u64) -> Result<Value<'a>> {
+        self.context.meter.cost(cost)?;
+        match &expr.kind {
+            Kind::Local(position) => self.locals[*position].clone(),
+            Kind::Variable(name) => match self.variables.variable(name) {
+                Some(value) => Ok(value),
+                None => fail!("no such attribute(s): {name}"),
+            },
+            _ => self.eval(expr),
+        }
+    }
+
+    fn select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Result<Value<'a>> {
+        let operand = self.eval(&expr.operands[0])?;
+        library::select(&operand, field, selection, &mut self.context.meter)
+    }
+
+    fn call(&mut self, call: &Call, operands: &[Expr]) -> Result<Value<'a>> {
+        match (call.declaration.function, operands) {
+            (Function::Conditional, _) => self.conditional(operands),
+            (Function::Or | Function::OrValue, _) => self.alternative(call.declaration.function, operands),
+            (Function::NotFalse, _) => self.is_not_false(&operands[0]),
+            (
+                Function::In,
+                [
+                    item,
+                    list @ Expr {
+                        kind: Kind::List(_),
+                        is_constant: true,
+                        ..
+                    },
+                ],
+            ) => self.is_in_constants(item, list),
+            (
+                Function::Add | Function::MapInsert,
+                [
+                    Expr {
+                        kind: Kind::Local(position),
+                        ..
+                    },
+                    ..,
+                ],
+            ) if call.updates_accumulator => {
+                self.accumulate(*position, call.declaration.function, &operands[1..])
+            }
+            _ => {
+                let arguments = self.arguments(operands)?;
+                library::call(call, &arguments, &mut self.context)
+            }
+        }
+    }
+
+    fn arguments(&mut self, operands: &[Expr]) -> Result<Vec<Value<'a>>> {
+        let mut arguments = Vec::with_capacity(operands.len());
+        for operand in operands {
+            arguments.push(self.eval(operand)?);
+        }
+        Ok(arguments)
+    }
+
+    fn conditional(&mut self, operands: &[Expr]) -> Result<Value<'a>> {
+        let condition = self
+            .eval(&operands[0])?
+            .as_bool()
+            .ok_or_else(EvalError::no_overload)?;
+        // cel-go does not charge for a branch that is a variable.
+        self.name(&operands[if condition { 1 } else { 2 }], 0)
+    }
+
+    fn alternative(&mut self, function: Function, operands: &[Expr]) -> Result<Value<'a>> {
+        match self.eval(&operands[0])? {
+            Value::Optional(None) => self.eval(&operands[1]),
+            Value::Optional(Some(value)) if function == Function::OrValue => Ok((*value).clone()),
+            present @ Value::Optional(_) => Ok(present),
+            _ => Err(EvalError::no_overload()),
+        }
+    }
+
+    fn is_not_false(&mut self, operand: &Expr) -> Result<Value<'a>> {
+        self.context.meter.cost(1)?;
+        match self.eval(operand) {
+            Err(error) if error.is_fatal() => Err(error),
+            other => Ok(Value::Bool(!matches!(other, Ok(Value::Bool(false))))),
+        }
+    }
+
+    /// Searches without building the list, and without cost, as cel-go does.
+    fn is_in_constants(&mut self, item: &Expr, list: &Expr) -> Result<Value<'a>> {
+        let item = self.eval(item)?;
+        for constant in &list.operands {
+            if equal(&item, &self.eval(constant)?, &mut self.context.meter)? {
+                return Ok(Value::Bool(true));
+            }
+        }
+        Ok(Value::Bool(false))
+    }
+
+    /// Takes the accumulator out of its variable, so that it is extended in place.
+    fn accumulate(&mut self, position: usize, function: Function, operands: &[Expr]) -> Result<Value<'a>> {
+        let (operands, cost) = match operands {
+            [
+                list @ Expr {
+                    kind: Kind::List(_), ..
+                },
+            ] if function == Function::Add => (&list.operands[..], if list.is_constant { 2 } else { 12 }),
+            _ => (operands, 2),
+        };
+        self.context.meter.cost(cost)?;
+
+        let arguments = self.arguments(operands)?;
+        let accumulator = std::mem::replace(&mut self.locals[position], Ok(Value::Null))?;
+        library::accumulate(accumulator, arguments, &mut self.context.meter)
+    }
+
+    /// The decisive value takes precedence over errors, wherever it is.
+    fn logical(&mut self, decisive: bool, operands: &[Expr]) -> Result<Value<'a>> {
+        let mut failure = None;
+        for operand in operands {
+            let error = match self.eval(operand) {
+                Ok(Value::Bool(value)) if value == decisive => return Ok(Value::Bool(decisive)),
+                Ok(Value::Bool(_)) => continue,
+                Ok(_) => EvalError::no_overload(),
+                Err(error) => error,
+            };
+            match &error {
+                EvalError::Failed(message) => self.context.meter.work(message.len())?,
+                _ => return Err(error),
+            }
+            failure.get_or_insert(error);
+        }
+        failure.map_or(Ok(Value::Bool(!decisive)), Err)
+    }
+
+    fn list(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
+        self.context.meter.cost(if expr.is_constant { 0 } else { 10 })?;
+        self.context.meter.items(optional.len() + 2)?;
+        let values = self.arguments(&expr.operands)?;
+        library::build_list(values, optional)
+    }
+
+    fn map(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
+        self.context.meter.cost(if expr.is_constant { 0 } else { 30 })?;
+        let values = self.arguments(&expr.operands)?;
+        library::build_map(values, optional, &mut self.context.meter)
+    }
+
+    fn iteration(&mut self, operands: &[Expr], variables: usize) -> Result<Value<'a>> {
+        let range = self.range(&operands[0])?;
+        let initial = self.eval(&operands[1]);
+
+        let outer = self.locals.len();
+        self.locals.push(initial);
+        let result = self
+            .repeat(&range, operands, variables)
+            .and_then(|()| self.eval(&operands[4]));
+        self.locals.truncate(outer);
+        result
+    }
+
+    fn range(&mut self, expr: &Expr) -> Result<Box<Range<'a>>> {
+        Ok(Box::new(match self.eval(expr)? {
+            Value::List(list) => Range::List(list),
+            Value::Map(map) => Range::Map(map.keys(&mut self.context.meter)?, map),
+            other => fail!("got '{}', expected iterable type", other.go_type()),
+        }))
+    }
+
+    fn repeat(&mut self, range: &Range<'a>, operands: &[Expr], variables: usize) -> Result<()> {
+        let accumulator = self.locals.len() - 1;
+        for index in 0..range.len() {
+            if self.eval(&operands[2])?.as_bool() == Some(false) {
+                break;
+            }
+
+            range.bind(index, variables, &mut self.locals, &mut self.context.meter)?;
+            let next = self.eval(&operands[3]);
+            self.locals.truncate(accumulator);
+            // Only `all` and `exists` can recover from an error.
+            match next {
+                Err(error) if error.is_fatal() || !matches!(operands[3].kind, Kind::Logical(_)) => {
+                    return Err(error);
+                }
+                _ => self.locals.push(next),
+            }
+        }
+        Ok(())
+    }
+
+    fn binding(&mut self, expr: &Expr) -> Result<Value<'a>> {
+        let value = match (self.eval(&expr.operands[0])?, &expr.kind) {
+            (value, Kind::Bind(_)) => value,
+            (Value::Optional(Some(value)), _) => (*value).clone(),
+            (Value::Optional(None), _) => return Ok(Value::Optional(None)),
+            _ => return Err(EvalError::no_overload()),
+        };
+
+        self.context.meter.cost(2)?;
+        self.locals.push(Ok(value));
+        let result = self.eval(&expr.operands[1]);
+        self.locals.pop();
+        match expr.kind {
+            Kind::MapOptional(_, false) => Value::present(result?),
+            _ => result,
+        }
+    }
+}
+
+enum Range<'a> {
+    List(List<'a>),
+    /// With its keys.
+    Map(Vec<Value<'a>>, Map<'a>),
+}
+
+impl<'a> Range<'a> {
+    fn len(&self) -> usize {
+        match self {
+            Self::List(list) => list.len(),
+            Self::Map(keys, _) => keys.len(),
+        }
+    }
+
+    /// An item that cannot be read is an error only where it is used.
+    fn bind(
+        &self,
+        index: usize,
+        variables: usize,
+        locals: &mut Vec<Result<Value<'a>>>,
+        meter: &mut Meter,
+    ) -> Result<()> {
+        match self {
+            Self::List(list) => {
+                if variables == 2 {
+                    locals.push(Ok(Value::Int(index as i64)));
+                }
+                locals.push(list.get(index, meter));
+            }
+            Self::Map(keys, map) => {
+                locals.push(Ok(keys[index].clone()));
+                if variables == 2 {
+                    locals.push(
+                        map.entry(&keys[index], meter)
+                            .map(|value| value.unwrap_or(Value::Null)),
+                    );
+                }
+            }
+        }
+        meter.step()
+    }
+}
+
+fn literal_value<'a>(literal: &Literal) -> Value<'a> {
+    match literal {
+        Literal::Null => Value::Null,
+        Literal::Bool(value) => Value::Bool(*value),
+        Literal::Int(value) => Value::Int(*value),
+        Literal::Uint(value) => Value::Uint(*value),
+        Literal::Double(value) => Value::Double(*value),
+        Literal::String(text) => Value::String(crate::value::Text::Shared(text.clone())),
+        Literal::Bytes(bytes) => Value::Bytes(bytes.clone()),
+        Literal::Type(name) => Value::Type(name),
+    }
+}

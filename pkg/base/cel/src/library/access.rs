@@ -1,0 +1,162 @@
+//! Building and reading lists, maps and optionals.
+
+use crate::budget::Meter;
+use crate::error::{EvalError, Result, fail};
+use crate::functions::Function as F;
+use crate::syntax::Selection;
+use crate::value::{List, Map, Value};
+
+pub(crate) fn select<'a>(
+    operand: &Value<'a>,
+    field: &str,
+    selection: Selection,
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    let (target, is_optional) = match operand {
+        Value::Optional(inner) => (inner.as_deref(), true),
+        other => (Some(other), selection == Selection::Optional),
+    };
+    let found = match target {
+        Some(Value::Map(map)) => map.field(field, meter)?,
+        Some(Value::List(_)) => fail!("unsupported index type 'string' in list"),
+        _ => None,
+    };
+
+    if selection == Selection::Presence {
+        return Ok(Value::Bool(found.is_some()));
+    }
+    meter.cost(u64::from(found.is_some() || !is_optional))?;
+    match found {
+        _ if is_optional => Ok(Value::optional(found)),
+        Some(value) => Ok(value),
+        None => fail!("no such key: {field}"),
+    }
+}
+
+pub(super) fn index<'a>(
+    container: &Value<'a>,
+    key: &Value<'a>,
+    is_optional: bool,
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    let found = match container {
+        Value::Optional(None) => return Ok(Value::Optional(None)),
+        Value::Optional(Some(inner)) => return index(inner, key, true, meter),
+        Value::Map(map) => map.get(key, meter)?,
+        Value::List(list) => {
+            let position = match key {
+                Value::Int(position) => i128::from(*position),
+                Value::Uint(position) => i128::from(*position),
+                Value::Double(position) if position.fract() == 0.0 => *position as i128,
+                Value::Double(_) => fail!("unsupported index value {key:?} in list"),
+                _ => fail!("unsupported index type '{}' in list", key.type_name()),
+            };
+            match usize::try_from(position) {
+                Ok(position) if position < list.len() => Some(list.get(position, meter)?),
+                _ if is_optional => None,
+                _ => fail!("index out of bounds: {position}"),
+            }
+        }
+        _ => None,
+    };
+
+    match found {
+        _ if is_optional => Ok(Value::optional(found)),
+        Some(value) => Ok(value),
+        None => fail!("no such key: {key:?}"),
+    }
+}
+
+/// The value that an item of a literal contributes. One that is marked with `?` must be an optional.
+fn contribution(value: Value<'_>, is_marked: bool) -> Result<Option<Value<'_>>> {
+    match value {
+        _ if !is_marked => Ok(Some(value)),
+        Value::Optional(inner) => Ok(inner.as_deref().cloned()),
+        _ => fail!("cannot initialize optional element from non-optional value {value:?}"),
+    }
+}
+
+pub(crate) fn build_list<'a>(values: Vec<Value<'a>>, optional: &[bool]) -> Result<Value<'a>> {
+    let mut items = Vec::with_capacity(values.len());
+    for (value, is_marked) in values.into_iter().zip(optional) {
+        items.extend(contribution(value, *is_marked)?);
+    }
+    List::value(items)
+}
+
+/// Keys and values alternate in `operands`. As in cel-go, the last of several equal keys wins.
+pub(crate) fn build_map<'a>(
+    operands: Vec<Value<'a>>,
+    optional: &[bool],
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    meter.items(2)?;
+    let mut map = Map::empty();
+    for (entry, is_marked) in operands.chunks_exact(2).zip(optional) {
+        if let Some(value) = contribution(entry[1].clone(), *is_marked)? {
+            map.insert(entry[0].clone(), value, meter)?;
+        }
+    }
+    Ok(Value::Map(map))
+}
+
+/// Adds an item to a list, or a key and a value or the entries of a map to a map.
+pub(crate) fn accumulate<'a>(
+    mut accumulator: Value<'a>,
+    added: Vec<Value<'a>>,
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    let insert = |map: &mut Map<'a>, key: &Value<'a>, value, meter: &mut Meter| match map.insert(
+        key.clone(),
+        value,
+        meter,
+    )? {
+        true => Ok(()),
+        false => fail!("insert failed: key {key:?} already exists"),
+    };
+
+    match (&mut accumulator, &added[..]) {
+        (Value::List(list), [item]) => list.push(item.clone(), meter)?,
+        (Value::Map(map), [key, value]) => insert(map, key, value.clone(), meter)?,
+        (Value::Map(map), [Value::Map(entries)]) => {
+            for key in entries.keys(meter)? {
+                insert(
+                    map,
+                    &key,
+                    entries.entry(&key, meter)?.unwrap_or(Value::Null),
+                    meter,
+                )?;
+            }
+        }
+        _ => return Err(EvalError::no_overload()),
+    }
+    Ok(accumulator)
+}
+
+pub(super) fn optional<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+    match (function, arguments) {
+        (F::OptionalNone, _) => Ok(Value::Optional(None)),
+        (F::OptionalOfNonZero, [value]) if is_zero(value) => Ok(Value::Optional(None)),
+        (F::OptionalOf | F::OptionalOfNonZero, [value]) => Value::present(value.clone()),
+        (F::HasValue, [Value::Optional(inner)]) => Ok(Value::Bool(inner.is_some())),
+        (F::OptionalValue, [Value::Optional(Some(value))]) => Ok((**value).clone()),
+        (F::OptionalValue, [Value::Optional(None)]) => fail!("optional.none() dereference"),
+        (F::First | F::Last, [Value::List(list)]) if list.is_empty() => Ok(Value::Optional(None)),
+        (F::First, [Value::List(list)]) => Value::present(list.get(0, meter)?),
+        (F::Last, [Value::List(list)]) => Value::present(list.get(list.len() - 1, meter)?),
+        (F::Unwrap, [Value::List(list)]) => build_list(list.to_vec(meter)?, &vec![true; list.len()]),
+        _ => Err(EvalError::no_overload()),
+    }
+}
+
+fn is_zero(value: &Value<'_>) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) | Value::Int(0) | Value::Uint(0) | Value::Duration(0) => true,
+        Value::Double(value) => *value == 0.0,
+        Value::String(text) => text.is_empty(),
+        Value::Bytes(_) | Value::List(_) | Value::Map(_) => value.size() == 0,
+        // Go's zero time is the start of the year 1.
+        Value::Timestamp(timestamp) => timestamp.plus(-1).is_none(),
+        _ => false,
+    }
+}

@@ -1,0 +1,146 @@
+//! Conversions between types, and the parts of timestamps and durations.
+
+use super::context::Context;
+use crate::error::{EvalError, Result, fail};
+use crate::functions::Function as F;
+use crate::scalar::{self, SECOND, Timestamp};
+use crate::value::{Extension, Value};
+
+pub(super) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
+    use Value::{Bool, Bytes, Double, Duration, Int, String, Uint};
+
+    let in_range = |converted: Option<Value<'a>>, name: &str| {
+        converted.ok_or_else(|| EvalError::new(format!("{name} overflow")))
+    };
+    match (function, value) {
+        (F::ToDyn, _)
+        | (F::ToBool, Bool(_))
+        | (F::ToBytes, Bytes(_))
+        | (F::ToDouble, Double(_))
+        | (F::ToInt, Int(_))
+        | (F::ToUint, Uint(_))
+        | (F::ToString, String(_))
+        | (F::ToDuration, Duration(_))
+        | (F::ToTimestamp, Value::Timestamp(_)) => Ok(value.clone()),
+        (F::TypeOf, _) => Ok(Value::Type(value.type_name())),
+        (F::ToString, _) => to_string(value).map(Value::from),
+        (_, String(text)) => parse(function, text),
+        (F::ToDouble, Int(value)) => Ok(Double(*value as f64)),
+        (F::ToDouble, Uint(value)) => Ok(Double(*value as f64)),
+        (F::ToInt, Uint(value)) => in_range((*value).try_into().ok().map(Int), "integer"),
+        (F::ToInt, Double(value)) => in_range(
+            (value.abs() < i64::MAX as f64).then_some(Int(*value as i64)),
+            "integer",
+        ),
+        (F::ToInt, Duration(nanoseconds)) => Ok(Int(*nanoseconds)),
+        (F::ToInt, Value::Timestamp(timestamp)) => Ok(Int(timestamp.seconds())),
+        (F::ToUint, Int(value)) => in_range((*value).try_into().ok().map(Uint), "unsigned integer"),
+        (F::ToUint, Double(value)) => in_range(
+            (0.0..u64::MAX as f64)
+                .contains(value)
+                .then_some(Uint(*value as u64)),
+            "unsigned integer",
+        ),
+        (F::ToTimestamp, Int(seconds)) => in_range(
+            Timestamp::from_seconds(*seconds).map(Value::Timestamp),
+            "timestamp",
+        ),
+        _ => Err(EvalError::no_overload()),
+    }
+}
+
+fn parse<'a>(function: F, text: &str) -> Result<Value<'a>> {
+    let (parsed, name) = match (function, text) {
+        (F::ToBytes, _) => return Ok(Value::Bytes(text.as_bytes().into())),
+        (F::ToBool, "1" | "t" | "T" | "true" | "TRUE" | "True") => return Ok(Value::Bool(true)),
+        (F::ToBool, "0" | "f" | "F" | "false" | "FALSE" | "False") => return Ok(Value::Bool(false)),
+        (F::ToBool, _) => (None, "bool"),
+        (F::ToInt, _) => (text.parse().ok().map(Value::Int), "int"),
+        (F::ToUint, _) => (
+            text.parse()
+                .ok()
+                .filter(|_| !text.starts_with('+'))
+                .map(Value::Uint),
+            "uint",
+        ),
+        (F::ToDouble, _) => {
+            let is_in_range = |value: &f64| !value.is_infinite() || text.contains(['i', 'I']);
+            (text.parse().ok().filter(is_in_range).map(Value::Double), "double")
+        }
+        (F::ToDuration, _) => (
+            scalar::parse_duration(text).map(Value::Duration),
+            "google.protobuf.Duration",
+        ),
+        _ => (
+            Timestamp::parse(text).map(Value::Timestamp),
+            "google.protobuf.Timestamp",
+        ),
+    };
+    parsed.ok_or_else(|| EvalError::new(format!("type conversion error from 'string' to '{name}'")))
+}
+
+pub(super) fn to_string(value: &Value<'_>) -> Result<String> {
+    Ok(match value {
+        Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::String(_) => {
+            format!("{value:?}")
+        }
+        Value::Bytes(bytes) => match str::from_utf8(bytes) {
+            Ok(text) => text.to_owned(),
+            Err(_) => fail!("invalid UTF-8 in bytes, cannot convert to string"),
+        },
+        Value::Duration(nanoseconds) => scalar::format_duration(*nanoseconds),
+        Value::Timestamp(timestamp) => timestamp.to_string(),
+        Value::Extension(extension) => match **extension {
+            Extension::Ip(address) => address.to_string(),
+            Extension::Cidr(network) => network.to_string(),
+            _ => return Err(EvalError::no_overload()),
+        },
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+pub(super) fn time_part<'a>(
+    function: F,
+    arguments: &[Value<'a>],
+    context: &mut Context,
+) -> Result<Value<'a>> {
+    let time = match (function, arguments) {
+        (F::Hours, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / (3600 * SECOND))),
+        (F::Minutes, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / (60 * SECOND))),
+        (F::Seconds, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / SECOND)),
+        (F::Milliseconds, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / 1_000_000)),
+        (_, [Value::Timestamp(timestamp)]) => timestamp.civil(0),
+        (_, [Value::Timestamp(timestamp), Value::String(zone)]) => {
+            timestamp.civil(offset_seconds(*timestamp, zone, context)?)
+        }
+        _ => return Err(EvalError::no_overload()),
+    };
+
+    Ok(Value::Int(match function {
+        F::Year => time.year().into(),
+        F::Month => (time.month() - 1).into(),
+        F::DayOfYear => (time.day_of_year() - 1).into(),
+        F::DayOfMonth => (time.day() - 1).into(),
+        F::Date => time.day().into(),
+        F::DayOfWeek => time.weekday().to_sunday_zero_offset().into(),
+        F::Hours => time.hour().into(),
+        F::Minutes => time.minute().into(),
+        F::Seconds => time.second().into(),
+        _ => time.millisecond().into(),
+    }))
+}
+
+/// The zone is a name, or an offset such as `-08:00`.
+fn offset_seconds(timestamp: Timestamp, zone: &str, context: &mut Context) -> Result<i64> {
+    let Some((hours, minutes)) = zone.split_once(':') else {
+        let instant = jiff::Timestamp::from_second(timestamp.seconds()).unwrap_or(jiff::Timestamp::MAX);
+        return Ok(context.time_zone(zone)?.to_offset(instant).seconds().into());
+    };
+
+    let number = |text: &str| match text.parse::<i32>() {
+        Ok(number) => Ok(i64::from(number)),
+        Err(_) => fail!("strconv.Atoi: parsing {}: invalid syntax", scalar::quote(text)),
+    };
+    let sign = if zone.starts_with('-') { -1 } else { 1 };
+    Ok(number(hours)? * 3600 + sign * number(minutes)? * 60)
+}

@@ -1,0 +1,118 @@
+//! The run-time cost of functions, in Kubernetes' units.
+
+use crate::budget::{Meter, regex_cost, scaled, selector_cost, traversal};
+use crate::error::Result;
+use crate::functions::{Function as F, Library};
+use crate::syntax::Call;
+use crate::value::Value;
+
+/// Charges what depends on the arguments. Functions whose cost depends on their result charge that themselves.
+pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) -> Result<()> {
+    let function = call.declaration.function;
+    for argument in arguments {
+        match (argument, call.declaration.library) {
+            (_, Library::Operator | Library::Optional) => {}
+            (Value::String(text), Library::String | Library::Regex | Library::List) => {
+                meter.scan(text.len())?
+            }
+            // The other libraries parse or copy their arguments.
+            (Value::String(text), _) if !matches!(function, F::ToString | F::ToDyn | F::TypeOf) => {
+                meter.work(text.len())?;
+            }
+            (Value::Bytes(bytes), _) => meter.work(bytes.len())?,
+            (Value::Extension(extension), _) => meter.work(extension.bytes())?,
+            _ => {}
+        }
+    }
+
+    let cost = match (function, arguments) {
+        (F::IsSorted | F::Sum | F::Min | F::Max | F::IndexOf | F::LastIndexOf, [first, ..]) => {
+            traversal_cost(first, meter)?
+        }
+        (F::Equal | F::NotEqual, [left, right]) => comparison_cost(left, right, meter)?,
+        // cel-go charges the standard functions by overload, so a call that is dispatched at run time costs 1.
+        _ if call.overloads.len() > 1
+            && matches!(call.declaration.library, Library::Operator | Library::Conversion) =>
+        {
+            1
+        }
+        (F::Less | F::LessOrEqual | F::Greater | F::GreaterOrEqual, [left, right]) => {
+            comparison_cost(left, right, meter)?
+        }
+        _ => cost_by_size(call, arguments),
+    };
+    meter.cost(cost)
+}
+
+fn cost_by_size(call: &Call, arguments: &[Value<'_>]) -> u64 {
+    let size = |index: usize| arguments.get(index).map_or(0, Value::size);
+    let pairs = |left, right, factor: f64| (size(left) as f64 * size(right) as f64 * factor) as u64;
+
+    match (call.declaration.function, arguments) {
+        (F::Add, [Value::String(_) | Value::Bytes(_), _]) => traversal(size(0) + size(1)),
+        (F::In, [_, Value::List(_)]) => size(1),
+        (F::ToString, [Value::Bytes(_)])
+        | (F::ToBytes | F::ToIp, [Value::String(_)])
+        | (F::StartsWith | F::EndsWith | F::Quote | F::Format | F::LowerAscii | F::UpperAscii, _)
+        | (F::Substring | F::Trim | F::ToUrl | F::ToCidr | F::IsIp | F::IsCidr, _)
+        | (F::ToQuantity | F::IsQuantity | F::ToSemver | F::IsSemver, _) => traversal(size(0)),
+        (F::Replace | F::Split | F::IsCanonical, _) => scaled(size(0), 0.2),
+        (F::Contains, _) => traversal(size(0)).saturating_mul(traversal(size(1))),
+        (F::Matches, _) if !call.is_member => 1,
+        (F::Matches | F::Find | F::FindAll, _) => regex_cost(size(0), size(1)),
+        (F::Join | F::Validate, _) => 0,
+        (F::Slice | F::Range | F::Reverse, _) => 11,
+        (F::Flatten, [_, Value::Int(depth)]) => ((size(0) as f64 * *depth as f64) as u64).saturating_add(11),
+        (F::Flatten, _) => size(0) + 11,
+        (F::Distinct | F::Sort | F::SortByKeys, _) => pairs(0, 0, 2.0).saturating_add(11),
+        (F::SetContains | F::SetIntersects, _) => pairs(0, 1, 1.0).saturating_add(1),
+        (F::SetEquivalent, _) => pairs(0, 1, 2.0).saturating_add(1),
+        (F::ContainsIp, [_, Value::String(_)]) => 1 + traversal(size(1)),
+        (F::ContainsCidr, [_, Value::String(_)]) => 3 + traversal(size(1)),
+        (F::ContainsCidr, _) => 3,
+        (F::FieldSelector | F::LabelSelector, _) => selector_cost(size(1)),
+        (F::Check, _) => 350_000,
+        _ => 1,
+    }
+}
+
+fn comparison_cost<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<u64> {
+    // A string has at least a quarter as many characters as bytes, so a much longer operand need not be counted.
+    let bound = |value: &Value<'a>| match value.innermost() {
+        Value::String(text) => text.len() as u64,
+        other => other.size(),
+    };
+    let (smaller, larger) = if bound(left) <= bound(right) {
+        (left, right)
+    } else {
+        (right, left)
+    };
+    meter.scan(bound(smaller) as usize)?;
+    let size = smaller.size();
+    Ok(traversal(if bound(larger) / 4 >= size {
+        size
+    } else {
+        size.min(larger.size())
+    }))
+}
+
+fn traversal_cost(value: &Value<'_>, meter: &mut Meter) -> Result<u64> {
+    let mut cost = 0;
+    match value {
+        Value::String(text) => cost = text.len() as u64 / 10,
+        Value::Bytes(bytes) => cost = bytes.len() as u64 / 10,
+        Value::List(list) => {
+            for index in 0..list.len() {
+                cost += traversal_cost(&list.get(index, meter)?, meter)?;
+            }
+        }
+        Value::Map(map) => {
+            for key in map.keys(meter)? {
+                let value = map.entry(&key, meter)?.unwrap_or(Value::Null);
+                cost += traversal_cost(&key, meter)? + traversal_cost(&value, meter)?;
+            }
+        }
+        _ => cost = 1,
+    }
+    Ok(cost)
+}

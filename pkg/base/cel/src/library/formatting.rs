@@ -1,0 +1,180 @@
+//! `format`, as in version 2 of cel-go's string library, which prints numbers for the locale en-US.
+
+use super::conversions::to_string;
+use crate::budget::Meter;
+use crate::error::{EvalError, Result, fail};
+use crate::scalar::{self, Piece};
+use crate::value::{List, Map, Value};
+
+/// Go keeps the precision in a byte.
+const PRECISION_MAX: usize = 255;
+
+pub(super) fn format<'a>(mut template: &str, values: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
+    let mut output = Output {
+        text: String::new(),
+        meter,
+    };
+    let mut used = 0;
+    while !template.is_empty() {
+        match scalar::next_piece(&mut template).map_err(EvalError::new)? {
+            Piece::Text(text) => output.push(text)?,
+            Piece::Clause(..) if used == values.len() => fail!("index {used} out of range"),
+            Piece::Clause(verb, precision) => {
+                let value = values.get(used, output.meter)?;
+                output.clause(verb, precision.min(PRECISION_MAX), &value)?;
+                used += 1;
+            }
+        }
+    }
+    Ok(output.text.into())
+}
+
+struct Output<'m> {
+    text: String,
+    meter: &'m mut Meter,
+}
+
+impl Output<'_> {
+    fn push(&mut self, text: &str) -> Result<()> {
+        self.meter.work(2 * text.len() + 8)?;
+        self.text.push_str(text);
+        Ok(())
+    }
+
+    fn clause(&mut self, verb: char, precision: usize, value: &Value<'_>) -> Result<()> {
+        scalar::check_clause(verb, value.type_name()).map_err(EvalError::new)?;
+        let text = match (verb, value) {
+            ('s', Value::List(_) | Value::Map(_) | Value::Null) => return self.item(value),
+            ('s', Value::Type(name)) => (*name).to_owned(),
+            ('s', _) => to_string(value)?,
+            ('f' | 'e', Value::Double(value)) => decimal(verb, precision, *value),
+            ('f' | 'e', Value::String(text)) => match &**text {
+                "NaN" | "Infinity" | "-Infinity" => {
+                    decimal(verb, precision, text.parse().unwrap_or(f64::NAN))
+                }
+                _ => {
+                    let name = if verb == 'f' { "fixed-point" } else { "scientific" };
+                    fail!(
+                        "error during formatting: {name} clause can only be used on doubles, was given string"
+                    )
+                }
+            },
+            (_, Value::Bool(value)) => u8::from(*value).to_string(),
+            (_, Value::Int(value)) => integer(verb, *value < 0, value.unsigned_abs()),
+            (_, Value::Uint(value)) => integer(verb, false, *value),
+            (_, Value::String(text)) => return self.hexadecimal(verb, text.as_bytes()),
+            (_, Value::Bytes(bytes)) => return self.hexadecimal(verb, bytes),
+            _ => return Err(EvalError::no_overload()),
+        };
+        self.push(&text)
+    }
+
+    fn hexadecimal(&mut self, verb: char, bytes: &[u8]) -> Result<()> {
+        self.meter.work(4 * bytes.len())?;
+        let digits = if verb == 'X' {
+            b"0123456789ABCDEF"
+        } else {
+            b"0123456789abcdef"
+        };
+        for byte in bytes {
+            self.text
+                .extend([byte >> 4, byte & 15].map(|digit| char::from(digits[usize::from(digit)])));
+        }
+        Ok(())
+    }
+
+    /// Writes a value as it appears within a list or map.
+    fn item(&mut self, value: &Value<'_>) -> Result<()> {
+        let text = match value {
+            Value::List(list) => return self.list(list),
+            Value::Map(map) => return self.map(map),
+            Value::Null => "null".to_owned(),
+            Value::String(text) => scalar::quote(text),
+            Value::Bytes(_) => format!("b{}", scalar::quote(&to_string(value)?)),
+            Value::Double(number) if number.is_finite() => format!("{number:.6}"),
+            Value::Double(_) => format!("\"{value:?}\""),
+            Value::Duration(_) => format!("duration(\"{}\")", to_string(value)?),
+            Value::Timestamp(timestamp) => format!("timestamp(\"{timestamp}\")"),
+            Value::Type(name) => format!("type({name})"),
+            Value::Bool(_) | Value::Int(_) | Value::Uint(_) => format!("{value:?}"),
+            _ => fail!(
+                "error during formatting: no formatting function for {}",
+                value.type_name()
+            ),
+        };
+        self.push(&text)
+    }
+
+    fn list(&mut self, list: &List<'_>) -> Result<()> {
+        self.push("[")?;
+        for index in 0..list.len() {
+            self.push(if index == 0 { "" } else { ", " })?;
+            let item = list.get(index, self.meter)?;
+            self.item(&item)?;
+        }
+        self.push("]")
+    }
+
+    fn map(&mut self, map: &Map<'_>) -> Result<()> {
+        let mut keys = Vec::new();
+        for key in map.keys(self.meter)? {
+            let start = self.text.len();
+            self.item(&key)?;
+            keys.push((self.text.split_off(start), key));
+        }
+        svcnet_sort::CompactSort::compact_sort_by(&mut keys[..], |left, right| left.0.cmp(&right.0));
+
+        self.push("{")?;
+        for (index, (text, key)) in keys.iter().enumerate() {
+            self.push(&format!("{}{text}:", if index == 0 { "" } else { ", " }))?;
+            let value = map.entry(key, self.meter)?.unwrap_or(Value::Null);
+            self.item(&value)?;
+        }
+        self.push("}")
+    }
+}
+
+fn integer(verb: char, is_negative: bool, magnitude: u64) -> String {
+    let sign = if is_negative { "-" } else { "" };
+    match verb {
+        'b' => format!("{sign}{magnitude:b}"),
+        'o' => format!("{sign}{magnitude:o}"),
+        'x' => format!("{sign}{magnitude:x}"),
+        'X' => format!("{sign}{magnitude:X}"),
+        _ => format!("{sign}{magnitude}"),
+    }
+}
+
+fn decimal(verb: char, precision: usize, value: f64) -> String {
+    let sign = if value < 0.0 { "-" } else { "" };
+    if !value.is_finite() {
+        return if value.is_nan() {
+            "NaN".into()
+        } else {
+            format!("{sign}∞")
+        };
+    }
+    if verb == 'e' {
+        // cel-go passes the precision as the width.
+        let plain = format!("{:.6e}", value.abs());
+        let (mantissa, exponent) = plain.split_once('e').unwrap_or_default();
+        let minus = if exponent.starts_with('-') { "⁻" } else { "" };
+        let digits = format!("{:0>2}", exponent.trim_start_matches('-'));
+        let raised: String = digits
+            .bytes()
+            .filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth((digit - b'0').into()))
+            .collect();
+        return format!(
+            "{:>precision$}",
+            format!("{sign}{mantissa}\u{202f}×\u{202f}10{minus}{raised}")
+        );
+    }
+
+    let mut text = format!("{:.precision$}", value.abs());
+    let mut position = text.find('.').unwrap_or(text.len());
+    while position > 3 {
+        position -= 3;
+        text.insert(position, ',');
+    }
+    format!("{sign}{text}")
+}

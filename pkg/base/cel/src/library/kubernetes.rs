@@ -1,0 +1,150 @@
+//! Kubernetes' libraries for URLs, quantities, semantic versions and named formats.
+
+use std::cmp::Ordering;
+
+use crate::budget::{Meter, regex_cost};
+use crate::error::{EvalError, Result, fail};
+use crate::functions::{Declaration, Function as F};
+use crate::scalar::{Format, Quantity, Semver, Url};
+use crate::value::{Extension, List, Map, Value};
+
+pub(super) fn url<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+    let url = match (function, &arguments[0], arguments[0].extension()) {
+        (F::IsUrl, Value::String(text), _) => return Ok(Url::check(text).is_ok().into()),
+        (F::ToUrl, Value::String(text), _) => match Url::parse(text) {
+            Ok(url) => return Ok(Extension::Url(url).into()),
+            Err(problem) => fail!("URL parse error during conversion from string: {problem}"),
+        },
+        (_, _, Some(Extension::Url(url))) => url,
+        _ => return Err(EvalError::no_overload()),
+    };
+
+    Ok(match function {
+        F::Scheme => url.scheme.clone().into(),
+        F::Host => url.host.clone().into(),
+        F::Hostname => url.hostname_and_port().0.to_owned().into(),
+        F::Port => url.hostname_and_port().1.to_owned().into(),
+        F::EscapedPath => url.escaped_path().into(),
+        F::Query => return query(url, meter),
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+fn query<'a>(url: &Url, meter: &mut Meter) -> Result<Value<'a>> {
+    let mut parameters = std::collections::BTreeMap::<String, Vec<Value<'a>>>::new();
+    for (name, value) in url.query() {
+        meter.items(4)?;
+        parameters.entry(name).or_default().push(value.into());
+    }
+
+    let mut map = Map::empty();
+    for (name, values) in parameters {
+        map.insert(name.into(), List::value(values)?, meter)?;
+    }
+    Ok(Value::Map(map))
+}
+
+/// Quantities and versions, which share the names of their comparisons.
+pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+    if let [Value::String(text), rest @ ..] = arguments {
+        return parse_measure(function, text, rest, meter);
+    }
+
+    let second = arguments.get(1);
+    match (
+        arguments[0].extension(),
+        second.and_then(Value::extension),
+        second,
+    ) {
+        (Some(Extension::Quantity(left)), Some(Extension::Quantity(right)), _) => {
+            quantities(function, left, right)
+        }
+        (Some(Extension::Quantity(left)), _, Some(Value::Int(right))) if is_arithmetic(function) => {
+            quantities(function, left, &Quantity::from_integer(*right))
+        }
+        (Some(Extension::Quantity(quantity)), _, None) => match function {
+            F::Sign => Ok(Value::Int(quantity.sign())),
+            F::AsFloat => Ok(Value::Double(quantity.as_float())),
+            F::IsInteger => Ok(quantity.as_integer().is_some().into()),
+            F::AsInteger => quantity
+                .as_integer()
+                .map(Value::Int)
+                .ok_or_else(|| EvalError::new("cannot convert value to integer")),
+            _ => Err(EvalError::no_overload()),
+        },
+        (Some(Extension::Semver(left)), Some(Extension::Semver(right)), _) => {
+            comparison(function, left.compare(right))
+        }
+        (Some(Extension::Semver(version)), _, None) => {
+            let index = [F::Major, F::Minor, F::Patch]
+                .iter()
+                .position(|part| *part == function);
+            index
+                .map(|index| Value::Int(version.numbers[index] as i64))
+                .ok_or_else(EvalError::no_overload)
+        }
+        _ => Err(EvalError::no_overload()),
+    }
+}
+
+fn parse_measure<'a>(function: F, text: &str, rest: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+    let parsed = match (function, rest) {
+        (F::ToQuantity | F::IsQuantity, []) => Quantity::parse(text)
+            .map(Extension::Quantity)
+            .map_err(String::from),
+        (F::ToSemver | F::IsSemver, [] | [Value::Bool(false)]) => Semver::parse(text).map(Extension::Semver),
+        (F::ToSemver | F::IsSemver, [Value::Bool(true)]) => {
+            Semver::parse_normalized(text).map(Extension::Semver)
+        }
+        _ => return Err(EvalError::no_overload()),
+    };
+    // An exponent makes a quantity much longer than its text.
+    meter.work(parsed.as_ref().map_or(0, Extension::bytes))?;
+
+    match function {
+        F::IsQuantity | F::IsSemver => Ok(parsed.is_ok().into()),
+        _ => parsed.map(Value::from).map_err(EvalError::new),
+    }
+}
+
+fn is_arithmetic(function: F) -> bool {
+    matches!(function, F::AddQuantity | F::SubtractQuantity)
+}
+
+fn quantities<'a>(function: F, left: &Quantity, right: &Quantity) -> Result<Value<'a>> {
+    match is_arithmetic(function) {
+        true => Ok(Extension::Quantity(left.plus(right, function == F::SubtractQuantity)).into()),
+        false => comparison(function, left.compare(right)),
+    }
+}
+
+fn comparison<'a>(function: F, ordering: Ordering) -> Result<Value<'a>> {
+    match function {
+        F::IsGreaterThan => Ok(ordering.is_gt().into()),
+        F::IsLessThan => Ok(ordering.is_lt().into()),
+        F::CompareTo => Ok(Value::Int(ordering as i64)),
+        _ => Err(EvalError::no_overload()),
+    }
+}
+
+pub(super) fn format<'a>(
+    declaration: &Declaration,
+    arguments: &[Value<'a>],
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    let named = |name: &str| Format::named(name).map(|format| Value::from(Extension::Format(format)));
+    match (arguments, arguments.first().and_then(Value::extension)) {
+        ([], _) => named(declaration.name.trim_start_matches("format.")).ok_or_else(EvalError::no_overload),
+        ([Value::String(name)], _) => Ok(Value::optional(named(name))),
+        ([_, value @ Value::String(text)], Some(Extension::Format(format))) => {
+            meter.cost(regex_cost(value.size(), format.pattern_size()))?;
+            let problems: Vec<_> = format.validate(text).into_iter().map(Value::from).collect();
+            Ok(Value::optional(if problems.is_empty() {
+                None
+            } else {
+                Some(List::value(problems)?)
+            }))
+        }
+        _ => Err(EvalError::no_overload()),
+    }
+}

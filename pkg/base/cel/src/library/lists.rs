@@ -1,0 +1,192 @@
+//! Functions of lists and sets.
+
+use std::cmp::Ordering;
+
+use svcnet_sort::CompactSort as _;
+
+use super::operators::{arithmetic, contains};
+use crate::budget::{Meter, scaled};
+use crate::error::{EvalError, Result, fail};
+use crate::functions::Function as F;
+use crate::value::{List, Value, equal, order};
+
+pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
+    let (list, rest) = match arguments {
+        [Value::Int(count)] if function == F::Range => {
+            let count = (*count).max(0);
+            meter.cost(count as u64)?;
+            meter.items(count as usize)?;
+            return List::value((0..count).map(Value::Int).collect());
+        }
+        [Value::List(list), rest @ ..] => (list, rest),
+        _ => return Err(EvalError::no_overload()),
+    };
+
+    match (function, rest) {
+        (F::IndexOf | F::LastIndexOf, [item]) => index_of(list, item, function == F::LastIndexOf, meter),
+        (F::Join, []) => join(list, "", meter),
+        (F::Join, [Value::String(separator)]) => join(list, separator, meter),
+        (F::IsSorted | F::Sum | F::Min | F::Max, []) => reduce(function, list, meter),
+        (F::Slice, [Value::Int(start), Value::Int(end)]) => slice(list, *start, *end, meter),
+        (F::Flatten, [Value::Int(..0)]) => fail!("level must be non-negative"),
+        (F::Flatten, [] | [Value::Int(_)]) => {
+            let mut items = Vec::new();
+            flatten(
+                list,
+                if let [Value::Int(depth)] = rest { *depth } else { 1 },
+                &mut items,
+                meter,
+            )?;
+            List::value(items)
+        }
+        (F::Sort, []) => sort(list, list, meter),
+        (F::SortByKeys, [Value::List(keys)]) => sort(list, keys, meter),
+        (F::Reverse, []) => {
+            meter.cost(list.len() as u64)?;
+            List::value(list.to_vec(meter)?.into_iter().rev().collect())
+        }
+        (F::Distinct, []) => {
+            let mut distinct = List::build(Vec::new(), &crate::types::ListKind::Atomic)?;
+            for item in list.to_vec(meter)? {
+                if !contains(&distinct, &item, meter)? {
+                    distinct.push(item, meter)?;
+                }
+            }
+            Ok(Value::List(distinct))
+        }
+        (F::SetContains, [Value::List(other)]) => Ok((!has_item(other, list, false, meter)?).into()),
+        (F::SetIntersects, [Value::List(other)]) => Ok(has_item(list, other, true, meter)?.into()),
+        (F::SetEquivalent, [Value::List(other)]) => {
+            Ok((!has_item(other, list, false, meter)? && !has_item(list, other, false, meter)?).into())
+        }
+        _ => Err(EvalError::no_overload()),
+    }
+}
+
+/// Whether `list` has an item that is in `other`, or one that is not.
+fn has_item<'a>(list: &List<'a>, other: &List<'a>, is_in_other: bool, meter: &mut Meter) -> Result<bool> {
+    for index in 0..list.len() {
+        if contains(other, &list.get(index, meter)?, meter)? == is_in_other {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn index_of<'a>(list: &List<'a>, item: &Value<'a>, is_last: bool, meter: &mut Meter) -> Result<Value<'a>> {
+    for step in 0..list.len() {
+        let index = if is_last { list.len() - 1 - step } else { step };
+        if equal(&list.get(index, meter)?, item, meter)? {
+            return Ok(Value::Int(index as i64));
+        }
+    }
+    Ok(Value::Int(-1))
+}
+
+fn join<'a>(list: &List<'a>, separator: &str, meter: &mut Meter) -> Result<Value<'a>> {
+    let mut joined = String::new();
+    for index in 0..list.len() {
+        let item = list.get(index, meter)?;
+        let Some(text) = item.as_str() else {
+            fail!("join: invalid input: {item:?}")
+        };
+        meter.work(2 * (text.len() + separator.len()))?;
+        joined.extend([if index == 0 { "" } else { separator }, text]);
+    }
+    meter.cost(scaled(joined.chars().count() as u64, 0.2))?;
+    Ok(joined.into())
+}
+
+fn reduce<'a>(function: F, list: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
+    if list.is_empty() {
+        return match function {
+            F::IsSorted => Ok(true.into()),
+            F::Sum => Ok(Value::Int(0)),
+            _ => fail!(
+                "{} called on empty list",
+                if function == F::Min { "min" } else { "max" }
+            ),
+        };
+    }
+
+    let mut result = list.get(0, meter)?;
+    if function == F::Sum
+        && !matches!(
+            result,
+            Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Duration(_)
+        )
+    {
+        return Err(EvalError::no_overload());
+    }
+    for index in 1..list.len() {
+        let item = list.get(index, meter)?;
+        if function == F::Sum {
+            result = arithmetic(F::Add, &result, &item)?;
+            continue;
+        }
+        match (function, order(&result, &item, meter)?) {
+            (F::IsSorted, Ordering::Greater) => return Ok(false.into()),
+            (F::IsSorted, _) | (F::Min, Ordering::Greater) | (F::Max, Ordering::Less) => result = item,
+            _ => {}
+        }
+    }
+    Ok(if function == F::IsSorted {
+        true.into()
+    } else {
+        result
+    })
+}
+
+fn slice<'a>(list: &List<'a>, start: i64, end: i64, meter: &mut Meter) -> Result<Value<'a>> {
+    if start < 0 || end < 0 {
+        fail!("cannot slice({start}, {end}), negative indexes not supported");
+    } else if start > end {
+        fail!("cannot slice({start}, {end}), start index must be less than or equal to end index");
+    } else if end > list.len() as i64 {
+        fail!("cannot slice({start}, {end}), list is length {}", list.len());
+    }
+
+    meter.cost((end - start) as u64)?;
+    meter.items((end - start) as usize)?;
+    List::value(
+        (start..end)
+            .map(|index| list.get(index as usize, meter))
+            .collect::<Result<_>>()?,
+    )
+}
+
+fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>, meter: &mut Meter) -> Result<()> {
+    for item in list.to_vec(meter)? {
+        match item {
+            Value::List(inner) if depth > 0 => flatten(&inner, depth - 1, items, meter)?,
+            other => items.push(other),
+        }
+    }
+    Ok(())
+}
+
+fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
+    let pairs: Vec<_> = keys.to_vec(meter)?.into_iter().zip(list.to_vec(meter)?).collect();
+    for (key, _) in &pairs {
+        // Each key is compared about ten times: the cost of sorting limits the list to 707 items.
+        if matches!(key, Value::String(_) | Value::Bytes(_)) {
+            meter.work(key.size() as usize)?;
+        }
+        if key.type_name() != pairs[0].0.type_name() {
+            fail!("list elements must have the same type");
+        }
+        if let Err(error) = order(key, key, meter) {
+            return Err(if error.is_fatal() {
+                error
+            } else {
+                EvalError::new("list elements must be comparable")
+            });
+        }
+    }
+
+    // The sort may panic unless the order is total, so the comparisons must not run out of budget.
+    let compare = |left, right| order(left, right, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal);
+    let mut sorted: Vec<_> = pairs.iter().collect();
+    sorted.compact_sort_by(|left, right| compare(&left.0, &right.0));
+    List::value(sorted.into_iter().map(|(_, item)| item.clone()).collect())
+}

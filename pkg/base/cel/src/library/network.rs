@@ -1,0 +1,107 @@
+//! Kubernetes' libraries for IP addresses and CIDRs.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::error::{EvalError, Result, fail};
+use crate::functions::Function as F;
+use crate::scalar::quote;
+use crate::value::{Extension, Value};
+
+pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>> {
+    Ok(match (function, &arguments[0], arguments[0].extension()) {
+        (F::IsIp, Value::String(text), _) => parse_ip(text).is_ok().into(),
+        (F::IsCidr, Value::String(text), _) => parse_cidr(text).is_ok().into(),
+        (F::ToIp, Value::String(text), _) => Extension::Ip(parse_ip(text)?).into(),
+        (F::ToCidr, Value::String(text), _) => Extension::Cidr(parse_cidr(text)?).into(),
+        (F::IsCanonical, Value::String(text), _) => (parse_ip(text)?.to_string() == **text).into(),
+        (_, _, Some(Extension::Ip(address))) => of_address(function, *address)?,
+        (_, _, Some(Extension::Cidr(network))) => of_network(function, *network, arguments.get(1))?,
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+fn of_address<'a>(function: F, address: IpAddr) -> Result<Value<'a>> {
+    let (is_link_local, is_link_local_multicast, is_broadcast) = match address {
+        IpAddr::V4(v4) => (
+            v4.is_link_local(),
+            v4.octets()[..3] == [224, 0, 0],
+            v4.is_broadcast(),
+        ),
+        IpAddr::V6(v6) => (
+            v6.is_unicast_link_local(),
+            v6.segments()[0] & 0xff0f == 0xff02,
+            false,
+        ),
+    };
+    let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+
+    Ok(match function {
+        F::IpFamily => Value::Int(if address.is_ipv4() { 4 } else { 6 }),
+        F::IsUnspecified => address.is_unspecified().into(),
+        F::IsLoopback => address.is_loopback().into(),
+        F::IsLinkLocalMulticast => is_link_local_multicast.into(),
+        F::IsLinkLocalUnicast => is_link_local.into(),
+        F::IsGlobalUnicast => (!(is_special || is_link_local || is_broadcast)).into(),
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+fn of_network<'a>(function: F, network: IpNet, argument: Option<&Value<'a>>) -> Result<Value<'a>> {
+    Ok(match (function, argument, argument.and_then(Value::extension)) {
+        (F::ToIp, ..) => Extension::Ip(network.addr()).into(),
+        (F::PrefixLength, ..) => Value::Int(network.prefix_len().into()),
+        (F::Masked, ..) => Extension::Cidr(network.trunc()).into(),
+        (F::ContainsIp, Some(Value::String(text)), _) => network.contains(&parse_ip(text)?).into(),
+        (F::ContainsIp, _, Some(Extension::Ip(address))) => network.contains(address).into(),
+        (F::ContainsCidr, Some(Value::String(text)), _) => network.contains(&parse_cidr(text)?).into(),
+        (F::ContainsCidr, _, Some(Extension::Cidr(other))) => network.contains(other).into(),
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+fn parse_ip(text: &str) -> Result<IpAddr> {
+    let (address, zone) = text.split_once('%').unwrap_or((text, ""));
+    match address.parse() {
+        Ok(IpAddr::V6(_)) if !zone.is_empty() => {
+            fail!("IP address {} with zone value is not allowed", quote(text))
+        }
+        Ok(parsed) if address == text => unmapped(parsed, text),
+        _ => {
+            let quoted = quote(text);
+            fail!(
+                "IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): unable to parse IP"
+            )
+        }
+    }
+}
+
+fn parse_cidr(text: &str) -> Result<IpNet> {
+    const PREFIX: &str = "network address parse error during conversion from string";
+
+    let problem = match text.rsplit_once('/') {
+        None => "no '/'".to_owned(),
+        Some((address, bits)) => match (address.parse(), bits.parse::<u32>()) {
+            (Err(_), _) => format!("ParseAddr({}): unable to parse IP", quote(address)),
+            (Ok(address), Ok(length)) if length.to_string() == bits => {
+                match IpNet::new(address, length.try_into().unwrap_or(u8::MAX)) {
+                    Ok(network) => return unmapped(address, text).map(|_| network),
+                    Err(_) => "prefix length out of range".to_owned(),
+                }
+            }
+            _ => format!("bad bits after slash: {}", quote(bits)),
+        },
+    };
+    fail!(
+        "{PREFIX}: {PREFIX}: netip.ParsePrefix({}): {problem}",
+        quote(text)
+    )
+}
+
+fn unmapped(address: IpAddr, text: &str) -> Result<IpAddr> {
+    if address.to_canonical() != address {
+        fail!("IPv4-mapped IPv6 address {} is not allowed", quote(text));
+    }
+    Ok(address)
+}

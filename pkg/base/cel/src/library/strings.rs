@@ -1,0 +1,176 @@
+//! Functions of strings. Their indices count code points.
+
+use super::context::Context;
+use crate::budget::Meter;
+use crate::error::{EvalError, Result, fail};
+use crate::functions::Function as F;
+use crate::syntax::Call;
+use crate::value::{List, Value};
+
+pub(super) fn call<'a>(
+    function: F,
+    text: &str,
+    arguments: &[Value<'a>],
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    use Value::{Int, String as Str};
+
+    if !matches!(function, F::Contains | F::StartsWith | F::EndsWith) {
+        meter.work(text.len())?;
+    }
+    let limit = |count: &i64| usize::try_from(*count).unwrap_or(usize::MAX);
+    Ok(match (function, arguments) {
+        (F::Contains, [Str(part)]) => text.contains(&**part).into(),
+        (F::StartsWith, [Str(part)]) => text.starts_with(&**part).into(),
+        (F::EndsWith, [Str(part)]) => text.ends_with(&**part).into(),
+        (F::CharAt, [Int(index)]) => text[position(text, *index)?..]
+            .chars()
+            .take(1)
+            .collect::<String>()
+            .into(),
+        (F::IndexOf | F::LastIndexOf, [Str(part)]) => Int(index_of(function, text, part, None)?),
+        (F::IndexOf | F::LastIndexOf, [Str(part), Int(start)]) => {
+            Int(index_of(function, text, part, Some(*start))?)
+        }
+        (F::LowerAscii, []) => text.to_ascii_lowercase().into(),
+        (F::UpperAscii, []) => text.to_ascii_uppercase().into(),
+        (F::Trim, []) => text.trim().to_owned().into(),
+        (F::Substring, [Int(start)]) => text[position(text, *start)?..].to_owned().into(),
+        (F::Substring, [Int(start), Int(end)]) if start > end => {
+            fail!("invalid substring range. start: {start}, end: {end}")
+        }
+        (F::Substring, [Int(start), Int(end)]) => text[position(text, *start)?..position(text, *end)?]
+            .to_owned()
+            .into(),
+        (F::Replace, [Str(old), Str(new)]) => replace(text, old, new, usize::MAX, meter)?,
+        (F::Replace, [Str(old), Str(new), Int(count)]) => replace(text, old, new, limit(count), meter)?,
+        (F::Split, [Str(separator)]) => split(text, separator, usize::MAX, meter)?,
+        (F::Split, [Str(separator), Int(count)]) => split(text, separator, limit(count), meter)?,
+        (F::Quote, []) => quote(text).into(),
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+/// The byte at which a code point begins. The index after the last one is valid.
+fn position(text: &str, index: i64) -> Result<usize> {
+    let mut positions = text
+        .char_indices()
+        .map(|(position, _)| position)
+        .chain([text.len()]);
+    match usize::try_from(index).ok().and_then(|index| positions.nth(index)) {
+        Some(position) => Ok(position),
+        None => fail!("index out of range: {index}"),
+    }
+}
+
+fn index_of(function: F, text: &str, part: &str, start: Option<i64>) -> Result<i64> {
+    let length = text.chars().count() as i64;
+    let found = match (function, start) {
+        (F::IndexOf, None) => text.find(part),
+        (_, None) => text.rfind(part),
+        (_, Some(start)) if part.is_empty() => return Ok(start),
+        (_, Some(start)) if start >= length => None,
+        (F::IndexOf, Some(start)) => {
+            let start = position(text, start)?;
+            text[start..].find(part).map(|found| start + found)
+        }
+        (_, Some(start)) => {
+            position(text, start)?;
+            text[..position(text, length.min(start + part.chars().count() as i64))?].rfind(part)
+        }
+    };
+    Ok(found.map_or(-1, |found| text[..found].chars().count() as i64))
+}
+
+fn replace<'a>(text: &str, old: &str, new: &str, limit: usize, meter: &mut Meter) -> Result<Value<'a>> {
+    let count = text.matches(old).take(limit).count();
+    meter.work(count.saturating_mul(new.len() + 1).saturating_add(old.len()))?;
+    Ok(text.replacen(old, new, count).into())
+}
+
+fn split<'a>(text: &str, separator: &str, limit: usize, meter: &mut Meter) -> Result<Value<'a>> {
+    meter.work(separator.len())?;
+    let mut parts = Vec::new();
+    if !separator.is_empty() {
+        for part in text.splitn(limit, separator) {
+            push_copy(&mut parts, part, meter)?;
+        }
+        return List::value(parts);
+    }
+
+    for (start, c) in text.char_indices().take(limit) {
+        let end = if parts.len() + 1 == limit {
+            text.len()
+        } else {
+            start + c.len_utf8()
+        };
+        push_copy(&mut parts, &text[start..end], meter)?;
+    }
+    List::value(parts)
+}
+
+fn push_copy(items: &mut Vec<Value<'_>>, text: &str, meter: &mut Meter) -> Result<()> {
+    meter.work(text.len() + 48)?;
+    items.push(text.to_owned().into());
+    Ok(())
+}
+
+/// Unlike Go's `%q`, this leaves other control characters alone.
+fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        match "\x07\x08\x0c\n\r\t\x0b\\\"".find(c) {
+            Some(index) => quoted.extend(['\\', b"abfnrtv\\\""[index].into()]),
+            None => quoted.push(c),
+        }
+    }
+    quoted + "\""
+}
+
+/// `matches`, `find` and `findAll`.
+pub(super) fn search<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Context) -> Result<Value<'a>> {
+    let (text, source, limit) = match arguments {
+        [Value::String(text), Value::String(source)] => (text, source, usize::MAX),
+        [Value::String(text), Value::String(source), Value::Int(limit)] => {
+            (text, source, usize::try_from(*limit).unwrap_or(usize::MAX))
+        }
+        _ => return Err(EvalError::no_overload()),
+    };
+    let function = call.declaration.function;
+    let compiled;
+    let pattern = match &call.pattern {
+        Some(pattern) => pattern,
+        None => {
+            compiled = context.pattern(
+                source,
+                if function == F::Matches {
+                    ""
+                } else {
+                    "Illegal regex: "
+                },
+            )?;
+            &compiled
+        }
+    };
+
+    let meter = &mut context.meter;
+    meter.work(pattern.work(text))?;
+    match function {
+        F::Matches => Ok(pattern.is_match(text).into()),
+        F::Find => Ok(pattern
+            .regex()
+            .find(text)
+            .map_or("", |found| found.as_str())
+            .to_owned()
+            .into()),
+        _ => {
+            let mut items = Vec::new();
+            for found in pattern.regex().find_iter(text).take(limit) {
+                // Each search may read the rest of the text before it settles for a short match.
+                meter.scan(pattern.work(&text[found.end()..]))?;
+                push_copy(&mut items, found.as_str(), meter)?;
+            }
+            List::value(items)
+        }
+    }
+}

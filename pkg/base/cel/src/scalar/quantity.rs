@@ -1,0 +1,217 @@
+//! Resource quantities of any magnitude.
+
+use std::cmp::Ordering;
+
+const NOT_A_QUANTITY: &str =
+    "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
+const UNKNOWN_SUFFIX: &str = "unable to parse quantity's suffix";
+/// Kubernetes has no limit, and spends minutes on `1e2000000000`.
+const DIGITS_MAX: usize = 1000;
+/// The decimal places that a quantity has.
+const PLACES: usize = 9;
+
+#[derive(Clone, Debug)]
+pub struct Quantity {
+    is_negative: bool,
+    /// The magnitude in billionths, least significant digit first, without leading zeros.
+    digits: Vec<u8>,
+    /// Set if Kubernetes holds the value as a 64-bit integer times this power of ten. `isInteger` depends on that.
+    scale: Option<i32>,
+}
+
+impl Quantity {
+    pub(crate) fn from_integer(value: i64) -> Self {
+        let mut quantity = Self::new(value < 0, &value.unsigned_abs().to_string(), Some(0));
+        quantity.shift(PLACES as i64);
+        quantity
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+        let (whole, rest) = split_digits(unsigned);
+        let (fraction, suffix) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+        let exponent = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
+        if text.is_empty()
+            || !split_digits(exponent.strip_prefix(['-', '+']).unwrap_or(exponent))
+                .1
+                .is_empty()
+        {
+            return Err(NOT_A_QUANTITY);
+        }
+
+        let (tens, kibis) = parse_suffix(suffix).ok_or(UNKNOWN_SUFFIX)?;
+        let whole = whole.trim_start_matches('0');
+        let length = whole.len().max(1) + fraction.len();
+        if length.saturating_add(tens.max(0) as usize) > DIGITS_MAX {
+            return Err("quantity has too many digits");
+        }
+
+        let scale = i64::from(tens) - fraction.len() as i64;
+        let is_compact = match kibis {
+            0 => length <= 18 && scale >= -(PLACES as i64),
+            _ => fraction.is_empty() && length + 3 * kibis <= 14,
+        };
+        let mut quantity = Self::new(
+            text.starts_with('-'),
+            &format!("{whole}{fraction}"),
+            is_compact.then_some(scale as i32),
+        );
+        for _ in 0..kibis * 10 {
+            quantity.digits = add(&quantity.digits, &quantity.digits, 1);
+        }
+        quantity.shift(scale + PLACES as i64);
+
+        let binary_max = Self::from_integer(i64::MAX).digits;
+        if kibis > 0 && compare(&quantity.digits, &binary_max).is_gt() {
+            quantity.digits = binary_max;
+        }
+        Ok(quantity)
+    }
+
+    fn new(is_negative: bool, decimal: &str, scale: Option<i32>) -> Self {
+        let digits = decimal
+            .trim_start_matches('0')
+            .bytes()
+            .rev()
+            .map(|digit| digit - b'0')
+            .collect();
+        Self {
+            is_negative,
+            digits,
+            scale,
+        }
+    }
+
+    /// Multiplies by a power of ten, rounding away from zero.
+    fn shift(&mut self, places: i64) {
+        if places < 0 {
+            let dropped = (places.unsigned_abs() as usize).min(self.digits.len());
+            let kept = self.digits.split_off(dropped);
+            let is_inexact = self.digits.iter().any(|digit| *digit != 0);
+            self.digits = add(&kept, &[u8::from(is_inexact)], 1);
+        } else if !self.digits.is_empty() {
+            self.digits = [&vec![0; places as usize][..], &self.digits].concat();
+        }
+    }
+
+    pub(crate) fn digits(&self) -> usize {
+        self.digits.len()
+    }
+
+    pub(crate) fn sign(&self) -> i64 {
+        match (self.digits.is_empty(), self.is_negative) {
+            (true, _) => 0,
+            (_, true) => -1,
+            _ => 1,
+        }
+    }
+
+    pub(crate) fn compare(&self, other: &Self) -> Ordering {
+        let magnitudes = compare(&self.digits, &other.digits);
+        self.sign().cmp(&other.sign()).then(if self.is_negative {
+            magnitudes.reverse()
+        } else {
+            magnitudes
+        })
+    }
+
+    pub(crate) fn plus(&self, other: &Self, is_subtracted: bool) -> Self {
+        let other_is_negative = other.is_negative != is_subtracted;
+        let direction = if self.is_negative == other_is_negative {
+            1
+        } else {
+            -1
+        };
+        let (is_negative, digits) = match compare(&self.digits, &other.digits) {
+            Ordering::Less => (other_is_negative, add(&other.digits, &self.digits, direction)),
+            _ => (self.is_negative, add(&self.digits, &other.digits, direction)),
+        };
+
+        let scale = self
+            .scale
+            .zip(other.scale)
+            .map(|(left, right)| match (self.sign(), other.sign()) {
+                (_, 0) => left,
+                (0, _) => right,
+                _ => left.min(right),
+            });
+        let mut sum = Self {
+            is_negative,
+            digits,
+            scale,
+        };
+        sum.scale = scale.filter(|scale| {
+            sum.decimal((scale + PLACES as i32) as usize)
+                .parse::<i64>()
+                .is_ok()
+        });
+        sum
+    }
+
+    pub(crate) fn as_integer(&self) -> Option<i64> {
+        self.scale.filter(|scale| *scale >= 0)?;
+        self.decimal(PLACES).parse().ok()
+    }
+
+    pub(crate) fn as_float(&self) -> f64 {
+        format!("{}e-{PLACES}", self.decimal(0))
+            .parse()
+            .unwrap_or(f64::NAN)
+    }
+
+    /// The signed digits, without the `dropped` least significant ones.
+    fn decimal(&self, dropped: usize) -> String {
+        let mut text = String::from(if self.sign() < 0 { "-0" } else { "0" });
+        text.extend(
+            self.digits
+                .iter()
+                .skip(dropped)
+                .rev()
+                .map(|digit| char::from(b'0' + digit)),
+        );
+        text
+    }
+}
+
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
+}
+
+/// The powers of 10 and of 1024.
+fn parse_suffix(suffix: &str) -> Option<(i32, usize)> {
+    if let Some(index) = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"]
+        .iter()
+        .position(|known| *known == suffix)
+    {
+        return Some((index as i32 * 3 - 9, 0));
+    }
+    if let Some(index) = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]
+        .iter()
+        .position(|known| *known == suffix)
+    {
+        return Some((0, index + 1));
+    }
+    Some((suffix.strip_prefix(['e', 'E'])?.parse().ok()?, 0))
+}
+
+fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    left.len()
+        .cmp(&right.len())
+        .then_with(|| left.iter().rev().cmp(right.iter().rev()))
+}
+
+/// `left + direction * right`, which must not be negative.
+fn add(left: &[u8], right: &[u8], direction: i8) -> Vec<u8> {
+    let digit = |digits: &[u8], index: usize| digits.get(index).map_or(0, |digit| *digit as i8);
+    let mut sum = Vec::new();
+    let mut carry = 0;
+    for index in 0..=left.len().max(right.len()) {
+        let column = digit(left, index) + direction * digit(right, index) + carry;
+        sum.push(column.rem_euclid(10) as u8);
+        carry = column.div_euclid(10);
+    }
+    while sum.last() == Some(&0) {
+        sum.pop();
+    }
+    sum
+}

@@ -1,0 +1,109 @@
+//! Go's notations, and the templates of `format`.
+
+use std::fmt::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+
+/// Like Go's `%g`.
+pub(crate) fn format_double(value: f64) -> String {
+    if value.is_infinite() {
+        return if value > 0.0 { "+Inf" } else { "-Inf" }.into();
+    }
+    let scientific = format!("{value:e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    match exponent.parse::<i32>() {
+        Ok(exponent) if !(-4..6).contains(&exponent) => format!("{mantissa}e{exponent:+03}"),
+        _ => value.to_string(),
+    }
+}
+
+/// Like Go's `%q`.
+pub(crate) fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        let _ = match ("\x07\x08\x0c\n\r\t\x0b\\\"".find(c), u32::from(c)) {
+            (Some(index), _) => write!(quoted, "\\{}", &"abfnrtv\\\""[index..=index]),
+            (_, code @ (..0x20 | 0x7f)) => write!(quoted, "\\x{code:02x}"),
+            (_, code) if c.is_control() || (c.is_whitespace() && c != ' ') => write!(quoted, "\\u{code:04x}"),
+            _ => quoted.write_char(c),
+        };
+    }
+    quoted + "\""
+}
+
+/// Kubernetes validates the format `byte` with the standard alphabet, and decodes it with the one for URLs.
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    STANDARD.decode(text).or_else(|_| URL_SAFE.decode(text)).ok()
+}
+
+/// A part of a template.
+pub(crate) enum Piece<'t> {
+    Text(&'t str),
+    /// A verb, such as the `f` of `%.2f`, and its precision.
+    Clause(char, usize),
+}
+
+/// Consumes the first piece of a template that is not empty.
+pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, String> {
+    const PREFIX: &str = "could not parse formatting clause";
+
+    let Some(mut clause) = rest.strip_prefix('%') else {
+        let text;
+        (text, *rest) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
+        return Ok(Piece::Text(text));
+    };
+    if let Some(after) = clause.strip_prefix('%') {
+        *rest = after;
+        return Ok(Piece::Text("%"));
+    }
+
+    let mut precision = 6;
+    if let Some(after) = clause.strip_prefix('.') {
+        let problem = |detail: &str| format!("{PREFIX}: error while parsing precision: {detail}");
+        let end = after.find(|c: char| !c.is_ascii_digit());
+        let digits;
+        (digits, clause) =
+            after.split_at(end.ok_or_else(|| problem("could not find end of precision specifier"))?);
+        precision = digits
+            .parse()
+            .map_err(|_| problem("error while converting precision to integer"))?;
+    }
+
+    match clause.chars().next() {
+        None => Err("unexpected end of string".into()),
+        Some(verb @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
+            *rest = &clause[1..];
+            Ok(Piece::Clause(verb, precision))
+        }
+        Some(other) => Err(format!("{PREFIX}: unrecognized formatting clause \"{other}\"")),
+    }
+}
+
+/// Checks that a verb applies to the type with this run-time name.
+pub(crate) fn check_clause(verb: char, type_name: &str) -> Result<(), String> {
+    let (accepted, rule) = match verb {
+        'd' => ("int uint", "decimal clause can only be used on integers"),
+        'o' => ("int uint", "octal clause can only be used on integers"),
+        'b' => (
+            "int uint bool",
+            "only integers and bools can be formatted as binary",
+        ),
+        'x' | 'X' => (
+            "int uint string bytes",
+            "only integers, byte buffers, and strings can be formatted as hex",
+        ),
+        'f' => ("double string", "fixed-point clause can only be used on doubles"),
+        'e' => ("double string", "scientific clause can only be used on doubles"),
+        _ => (
+            "string bool bytes int uint double map list type null_type google.protobuf.Duration \
+             google.protobuf.Timestamp",
+            "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, durations, \
+             and timestamps",
+        ),
+    };
+    match accepted.split(' ').any(|name| name == type_name) {
+        true => Ok(()),
+        false => Err(format!("error during formatting: {rule}, was given {type_name}")),
+    }
+}

@@ -1,0 +1,208 @@
+//! Tokens, according to CEL's grammar.
+
+use super::tree::Literal;
+use crate::error::Issue;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Class {
+    Identifier,
+    /// An operator, a bracket or `in`.
+    Symbol,
+    /// The magnitude of an int, whose range depends on a sign before it.
+    Integer(u64),
+    Literal(Literal),
+    End,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Token<'s> {
+    pub(super) class: Class,
+    pub(super) text: &'s str,
+    pub(super) offset: u32,
+}
+
+/// A class with the length of the token, or the message of an error.
+type Scanned = Result<(Class, usize), String>;
+
+/// The last token is [`Class::End`].
+pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
+    let mut tokens = Vec::new();
+    let mut rest = source;
+    loop {
+        rest = rest.trim_start_matches([' ', '\t', '\r', '\n', '\x0c']);
+        let offset = (source.len() - rest.len()) as u32;
+        if rest.starts_with("//") {
+            rest = &rest[rest.find('\n').unwrap_or(rest.len())..];
+            continue;
+        }
+        if rest.is_empty() {
+            tokens.push(Token {
+                class: Class::End,
+                text: "<EOF>",
+                offset,
+            });
+            return Ok(tokens);
+        }
+
+        let (class, length) = token(rest).map_err(|message| Issue { offset, message })?;
+        tokens.push(Token {
+            class,
+            text: &rest[..length],
+            offset,
+        });
+        rest = &rest[length..];
+    }
+}
+
+fn token(rest: &str) -> Scanned {
+    if rest
+        .strip_prefix('.')
+        .unwrap_or(rest)
+        .starts_with(|c: char| c.is_ascii_digit())
+    {
+        return number(rest);
+    }
+
+    let word = &rest[..span(rest, 0, |byte| byte.is_ascii_alphanumeric() || *byte == b'_')];
+    if rest[word.len()..].starts_with(['"', '\''])
+        && ["", "r", "b", "br"]
+            .iter()
+            .any(|prefix| prefix.eq_ignore_ascii_case(word))
+    {
+        return quoted(rest, word);
+    }
+    let class = match word {
+        "" => return symbol(rest),
+        "true" | "false" => Class::Literal(Literal::Bool(word == "true")),
+        "null" => Class::Literal(Literal::Null),
+        "in" => Class::Symbol,
+        _ => Class::Identifier,
+    };
+    Ok((class, word.len()))
+}
+
+fn symbol(rest: &str) -> Scanned {
+    if ["==", "!=", "<=", ">=", "&&", "||"]
+        .iter()
+        .any(|symbol| rest.starts_with(symbol))
+    {
+        return Ok((Class::Symbol, 2));
+    }
+    if rest.starts_with(|c| "<>[]{}().,-!?:+*/%".contains(c)) {
+        return Ok((Class::Symbol, 1));
+    }
+
+    let shown = if rest.starts_with(['=', '&', '|']) { 2 } else { 1 };
+    Err(unrecognized(&rest.chars().take(shown).collect::<String>()))
+}
+
+fn unrecognized(text: &str) -> String {
+    format!(
+        "Syntax error: token recognition error at: '{}'",
+        text.replace('\n', "\\n")
+    )
+}
+
+/// The end of the run of accepted bytes that begins at `start`.
+fn span(text: &str, start: usize, accept: fn(&u8) -> bool) -> usize {
+    start + text.bytes().skip(start).take_while(accept).count()
+}
+
+fn number(rest: &str) -> Scanned {
+    let byte = |index: usize| rest.as_bytes().get(index).copied().unwrap_or(0);
+    let is_hex = rest.starts_with("0x") && byte(2).is_ascii_hexdigit();
+    let (digits, radix) = match is_hex {
+        true => (2..span(rest, 2, u8::is_ascii_hexdigit), 16),
+        false => (0..span(rest, 0, u8::is_ascii_digit), 10),
+    };
+
+    let mut end = digits.end;
+    if !is_hex && byte(end) == b'.' && byte(end + 1).is_ascii_digit() {
+        end = span(rest, end + 1, u8::is_ascii_digit);
+    }
+    let exponent = end + 1 + usize::from(matches!(byte(end + 1), b'+' | b'-'));
+    if matches!(byte(end), b'e' | b'E') && byte(exponent).is_ascii_digit() {
+        end = span(rest, exponent, u8::is_ascii_digit);
+    }
+    if end > digits.end {
+        let value = rest[..end].parse().ok().filter(|value: &f64| value.is_finite());
+        return Ok((
+            Class::Literal(Literal::Double(value.ok_or("invalid double literal")?)),
+            end,
+        ));
+    }
+
+    let value = u64::from_str_radix(&rest[digits], radix).ok();
+    Ok(match byte(end) {
+        b'u' | b'U' => (
+            Class::Literal(Literal::Uint(value.ok_or("invalid uint literal")?)),
+            end + 1,
+        ),
+        _ => (Class::Integer(value.ok_or("invalid int literal")?), end),
+    })
+}
+
+fn quoted(source: &str, prefix: &str) -> Scanned {
+    let (is_raw, is_bytes) = (prefix.contains(['r', 'R']), prefix.contains(['b', 'B']));
+    let after = &source[prefix.len()..];
+    let is_triple = after.starts_with("'''") || after.starts_with("\"\"\"");
+    let (delimiter, mut rest) = after.split_at(if is_triple { 3 } else { 1 });
+
+    let mut content = Vec::new();
+    while !rest.starts_with(delimiter) {
+        let position = source.len() - rest.len();
+        let mut chars = rest.chars();
+        let mut next = match chars.next() {
+            None => return Err(unrecognized(&source[prefix.len()..])),
+            Some('\n' | '\r') if !is_triple => return Err(unrecognized(&source[prefix.len()..=position])),
+            Some('\r') if chars.as_str().starts_with('\n') => chars.next().unwrap_or('\n'),
+            Some('\r') => '\n',
+            Some(next) => next,
+        };
+        rest = chars.as_str();
+
+        if next == '\\' && !is_raw {
+            let Some((escaped, length)) = escape_sequence(rest, is_bytes) else {
+                let end = position + 1 + rest.chars().next().map_or(0, char::len_utf8);
+                return Err(unrecognized(&source[prefix.len()..end]));
+            };
+            (next, rest) = (escaped, &rest[length..]);
+            if is_bytes {
+                content.push(escaped as u8);
+                continue;
+            }
+        }
+        content.extend(next.encode_utf8(&mut [0; 4]).bytes());
+    }
+
+    let literal = match is_bytes {
+        true => Literal::Bytes(content.into()),
+        false => Literal::String(String::from_utf8_lossy(&content).into()),
+    };
+    Ok((
+        Class::Literal(literal),
+        source.len() - rest.len() + delimiter.len(),
+    ))
+}
+
+/// Decodes what follows a backslash, and returns its length.
+fn escape_sequence(rest: &str, is_bytes: bool) -> Option<(char, usize)> {
+    let (digits, radix) = match rest.chars().next()? {
+        'a' => return Some(('\x07', 1)),
+        'b' => return Some(('\x08', 1)),
+        'f' => return Some(('\x0c', 1)),
+        'n' => return Some(('\n', 1)),
+        'r' => return Some(('\r', 1)),
+        't' => return Some(('\t', 1)),
+        'v' => return Some(('\x0b', 1)),
+        same @ ('\\' | '\'' | '"' | '`' | '?') => return Some((same, 1)),
+        '0'..='3' => (0..3, 8),
+        'x' | 'X' => (1..3, 16),
+        'u' if !is_bytes => (1..5, 16),
+        'U' if !is_bytes => (1..9, 16),
+        _ => return None,
+    };
+    let length = digits.end;
+    let digits = rest.get(digits).filter(|digits| !digits.starts_with('+'))?;
+    Some((char::from_u32(u32::from_str_radix(digits, radix).ok()?)?, length))
+}

@@ -1,0 +1,176 @@
+//! Macros. They expand as in cel-go, because the expansion determines their cost and their type errors.
+
+use super::tree::{ACCUMULATOR, Expr, Kind, Literal, Selection};
+use crate::error::Issue;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Macro {
+    All,
+    Exists,
+    ExistsOne,
+    Filter,
+    ToList,
+    ToMap,
+    ToMapEntries,
+    SortBy,
+    MapOptional { is_flat: bool },
+}
+
+/// Returns the expansion of a macro, or else an ordinary call.
+pub(super) fn expand(name: &str, is_member: bool, offset: u32, operands: Vec<Expr>) -> Result<Expr, Issue> {
+    let (found, variables) = match (is_member, name, operands.len()) {
+        (false, "has", 1) => return has(offset, operands),
+        (true, "all", count @ (3 | 4)) => (Macro::All, count - 2),
+        (true, "exists", count @ (3 | 4)) => (Macro::Exists, count - 2),
+        (true, "exists_one", count @ (3 | 4)) | (true, "existsOne", count @ 4) => {
+            (Macro::ExistsOne, count - 2)
+        }
+        (true, "filter", 3) => (Macro::Filter, 1),
+        (true, "map", 3 | 4) => (Macro::ToList, 1),
+        (true, "transformList", 4 | 5) => (Macro::ToList, 2),
+        (true, "transformMap", 4 | 5) => (Macro::ToMap, 2),
+        (true, "transformMapEntry", 4 | 5) => (Macro::ToMapEntries, 2),
+        (true, "sortBy", 3) => (Macro::SortBy, 1),
+        (true, "optMap" | "optFlatMap", 3) => (
+            Macro::MapOptional {
+                is_flat: name == "optFlatMap",
+            },
+            1,
+        ),
+        _ => return Expr::new(Kind::Apply(name.into(), is_member), offset, operands),
+    };
+
+    let mut operands = operands;
+    let mut names: Vec<Box<str>> = Vec::new();
+    for variable in operands.drain(1..=variables) {
+        let message = match (variable.kind, found) {
+            (Kind::Name(name), _) if names.contains(&name) => format!("duplicate variable name: {name}"),
+            (Kind::Name(name), _) if &*name == "__result__" => {
+                "iteration variable overwrites accumulator variable".into()
+            }
+            (Kind::Name(name), _) => {
+                names.push(name);
+                continue;
+            }
+            (_, Macro::MapOptional { .. }) => format!("{name}() variable name must be a simple identifier"),
+            (_, Macro::Filter | Macro::ToList) if variables == 1 => "argument is not an identifier".into(),
+            _ => "argument must be a simple name".into(),
+        };
+        return Err(Issue {
+            offset: variable.offset,
+            message,
+        });
+    }
+
+    let builder = Builder { offset, names };
+    match found {
+        Macro::MapOptional { is_flat } => Expr::new(
+            Kind::MapOptional(builder.names[0].clone(), is_flat),
+            offset,
+            operands,
+        ),
+        _ => {
+            let (range, body) = (operands.remove(0), operands.remove(operands.len() - 1));
+            builder.iteration(found, range, operands.pop(), body)
+        }
+    }
+}
+
+fn has(offset: u32, mut operands: Vec<Expr>) -> Result<Expr, Issue> {
+    let argument = operands.remove(0);
+    match argument.kind {
+        Kind::Select(field, Selection::Required) => Expr::new(
+            Kind::Select(field, Selection::Presence),
+            offset,
+            argument.operands,
+        ),
+        _ => Err(Issue {
+            offset: argument.offset,
+            message: "invalid argument to has() macro".into(),
+        }),
+    }
+}
+
+struct Builder {
+    offset: u32,
+    names: Vec<Box<str>>,
+}
+
+impl Builder {
+    fn iteration(&self, found: Macro, range: Expr, filter: Option<Expr>, body: Expr) -> Result<Expr, Issue> {
+        let accumulator = || self.name(ACCUMULATOR);
+        let (mut condition, mut result, mut filter) =
+            (self.literal(Literal::Bool(true)), accumulator(), filter);
+        let empty_map = || Expr::leaf(Kind::Map([].into()), self.offset);
+
+        let (initial, mut step) = match found {
+            Macro::All | Macro::Exists => {
+                let decisive = found == Macro::Exists;
+                let undecided = if decisive {
+                    self.apply("!_", vec![accumulator()])?
+                } else {
+                    accumulator()
+                };
+                condition = self.apply("@not_strictly_false", vec![undecided])?;
+                let step = Expr::new(Kind::Logical(decisive), self.offset, vec![accumulator(), body])?;
+                (self.literal(Literal::Bool(!decisive)), step)
+            }
+            Macro::ExistsOne => {
+                filter = Some(body);
+                result = self.apply("_==_", vec![result, self.literal(Literal::Int(1))])?;
+                let step = self.apply("_+_", vec![accumulator(), self.literal(Literal::Int(1))])?;
+                (self.literal(Literal::Int(0)), step)
+            }
+            Macro::Filter => {
+                filter = Some(body);
+                self.append(self.name(&self.names[0]))?
+            }
+            Macro::ToMap => {
+                let operands = vec![accumulator(), self.name(&self.names[0]), body];
+                (empty_map(), self.apply("cel.@mapInsert", operands)?)
+            }
+            Macro::ToMapEntries => (
+                empty_map(),
+                self.apply("cel.@mapInsert", vec![accumulator(), body])?,
+            ),
+            Macro::SortBy => return self.sort_by(range, body),
+            Macro::ToList | Macro::MapOptional { .. } => self.append(body)?,
+        };
+
+        if let Some(filter) = filter {
+            step = self.apply("_?_:_", vec![filter, step, accumulator()])?;
+        }
+        Expr::new(
+            Kind::Loop(self.names.clone().into()),
+            self.offset,
+            vec![range, initial, condition, step, result],
+        )
+    }
+
+    /// The initial accumulator and the step that collect items in a list.
+    fn append(&self, item: Expr) -> Result<(Expr, Expr), Issue> {
+        let list = Expr::new(Kind::List([false].into()), self.offset, vec![item])?;
+        let step = self.apply("_+_", vec![self.name(ACCUMULATOR), list])?;
+        Ok((Expr::leaf(Kind::List([].into()), self.offset), step))
+    }
+
+    fn sort_by(&self, list: Expr, key: Expr) -> Result<Expr, Issue> {
+        const INPUT: &str = "@input";
+        let keys = self.iteration(Macro::ToList, self.name(INPUT), None, key)?;
+        let function = Kind::Apply("@sortByAssociatedKeys".into(), true);
+        let sorted = Expr::new(function, self.offset, vec![self.name(INPUT), keys])?;
+        Expr::new(Kind::Bind(INPUT.into()), self.offset, vec![list, sorted])
+    }
+
+    fn apply(&self, function: &str, operands: Vec<Expr>) -> Result<Expr, Issue> {
+        Expr::apply(function, self.offset, operands)
+    }
+
+    fn name(&self, name: &str) -> Expr {
+        Expr::leaf(Kind::Name(name.into()), self.offset)
+    }
+
+    fn literal(&self, literal: Literal) -> Expr {
+        Expr::leaf(Kind::Literal(literal), self.offset)
+    }
+}

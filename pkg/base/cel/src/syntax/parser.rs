@@ -1,0 +1,344 @@
+//! A recursive-descent parser. It stops at the first error, whose text follows that of cel-go's ANTLR parser.
+
+use super::lexer::{Class, Token, tokenize};
+use super::macros;
+use super::tree::{Expr, HEIGHT_MAX, Kind, Literal, Selection};
+use crate::error::{CompileError, Issue};
+use crate::escape::is_reserved;
+
+/// In code points, as in cel-go.
+const LENGTH_MAX: usize = 100_000;
+
+const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
+                       BYTES, IDENTIFIER}";
+
+/// Boxed, because each level of nesting has several frames with many such temporaries.
+type Parsed = Result<Box<Expr>, Issue>;
+
+pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
+    let length = source.chars().count();
+    if length > LENGTH_MAX {
+        let message = format!("expression code point size exceeds limit: size: {length}, limit {LENGTH_MAX}");
+        return Err(CompileError::without_location(&message));
+    }
+
+    let parsed = tokenize(source).and_then(|tokens| {
+        Parser {
+            tokens,
+            position: 0,
+            depth: 0,
+        }
+        .whole()
+    });
+    parsed
+        .map(|root| *root)
+        .map_err(|issue| CompileError::new(source, vec![issue]))
+}
+
+struct Parser<'s> {
+    tokens: Vec<Token<'s>>,
+    position: usize,
+    depth: u8,
+}
+
+fn node(kind: Kind, offset: u32, operands: Vec<Expr>) -> Parsed {
+    Expr::new(kind, offset, operands).map(Box::new)
+}
+
+fn precedence(symbol: &str) -> Option<u8> {
+    Some(match symbol {
+        "||" => 1,
+        "&&" => 2,
+        "<" | "<=" | ">" | ">=" | "==" | "!=" | "in" => 3,
+        "+" | "-" => 4,
+        "*" | "/" | "%" => 5,
+        _ => return None,
+    })
+}
+
+#[expect(clippy::boxed_local, reason = "see `Parsed`")]
+impl<'s> Parser<'s> {
+    fn whole(&mut self) -> Parsed {
+        let root = self.expression()?;
+        match self.peek(0).class {
+            Class::End => Ok(root),
+            _ if self.peek(1).class == Class::End => Err(self.unexpected("extraneous", "<EOF>")),
+            _ => Err(self.unexpected("mismatched", "<EOF>")),
+        }
+    }
+
+    fn expression(&mut self) -> Parsed {
+        self.descend()?;
+        let mut result = self.binary(1)?;
+        if self.peek(0).text == "?" {
+            result = self.conditional(result)?;
+        }
+        self.depth -= 1;
+        Ok(result)
+    }
+
+    fn descend(&mut self) -> Result<(), Issue> {
+        if self.depth == HEIGHT_MAX {
+            return Err(self.issue(format!("expression recursion limit exceeded: {HEIGHT_MAX}")));
+        }
+        self.depth += 1;
+        Ok(())
+    }
+
+    fn conditional(&mut self, condition: Box<Expr>) -> Parsed {
+        let offset = self.advance();
+        let chosen = self.binary(1)?;
+        self.expect(":")?;
+        let otherwise = self.expression()?;
+        Expr::apply("_?_:_", offset, vec![*condition, *chosen, *otherwise]).map(Box::new)
+    }
+
+    fn binary(&mut self, precedence_min: u8) -> Parsed {
+        let mut left = self.unary()?;
+        while let Some(level) = precedence(self.peek(0).text).filter(|level| *level >= precedence_min) {
+            self.descend()?;
+            left = self.operation(left, level)?;
+            self.depth -= 1;
+        }
+        Ok(left)
+    }
+
+    /// A chain of `&&` or `||` becomes one node, so that its length is not limited.
+    fn operation(&mut self, left: Box<Expr>, level: u8) -> Parsed {
+        let symbol = self.peek(0).text;
+        let offset = self.advance();
+        let kind = match symbol {
+            "&&" | "||" => Kind::Logical(symbol == "||"),
+            "in" => Kind::Apply("@in".into(), false),
+            _ => Kind::Apply(format!("_{symbol}_").into(), false),
+        };
+
+        let mut operands = vec![*left];
+        loop {
+            operands.push(*self.binary(level + 1)?);
+            if !matches!(kind, Kind::Logical(_)) || !self.accept(symbol) {
+                return node(kind, offset, operands);
+            }
+        }
+    }
+
+    fn unary(&mut self) -> Parsed {
+        let (symbol, offset) = (self.peek(0).text, self.peek(0).offset);
+        let mut is_negated = false;
+        if symbol == "!" || (symbol == "-" && !self.is_negative_number()) {
+            while self.accept(symbol) {
+                is_negated = !is_negated;
+            }
+        }
+
+        let mut operand = self.primary()?;
+        while matches!(self.peek(0).text, "." | "[") {
+            operand = if self.peek(0).text == "." {
+                self.member(operand)
+            } else {
+                self.index(operand)
+            }?;
+        }
+        match is_negated {
+            true => {
+                Expr::apply(if symbol == "!" { "!_" } else { "-_" }, offset, vec![*operand]).map(Box::new)
+            }
+            false => Ok(operand),
+        }
+    }
+
+    fn member(&mut self, operand: Box<Expr>) -> Parsed {
+        let offset = self.advance();
+        let selection = if self.accept("?") {
+            Selection::Optional
+        } else {
+            Selection::Required
+        };
+        if self.peek(0).class != Class::Identifier {
+            let text = self.peek(0).text.replace("<EOF>", "");
+            return Err(self.issue(format!("Syntax error: no viable alternative at input '.{text}'")));
+        }
+
+        let name = self.peek(0).text;
+        self.advance();
+        if selection == Selection::Required && self.peek(0).text == "(" {
+            return self.call(name, vec![*operand]);
+        }
+        node(Kind::Select(name.into(), selection), offset, vec![*operand])
+    }
+
+    fn index(&mut self, operand: Box<Expr>) -> Parsed {
+        let offset = self.advance();
+        let function = if self.accept("?") { "_[?_]" } else { "_[_]" };
+        let index = self.expression()?;
+        self.expect("]")?;
+        Expr::apply(function, offset, vec![*operand, *index]).map(Box::new)
+    }
+
+    /// `operands` has the receiver, if there is one.
+    fn call(&mut self, name: &str, mut operands: Vec<Expr>) -> Parsed {
+        let is_member = !operands.is_empty();
+        let offset = self.advance();
+        let mut has_more = self.peek(0).text != ")";
+        while has_more {
+            operands.push(*self.expression()?);
+            has_more = self.accept(",");
+        }
+        self.expect(")")?;
+        macros::expand(name, is_member, offset, operands).map(Box::new)
+    }
+
+    fn primary(&mut self) -> Parsed {
+        match self.peek(0).text {
+            "(" => {
+                self.advance();
+                let inner = self.expression()?;
+                self.expect(")").map(|()| inner)
+            }
+            "[" => self.aggregate("]"),
+            "{" => self.aggregate("}"),
+            text if text == "." || self.peek(0).class == Class::Identifier => self.name(),
+            _ => self.literal(),
+        }
+    }
+
+    fn aggregate(&mut self, closing: &str) -> Parsed {
+        let is_map = closing == "}";
+        let offset = self.advance();
+        let (mut operands, mut optional) = (Vec::new(), Vec::new());
+        while self.peek(0).text != closing {
+            optional.push(self.accept("?"));
+            operands.push(*self.expression()?);
+            if is_map {
+                self.expect(":")?;
+                operands.push(*self.expression()?);
+            }
+            if !self.accept(",") {
+                break;
+            }
+        }
+        self.expect(closing)?;
+        node(
+            if is_map {
+                Kind::Map(optional.into())
+            } else {
+                Kind::List(optional.into())
+            },
+            offset,
+            operands,
+        )
+    }
+
+    fn name(&mut self) -> Parsed {
+        // A leading dot selects the root scope, which is the only one.
+        self.accept(".");
+        if self.peek(0).class != Class::Identifier {
+            return Err(self.unexpected("mismatched", "IDENTIFIER"));
+        }
+        let name = self.peek(0).text;
+        if is_reserved(name) {
+            return Err(self.issue(format!("reserved identifier: {name}")));
+        }
+
+        let mut length = 1;
+        while self.peek(length).text == "." && self.peek(length + 1).class == Class::Identifier {
+            length += 2;
+        }
+        if self.peek(length).text == "{" {
+            return self.message(length);
+        }
+
+        let offset = self.advance();
+        match self.peek(0).text {
+            "(" => self.call(name, Vec::new()),
+            _ => node(Kind::Name(name.into()), offset, Vec::new()),
+        }
+    }
+
+    fn message(&mut self, name_tokens: usize) -> Parsed {
+        let name: String = (0..name_tokens).map(|index| self.peek(index).text).collect();
+        self.position += name_tokens;
+        let fields = self.aggregate("}")?;
+        node(Kind::Message(name.into()), fields.offset, Vec::new())
+    }
+
+    fn literal(&mut self) -> Parsed {
+        let offset = self.peek(0).offset;
+        let sign: i8 = if self.is_negative_number() && self.accept("-") {
+            -1
+        } else {
+            1
+        };
+        let literal = match &self.peek(0).class {
+            Class::Integer(magnitude) => match i64::try_from(i128::from(*magnitude) * i128::from(sign)) {
+                Ok(value) => Literal::Int(value),
+                Err(_) => {
+                    return Err(Issue {
+                        offset,
+                        message: "invalid int literal".into(),
+                    });
+                }
+            },
+            Class::Literal(Literal::Double(value)) => Literal::Double(value * f64::from(sign)),
+            Class::Literal(literal) => literal.clone(),
+            _ => {
+                let next = self.peek(1);
+                let is_operand =
+                    !matches!(next.class, Class::Symbol | Class::End) || "[{(.-!".contains(next.text);
+                return Err(self.unexpected(if is_operand { "extraneous" } else { "mismatched" }, OPERAND));
+            }
+        };
+        self.advance();
+        node(Kind::Literal(literal), offset, Vec::new())
+    }
+
+    fn is_negative_number(&self) -> bool {
+        self.peek(0).text == "-"
+            && matches!(
+                self.peek(1).class,
+                Class::Integer(_) | Class::Literal(Literal::Double(_))
+            )
+    }
+
+    fn peek(&self, ahead: usize) -> &Token<'s> {
+        &self.tokens[(self.position + ahead).min(self.tokens.len() - 1)]
+    }
+
+    /// Returns the offset of the token that it consumed.
+    fn advance(&mut self) -> u32 {
+        let offset = self.peek(0).offset;
+        self.position += 1;
+        offset
+    }
+
+    fn accept(&mut self, symbol: &str) -> bool {
+        let is_next = self.peek(0).text == symbol;
+        self.position += usize::from(is_next);
+        is_next
+    }
+
+    fn expect(&mut self, symbol: &str) -> Result<(), Issue> {
+        if self.accept(symbol) {
+            return Ok(());
+        }
+        Err(match self.peek(0).class {
+            Class::End if symbol != ":" => self.issue(format!("Syntax error: missing '{symbol}' at '<EOF>'")),
+            _ if self.peek(1).text == symbol => self.unexpected("extraneous", &format!("'{symbol}'")),
+            _ => self.unexpected("mismatched", &format!("'{symbol}'")),
+        })
+    }
+
+    fn unexpected(&self, adjective: &str, expected: &str) -> Issue {
+        self.issue(format!(
+            "Syntax error: {adjective} input '{}' expecting {expected}",
+            self.peek(0).text
+        ))
+    }
+
+    fn issue(&self, message: String) -> Issue {
+        Issue {
+            offset: self.peek(0).offset,
+            message,
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The syntax tree. The checker resolves its names in place.
+
+use std::sync::Arc;
+
+use crate::error::Issue;
+use crate::functions::{Declaration, Overload};
+use crate::pattern::Pattern;
+use crate::types::Type;
+
+/// The variable in which a loop collects its result. No source text can spell it.
+pub(crate) const ACCUMULATOR: &str = "@result";
+/// As in cel-go. Every pass over the tree recurses this deep.
+pub(super) const HEIGHT_MAX: u8 = 250;
+
+#[derive(Debug)]
+pub(crate) struct Expr {
+    pub(crate) kind: Kind,
+    pub(crate) operands: Vec<Expr>,
+    /// The byte of the source that errors point to.
+    pub(crate) offset: u32,
+    height: u8,
+    /// A literal, or a list or map of such. cel-go builds these in advance, so they have no cost at run time.
+    pub(crate) is_constant: bool,
+    /// Set by the checker.
+    pub(crate) checked: Type,
+}
+
+#[derive(Debug)]
+pub(crate) enum Kind {
+    Literal(Literal),
+    /// Before checking: a variable, a type, or the first part of a qualified name.
+    Name(Box<str>),
+    Variable(Box<str>),
+    /// A variable of a macro, by its position among those in scope, outermost first.
+    Local(usize),
+    Select(Box<str>, Selection),
+    /// Before checking. If the flag is set, the first operand is the receiver.
+    Apply(Box<str>, bool),
+    Call(Box<Call>),
+    /// `&&` or `||` of any number of operands. The flag is the value that decides the result: true for `||`.
+    Logical(bool),
+    /// With a flag for each item that is marked with `?`.
+    List(Box<[bool]>),
+    /// Keys and values alternate. With a flag for each entry that is marked with `?`.
+    Map(Box<[bool]>),
+    /// `Name{field: value}`, which no type supports.
+    Message(Box<str>),
+    /// With its one or two variables. The operands are the range, the initial accumulator, the condition, the step
+    /// and the result.
+    Loop(Box<[Box<str>]>),
+    /// Evaluates the second operand, with a variable for the first.
+    Bind(Box<str>),
+    /// `optMap`, or `optFlatMap` if the flag is set.
+    MapOptional(Box<str>, bool),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Literal {
+    Null,
+    Bool(bool),
+    Int(i64),
+    Uint(u64),
+    Double(f64),
+    String(Arc<str>),
+    Bytes(Arc<[u8]>),
+    Type(&'static str),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Selection {
+    /// `a.b`
+    Required,
+    /// `a.?b`
+    Optional,
+    /// `has(a.b)`
+    Presence,
+}
+
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) declaration: &'static Declaration,
+    pub(crate) is_member: bool,
+    /// The step of a macro, which extends a list or map.
+    pub(crate) updates_accumulator: bool,
+    /// Those that the types of the operands allow.
+    pub(crate) overloads: Vec<Overload>,
+    /// The compiled regular expression, if it is a literal.
+    pub(crate) pattern: Option<Pattern>,
+}
+
+impl Expr {
+    pub(super) fn leaf(kind: Kind, offset: u32) -> Self {
+        let is_constant = matches!(kind, Kind::Literal(_) | Kind::List(_) | Kind::Map(_));
+        Self {
+            kind,
+            operands: Vec::new(),
+            offset,
+            height: 0,
+            is_constant,
+            checked: Type::Error,
+        }
+    }
+
+    pub(super) fn new(kind: Kind, offset: u32, operands: Vec<Self>) -> Result<Self, Issue> {
+        let mut expr = Self::leaf(kind, offset);
+        for operand in &operands {
+            expr.height = expr.height.max(operand.height + 1);
+            expr.is_constant &= operand.is_constant;
+        }
+        if expr.height > HEIGHT_MAX {
+            return Err(Issue {
+                offset,
+                message: "max recursion depth exceeded".into(),
+            });
+        }
+        expr.operands = operands;
+        Ok(expr)
+    }
+
+    pub(super) fn apply(function: &str, offset: u32, operands: Vec<Self>) -> Result<Self, Issue> {
+        Self::new(Kind::Apply(function.into(), false), offset, operands)
+    }
+
+    pub(crate) fn string(&self) -> Option<&str> {
+        match &self.kind {
+            Kind::Literal(Literal::String(text)) => Some(text),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Equality and order, and the concatenation of lists that depends on them.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use super::map::Key;
+use super::{Extension, List, Map, Value};
+use crate::budget::Meter;
+use crate::error::{EvalError, Result};
+use crate::types::ListKind;
+
+/// Values of different types are unequal, except for numbers.
+pub(crate) fn equal<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<bool> {
+    meter.step()?;
+    Ok(match (left, right) {
+        (Value::Null, Value::Null) | (Value::Optional(None), Value::Optional(None)) => true,
+        (Value::Type(left), Value::Type(right)) => left == right,
+        (Value::Optional(Some(left)), Value::Optional(Some(right))) => equal(left, right, meter)?,
+        (Value::List(left), Value::List(right)) => equal_lists(left, right, meter)?,
+        (Value::Map(left), Value::Map(right)) => equal_maps(left, right, meter)?,
+        (Value::Extension(left), Value::Extension(right)) => {
+            meter.work(left.bytes().min(right.bytes()))?;
+            equal_extensions(left, right)?
+        }
+        _ => partial_order(left, right, meter)? == Some(Ordering::Equal),
+    })
+}
+
+pub(crate) fn order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<Ordering> {
+    let is_nan = |value: &Value<'a>| matches!(value, Value::Double(value) if value.is_nan());
+    match partial_order(left, right, meter)? {
+        Some(ordering) => Ok(ordering),
+        None if is_nan(left) || is_nan(right) => Err(EvalError::new("NaN values cannot be ordered")),
+        None => Err(EvalError::no_overload()),
+    }
+}
+
+fn partial_order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<Option<Ordering>> {
+    use Value::{Bool, Bytes, Double, Duration, Int, String, Timestamp, Uint};
+
+    let mut bytes =
+        |left: &[u8], right: &[u8]| meter.scan(left.len().min(right.len())).map(|()| left.cmp(right));
+    Ok(match (left, right) {
+        (Bool(left), Bool(right)) => Some(left.cmp(right)),
+        (Int(left), Int(right)) | (Duration(left), Duration(right)) => Some(left.cmp(right)),
+        (Uint(left), Uint(right)) => Some(left.cmp(right)),
+        (Int(left), Uint(right)) => Some(i128::from(*left).cmp(&i128::from(*right))),
+        (Uint(left), Int(right)) => Some(i128::from(*left).cmp(&i128::from(*right))),
+        (Double(left), Double(right)) => left.partial_cmp(right),
+        (Double(left), Int(right)) => left.partial_cmp(&(*right as f64)),
+        (Double(left), Uint(right)) => left.partial_cmp(&(*right as f64)),
+        (Int(left), Double(right)) => (*left as f64).partial_cmp(right),
+        (Uint(left), Double(right)) => (*left as f64).partial_cmp(right),
+        (String(left), String(right)) => Some(bytes(left.as_bytes(), right.as_bytes())?),
+        (Bytes(left), Bytes(right)) => Some(bytes(left, right)?),
+        (Timestamp(left), Timestamp(right)) => Some(left.nanoseconds().cmp(&right.nanoseconds())),
+        _ => None,
+    })
+}
+
+fn equal_extensions(left: &Extension<'_>, right: &Extension<'_>) -> Result<bool> {
+    Ok(match (left, right) {
+        (Extension::Url(left), Extension::Url(right)) => left == right,
+        (Extension::Quantity(left), Extension::Quantity(right)) => left.compare(right).is_eq(),
+        (Extension::Ip(left), Extension::Ip(right)) => left == right,
+        (Extension::Cidr(left), Extension::Cidr(right)) => left == right,
+        (Extension::Semver(left), Extension::Semver(right)) => left.compare(right).is_eq(),
+        (Extension::Format(left), Extension::Format(right)) => left == right,
+        _ => return Err(EvalError::no_overload()),
+    })
+}
+
+fn equal_maps<'a>(left: &Map<'a>, right: &Map<'a>, meter: &mut Meter) -> Result<bool> {
+    if left.len() != right.len() {
+        return Ok(false);
+    }
+    for key in left.keys(meter)? {
+        match (left.entry(&key, meter)?, right.entry(&key, meter)?) {
+            (Some(left), Some(right)) if equal(&left, &right, meter)? => {}
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+fn equal_lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Result<bool> {
+    if left.len() != right.len() {
+        return Ok(false);
+    }
+
+    let unordered = match left.kind() {
+        ListKind::Atomic => None,
+        _ => Some(Indexed::new(left, meter)?),
+    };
+    for position in 0..right.len() {
+        let item = right.get(position, meter)?;
+        let counterpart = match &unordered {
+            None => left.get(position, meter)?,
+            Some(indexed) => match indexed.find(&item, meter)? {
+                Some(found) => indexed.items[found].clone(),
+                None => return Ok(false),
+            },
+        };
+        if !equal(&counterpart, &item, meter)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// `left + right`, according to the [`ListKind`] of `left`.
+pub(crate) fn concatenate<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Result<List<'a>> {
+    let added = right.to_vec(meter)?;
+    if *left.kind() == ListKind::Atomic {
+        let mut items = left.to_vec(meter)?;
+        items.extend(added);
+        return List::build(items, left.kind());
+    }
+
+    let mut indexed = Indexed::new(left, meter)?;
+    for item in added {
+        match indexed.find(&item, meter)? {
+            Some(position) => indexed.items[position] = item,
+            None => indexed.push(item, meter)?,
+        }
+    }
+    List::build(indexed.items, left.kind())
+}
+
+/// The items of a set or map list, which can be found by their identity: the item itself, or its key properties.
+struct Indexed<'a> {
+    kind: &'a ListKind,
+    items: Vec<Value<'a>>,
+    by_hash: BTreeMap<u64, Vec<usize>>,
+}
+
+impl<'a> Indexed<'a> {
+    fn new(list: &List<'a>, meter: &mut Meter) -> Result<Self> {
+        let mut indexed = Self {
+            kind: list.kind(),
+            items: Vec::new(),
+            by_hash: BTreeMap::new(),
+        };
+        for item in list.to_vec(meter)? {
+            indexed.push(item, meter)?;
+        }
+        Ok(indexed)
+    }
+
+    fn push(&mut self, item: Value<'a>, meter: &mut Meter) -> Result<()> {
+        meter.items(2)?;
+        let hash = hash(&self.identity(&item, meter)?, meter)?;
+        self.by_hash.entry(hash).or_default().push(self.items.len());
+        self.items.push(item);
+        Ok(())
+    }
+
+    fn find(&self, item: &Value<'a>, meter: &mut Meter) -> Result<Option<usize>> {
+        let identity = self.identity(item, meter)?;
+        'candidates: for position in self.by_hash.get(&hash(&identity, meter)?).into_iter().flatten() {
+            let known = self.identity(&self.items[*position], meter)?;
+            for (left, right) in known.iter().zip(&identity) {
+                if !equal(left, right, meter)? {
+                    continue 'candidates;
+                }
+            }
+            return Ok(Some(*position));
+        }
+        Ok(None)
+    }
+
+    fn identity(&self, item: &Value<'a>, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
+        let (ListKind::Map(keys), Value::Map(object)) = (self.kind, item) else {
+            return Ok(vec![item.clone()]);
+        };
+        let mut identity = Vec::new();
+        for key in keys.iter() {
+            meter.step()?;
+            identity.push(object.property(key, meter)?.unwrap_or(Value::Null));
+        }
+        Ok(identity)
+    }
+}
+
+/// Values that are not scalars all have the same hash.
+fn hash(identity: &[Value<'_>], meter: &mut Meter) -> Result<u64> {
+    let mut hasher = DefaultHasher::new();
+    for value in identity {
+        Key::of(value, meter)?.hash(&mut hasher);
+    }
+    Ok(hasher.finish())
+}

@@ -1,0 +1,192 @@
+//! Maps and objects.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use serde_json::Value as Json;
+
+use super::{Text, Value};
+use crate::budget::Meter;
+use crate::error::{EvalError, Result, fail};
+use crate::escape::{escape, unescape};
+use crate::types::Type;
+
+type JsonObject = serde_json::Map<String, Json>;
+
+/// The fields of [`Value::lazy`].
+pub trait Fields<'a> {
+    fn names(&self) -> Vec<&'a str>;
+
+    /// Called for each selection, so cache what is expensive. It may evaluate other programs.
+    fn field(&self, name: &str) -> Result<Option<Value<'a>>, EvalError>;
+}
+
+#[derive(Clone)]
+pub struct Map<'a>(Storage<'a>);
+
+#[derive(Clone)]
+enum Storage<'a> {
+    Json(&'a JsonObject, &'a Type),
+    Built(Rc<Built<'a>>),
+    Lazy(Rc<dyn Fields<'a> + 'a>),
+}
+
+#[derive(Clone, Default)]
+struct Built<'a> {
+    entries: BTreeMap<Key<'a>, (Value<'a>, Value<'a>)>,
+    depth: u8,
+}
+
+/// A scalar, such that equal values have equal keys: `1`, `1u` and `1.0` are the same.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Key<'a> {
+    Null,
+    Bool(bool),
+    Integer(i128),
+    Fraction(u64),
+    String(Text<'a>),
+    Duration(i64),
+    Timestamp(i128),
+}
+
+impl<'a> Key<'a> {
+    pub(crate) fn of(value: &Value<'a>, meter: &mut Meter) -> Result<Option<Self>> {
+        Ok(Some(match value {
+            Value::Null => Self::Null,
+            Value::Bool(value) => Self::Bool(*value),
+            Value::Int(value) => Self::Integer((*value).into()),
+            Value::Uint(value) => Self::Integer((*value).into()),
+            Value::Double(value) if value.fract() == 0.0 && value.abs() < 1e38 => {
+                Self::Integer(*value as i128)
+            }
+            Value::Double(value) => Self::Fraction(value.to_bits()),
+            Value::String(text) => {
+                // A lookup compares the key several times.
+                meter.work(text.len() / 2)?;
+                Self::String(text.clone())
+            }
+            Value::Duration(nanoseconds) => Self::Duration(*nanoseconds),
+            Value::Timestamp(timestamp) => Self::Timestamp(timestamp.nanoseconds()),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+impl<'a> Map<'a> {
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Storage::Json(entries, _) => entries.len(),
+            Storage::Built(built) => built.entries.len(),
+            Storage::Lazy(fields) => fields.names().len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(crate) fn empty() -> Self {
+        Self(Storage::Built(Rc::default()))
+    }
+
+    pub(super) fn json(entries: &'a JsonObject, declared: &'a Type) -> Self {
+        Self(Storage::Json(entries, declared))
+    }
+
+    pub(super) fn lazy(fields: Rc<dyn Fields<'a> + 'a>) -> Self {
+        Self(Storage::Lazy(fields))
+    }
+
+    pub(super) fn depth(&self) -> u8 {
+        match &self.0 {
+            Storage::Built(built) => built.depth,
+            _ => 0,
+        }
+    }
+
+    /// Looks up a key as an expression does: the fields of an object have escaped names.
+    pub(crate) fn field(&self, name: &str, meter: &mut Meter) -> Result<Option<Value<'a>>> {
+        match &self.0 {
+            Storage::Json(entries, Type::Object(object)) => {
+                meter.work(name.len() / 2)?;
+                let Some(declared) = object.field(name) else {
+                    return Ok(None);
+                };
+                match unescape(name).and_then(|property| entries.get(&*property)) {
+                    None | Some(Json::Null) => Ok(None),
+                    Some(json) => Value::read(json, declared, meter).map(Some),
+                }
+            }
+            Storage::Lazy(fields) => fields.field(name),
+            _ => self.property(name, meter),
+        }
+    }
+
+    /// Looks up a key as it is in JSON. This also finds null fields, and those that are not declared.
+    pub(crate) fn property(&self, name: &str, meter: &mut Meter) -> Result<Option<Value<'a>>> {
+        meter.work(name.len() / 2)?;
+        match &self.0 {
+            Storage::Json(entries, declared) => {
+                let Some(json) = entries.get(name) else {
+                    return Ok(None);
+                };
+                let declared = match declared {
+                    Type::Object(object) => escape(name).and_then(|field| object.field(&field)),
+                    Type::Map(_, values) => Some(&**values),
+                    _ => None,
+                };
+                Value::read(json, declared.unwrap_or(&Type::Dyn), meter).map(Some)
+            }
+            Storage::Built(built) => {
+                let key = Key::String(Text::Shared(name.into()));
+                Ok(built.entries.get(&key).map(|(_, value)| value.clone()))
+            }
+            Storage::Lazy(fields) => fields.field(name),
+        }
+    }
+
+    pub(crate) fn get(&self, key: &Value<'a>, meter: &mut Meter) -> Result<Option<Value<'a>>> {
+        meter.step()?;
+        match (&self.0, key) {
+            (Storage::Built(built), _) => {
+                let entry = Key::of(key, meter)?.and_then(|key| built.entries.get(&key));
+                Ok(entry.map(|(_, value)| value.clone()))
+            }
+            (_, Value::String(name)) => self.field(name, meter),
+            _ => Ok(None),
+        }
+    }
+
+    /// The value for one of the results of [`Map::keys`], of this or another map.
+    pub(crate) fn entry(&self, key: &Value<'a>, meter: &mut Meter) -> Result<Option<Value<'a>>> {
+        match (&self.0, key) {
+            (Storage::Json(..), Value::String(name)) => self.property(name, meter),
+            _ => self.get(key, meter),
+        }
+    }
+
+    pub(crate) fn keys(&self, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
+        meter.items(self.len())?;
+        Ok(match &self.0 {
+            Storage::Json(entries, _) => entries.keys().map(|key| key.as_str().into()).collect(),
+            Storage::Built(built) => built.entries.values().map(|(key, _)| key.clone()).collect(),
+            Storage::Lazy(fields) => fields.names().into_iter().map(Value::from).collect(),
+        })
+    }
+
+    /// Sets a key of a map that [`Map::empty`] created, and returns whether the key is new.
+    pub(crate) fn insert(&mut self, key: Value<'a>, value: Value<'a>, meter: &mut Meter) -> Result<bool> {
+        let Storage::Built(built) = &mut self.0 else {
+            return Err(EvalError::no_overload());
+        };
+        let Some(normalized) = Key::of(&key, meter)? else {
+            fail!("unsupported key type: {}", key.type_name())
+        };
+        // The first entry allocates a whole node of the tree.
+        meter.items(if built.entries.is_empty() { 30 } else { 4 })?;
+
+        let built = Rc::make_mut(built);
+        built.depth = value.enclosing_depth()?.max(built.depth);
+        Ok(built.entries.insert(normalized, (key, value)).is_none())
+    }
+}
