@@ -8,7 +8,7 @@ use std::sync::Arc;
 use unify::{Unifier, most_general};
 
 use crate::error::{ISSUES_MAX, Issue};
-use crate::functions::{self, Declaration};
+use crate::functions::{self, Declaration, Library};
 use crate::syntax::{ACCUMULATOR, Call, Expr, Kind, Literal, Selection};
 use crate::types::{Opaque, Type};
 
@@ -73,6 +73,16 @@ impl Checker<'_> {
         for operand in &mut expr.operands {
             self.finish(operand);
         }
+
+        expr.is_constant = match &mut expr.kind {
+            Kind::Literal(_) => true,
+            Kind::List(_) | Kind::Map(_) => expr.operands.iter().all(|operand| operand.is_constant),
+            Kind::Call(call) if call.declaration.library == Library::Conversion => {
+                call.is_free = expr.operands.iter().all(|operand| operand.is_constant);
+                call.is_free
+            }
+            _ => false,
+        };
     }
 
     fn reference(&mut self, expr: &mut Expr) -> Type {
@@ -195,6 +205,7 @@ impl Checker<'_> {
             declaration,
             is_member,
             updates_accumulator,
+            is_free: false,
             overloads,
             pattern: None,
         }));

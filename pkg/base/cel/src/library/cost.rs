@@ -26,6 +26,7 @@ pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) ->
     }
 
     let cost = match (function, arguments) {
+        _ if call.is_free => 0,
         (F::IsSorted | F::Sum | F::Min | F::Max | F::IndexOf | F::LastIndexOf, [first, ..]) => {
             traversal_cost(first, meter)?
         }

@@ -19,7 +19,8 @@ pub(crate) struct Expr {
     /// The byte of the source that errors point to.
     pub(crate) offset: u32,
     height: u8,
-    /// A literal, or a list or map of such. cel-go builds these in advance, so they have no cost at run time.
+    /// A literal, or a list, map or conversion of constants. cel-go builds these in advance, so they have no cost at
+    /// run time. Set by the checker.
     pub(crate) is_constant: bool,
     /// Set by the checker.
     pub(crate) checked: Type,
@@ -82,6 +83,8 @@ pub(crate) struct Call {
     pub(crate) is_member: bool,
     /// The step of a macro, which extends a list or map.
     pub(crate) updates_accumulator: bool,
+    /// The conversion of a constant.
+    pub(crate) is_free: bool,
     /// Those that the types of the operands allow.
     pub(crate) overloads: Vec<Overload>,
     /// The compiled regular expression, if it is a literal.
@@ -90,13 +93,12 @@ pub(crate) struct Call {
 
 impl Expr {
     pub(super) fn leaf(kind: Kind, offset: u32) -> Self {
-        let is_constant = matches!(kind, Kind::Literal(_) | Kind::List(_) | Kind::Map(_));
         Self {
             kind,
             operands: Vec::new(),
             offset,
             height: 0,
-            is_constant,
+            is_constant: false,
             checked: Type::Error,
         }
     }
@@ -105,7 +107,6 @@ impl Expr {
         let mut expr = Self::leaf(kind, offset);
         for operand in &operands {
             expr.height = expr.height.max(operand.height + 1);
-            expr.is_constant &= operand.is_constant;
         }
         if expr.height > HEIGHT_MAX {
             return Err(Issue {
