@@ -1,0 +1,117 @@
+//! Each default must be valid, and must survive pruning.
+
+use serde_json::{Value, json};
+use svcnet_api::FieldError;
+use svcnet_cel::Budget;
+
+use crate::schema::embedded::{self, Depth};
+use crate::schema::report::{Location, Report};
+use crate::schema::shape::{META_FIELDS, Shape, Slot};
+use crate::schema::values::{self, Subject};
+use crate::schema::{pruning, rules};
+
+pub(super) fn check(root: &Shape, at: &Location<'_>, report: &mut Report) {
+    let mut checker = Checker {
+        root,
+        budget: Budget::new(Budget::PER_REQUEST),
+        report,
+    };
+    checker.walk(root, at, None);
+}
+
+struct Checker<'a> {
+    root: &'a Shape,
+    /// Shared by the rules of all defaults.
+    budget: Budget,
+    report: &'a mut Report,
+}
+
+impl Checker<'_> {
+    /// `in_meta` is the position within a resource, below its `apiVersion`, `kind` or `metadata`. As in Kubernetes,
+    /// the defaults of a map's values are not checked.
+    fn walk(&mut self, shape: &Shape, at: &Location<'_>, in_meta: Option<&Location<'_>>) {
+        if !shape.has_defaults || self.report.is_full() {
+            return;
+        }
+        let is_resource = shape.is_embedded || std::ptr::eq(shape, self.root);
+        let in_meta = in_meta.filter(|_| !is_resource);
+        if let Some(default) = shape.default_value() {
+            self.check_default(shape, default, &at.field("default"), in_meta);
+        }
+
+        if let Some(items) = &shape.items {
+            let position = in_meta.map(|parent| parent.index(0));
+            self.walk(items, &at.field("items"), position.as_ref());
+        }
+        for (name, child) in &shape.properties {
+            let parent = if is_resource && META_FIELDS.contains(&&**name) {
+                Some(&Location::Root)
+            } else {
+                in_meta
+            };
+            let position = parent.map(|parent| parent.field(name));
+            self.walk(
+                child,
+                &Location::Schema(at, "properties", Slot::Name(name)),
+                position.as_ref(),
+            );
+        }
+    }
+
+    fn check_default(
+        &mut self,
+        shape: &Shape,
+        default: &Value,
+        at: &Location<'_>,
+        in_meta: Option<&Location<'_>>,
+    ) {
+        let is_root = std::ptr::eq(shape, self.root);
+        if in_meta.is_none() && pruning::has_unknown_fields(shape, default, is_root) {
+            self.report
+                .invalid(at.path(), default, "must not have unknown fields");
+        }
+
+        let before = self.report.len();
+        match (in_meta, default) {
+            (Some(position), _) => check_in_meta(default, position, at, self.report),
+            (None, Value::Object(fields)) if is_root && !shape.is_embedded => {
+                embedded::validate_resource(fields, at, Depth::Contents, self.report);
+                embedded::validate_below(shape, default, at, Depth::Contents, self.report);
+            }
+            (None, _) => embedded::validate(shape, default, at, Depth::Contents, self.report),
+        }
+        if self.report.len() == before {
+            values::validate(shape, default, None, Subject::Default(at), self.report);
+        }
+        if self.report.len() == before {
+            rules::validate_default(self.root, shape, at, &mut self.budget, self.report);
+        }
+    }
+}
+
+/// Validates a resource that consists of just this default.
+fn check_in_meta(default: &Value, mut position: &Location<'_>, at: &Location<'_>, report: &mut Report) {
+    let mut resource = default.clone();
+    loop {
+        (position, resource) = match *position {
+            Location::Field(parent, name) => (parent, json!({name: resource})),
+            Location::Index(parent, _) => (parent, json!([resource])),
+            _ => break,
+        };
+    }
+    let Value::Object(mut fields) = resource else {
+        return;
+    };
+    fields.entry("apiVersion").or_insert("validation/v1".into());
+    fields.entry("kind").or_insert("Validation".into());
+
+    let mut found = Report::default();
+    embedded::validate_resource(&fields, &Location::Root, Depth::Contents, &mut found);
+    if !found.is_empty() {
+        let detail = format!(
+            "must result in valid metadata: {}",
+            FieldError::list(&found.into_errors())
+        );
+        report.invalid(at.path(), default, detail);
+    }
+}

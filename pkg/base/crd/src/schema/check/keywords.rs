@@ -1,0 +1,296 @@
+//! The keywords that a schema may use, and the list and map types.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+use svcnet_api::{FieldError, Fields};
+
+use super::expressions::{self, Costs, Placement};
+use super::structural::is_set;
+use crate::schema::report::{Location, Report};
+use crate::schema::shape::{
+    EMBEDDED, JsonType, LIST_KEYS, LIST_TYPE, MAP_TYPE, META_FIELDS, PRESERVE, Shape, Slot, subschemas,
+};
+
+/// Rules are compiled only with `costs`. Their errors follow all others.
+pub(super) fn check(
+    schema: &Value,
+    root: &Shape,
+    at: &Location<'_>,
+    costs: Option<&mut Costs>,
+    report: &mut Report,
+) {
+    let mut checker = Checker {
+        report,
+        rule_report: Report::default(),
+        costs,
+    };
+    let scope = Scope {
+        placement: Placement {
+            is_root: true,
+            uncorrelatable: None,
+            cardinality: Some(1),
+        },
+        is_in_meta: false,
+        no_defaults: None,
+    };
+    checker.node(schema, Some(root), at, scope);
+    checker.report.extend(checker.rule_report);
+}
+
+struct Checker<'a> {
+    report: &'a mut Report,
+    rule_report: Report,
+    costs: Option<&'a mut Costs>,
+}
+
+/// What a schema inherits from its ancestors.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    placement: Placement<'a>,
+    is_in_meta: bool,
+    /// Where the schema is, if defaults are forbidden there.
+    no_defaults: Option<&'a str>,
+}
+
+impl Checker<'_> {
+    /// There is no `shape` within a junctor.
+    fn node(&mut self, schema: &Value, shape: Option<&Shape>, at: &Location<'_>, scope: Scope<'_>) {
+        if self.report.is_full() {
+            return;
+        }
+        let before = self.report.len();
+        check_supported(schema, at, scope, self.report);
+
+        for (keyword, slot, child) in subschemas(schema) {
+            let top_level;
+            let mut inner = scope;
+            inner.placement.is_root = false;
+            inner.placement.cardinality = cardinality_below(schema, scope.placement.cardinality);
+            let child_shape = match (keyword, slot) {
+                ("properties", Slot::Name(name)) => {
+                    let is_meta = META_FIELDS.contains(&name);
+                    inner.is_in_meta |= is_meta && (scope.placement.is_root || schema.flag(EMBEDDED));
+                    if is_meta && scope.placement.is_root {
+                        top_level = format!("in top-level {name}");
+                        inner.no_defaults = Some(&top_level);
+                    }
+                    shape.and_then(|shape| shape.property(name))
+                }
+                ("additionalProperties", _) => {
+                    if scope.is_in_meta {
+                        inner.no_defaults = Some("inside additionalProperties applying to object metadata");
+                    }
+                    shape.and_then(Shape::values)
+                }
+                ("items", _) => {
+                    if schema.text(LIST_TYPE) != "map" {
+                        inner.placement.uncorrelatable.get_or_insert(at);
+                    }
+                    shape.and_then(|shape| shape.items.as_deref())
+                }
+                _ => None,
+            };
+            self.node(child, child_shape, &Location::Schema(at, keyword, slot), inner);
+        }
+
+        check_topology(schema, at, self.report);
+        if schema.text(LIST_TYPE) == "map" {
+            check_map_list(schema, at, self.report);
+        }
+        check_identities(schema, at, self.report);
+        expressions::check_fields(schema, shape, at, self.report);
+        if let (true, Some(shape), Some(costs)) = (self.report.len() == before, shape, &mut self.costs) {
+            expressions::check_programs(shape, at, scope.placement, costs, &mut self.rule_report);
+        }
+    }
+}
+
+/// How often the children of a schema can occur in one object.
+fn cardinality_below(schema: &Value, own: Option<u64>) -> Option<u64> {
+    let count = match schema.text("type") {
+        "array" => schema["maxItems"].as_i64()?,
+        "object" if schema.has("additionalProperties") => schema["maxProperties"].as_i64()?,
+        _ => 1,
+    };
+    Some(own?.saturating_mul(u64::try_from(count).unwrap_or_default()))
+}
+
+fn check_supported(schema: &Value, at: &Location<'_>, scope: Scope<'_>, report: &mut Report) {
+    let type_ = schema.text("type");
+    if !type_.is_empty() && !JsonType::names().contains(&type_) {
+        report.push(FieldError::not_supported(
+            at.child("type"),
+            type_,
+            &JsonType::names(),
+        ));
+    }
+    if let Some(place) = scope.no_defaults.filter(|_| schema.has("default")) {
+        report.forbidden(at.child("default"), &format!("must not be set {place}"));
+    }
+    for keyword in [
+        "id",
+        "additionalItems",
+        "patternProperties",
+        "definitions",
+        "dependencies",
+        "$ref",
+    ] {
+        if is_set(schema, keyword) {
+            report.forbidden(at.child(keyword), &format!("{keyword} is not supported"));
+        }
+    }
+
+    let has_both = is_set(schema, "properties")
+        && schema.has("additionalProperties")
+        && schema["additionalProperties"] != true;
+    for (is_violated, keyword, detail) in [
+        (
+            type_ == "null",
+            "type",
+            "type cannot be set to null, use nullable as an alternative",
+        ),
+        (
+            !schema.list("items").is_empty(),
+            "items",
+            "items must be a schema object and not an array",
+        ),
+        (
+            scope.is_in_meta && schema.flag(EMBEDDED),
+            EMBEDDED,
+            "must not be used inside of resource meta",
+        ),
+        (
+            schema.flag("uniqueItems"),
+            "uniqueItems",
+            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
+        ),
+        (
+            has_both,
+            "additionalProperties",
+            "additionalProperties and properties are mutual exclusive",
+        ),
+    ] {
+        if is_violated {
+            report.forbidden(at.child(keyword), detail);
+        }
+    }
+}
+
+fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
+    if schema[PRESERVE] == false {
+        report.invalid(at.child(PRESERVE), &schema[PRESERVE], "must be true or undefined");
+    }
+    let type_ = schema.text("type");
+    for (keyword, expected, known) in [
+        (MAP_TYPE, "object", &["atomic", "granular"][..]),
+        (LIST_TYPE, "array", &["atomic", "set", "map"]),
+    ] {
+        let Some(value) = schema[keyword].as_str() else {
+            continue;
+        };
+        if type_ != expected {
+            let detail = format!("must be {expected} if {keyword} is specified");
+            report.required_or_invalid(at.child("type"), type_, &detail);
+        }
+        if !known.contains(&value) {
+            report.push(FieldError::not_supported(at.child(keyword), value, known));
+        }
+    }
+
+    let items = &schema["items"];
+    let not_atomic = match items.text("type") {
+        "array" if items.has(LIST_TYPE) && items[LIST_TYPE] != "atomic" => Some(LIST_TYPE),
+        "object" if items[MAP_TYPE] != "atomic" => Some(MAP_TYPE),
+        _ => None,
+    };
+    if let Some(keyword) = not_atomic.filter(|_| type_ == "array" && schema[LIST_TYPE] == "set") {
+        // Kubernetes prints the list type in both cases.
+        let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
+        report.invalid(at.child("items").child(keyword), &items[LIST_TYPE], detail);
+    }
+    if is_set(schema, LIST_KEYS) && schema[LIST_TYPE] != "map" {
+        let detail = format!("must be map if {LIST_KEYS} is non-empty");
+        report.required_or_invalid(at.child(LIST_TYPE), schema.text(LIST_TYPE), &detail);
+    }
+}
+
+fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
+    let condition = format!("{LIST_TYPE} is map");
+    if !is_set(schema, LIST_KEYS) {
+        report.required(at.child(LIST_KEYS), &format!("must not be empty if {condition}"));
+    }
+    let items = &schema["items"];
+    if items.is_null() {
+        return report.required(at.child("items"), &format!("must have a schema if {condition}"));
+    }
+    if !items.is_object() {
+        return report.invalid(
+            at.child("items"),
+            items,
+            format!("must only have a single schema if {condition}"),
+        );
+    }
+    if items["type"] != "object" {
+        let detail = format!("must be object if parent array's {condition}");
+        return report.invalid(
+            at.child("items").child("type"),
+            &items.text("type").into(),
+            detail,
+        );
+    }
+
+    let keys = &schema[LIST_KEYS];
+    let mut seen = HashSet::new();
+    for key in schema.list(LIST_KEYS).iter().filter_map(Value::as_str) {
+        match items["properties"].get(key).map(|property| property.text("type")) {
+            Some("array" | "object") => {
+                let path = at.child("items").child("properties").key(key).child("type");
+                report.invalid(
+                    path,
+                    &items["type"],
+                    format!("must be a scalar type if parent array's {condition}"),
+                );
+            }
+            Some(_) => {}
+            None => report.invalid(
+                at.child(LIST_KEYS),
+                keys,
+                "entries must all be names of item properties",
+            ),
+        }
+        if !seen.insert(key) {
+            report.invalid(at.child(LIST_KEYS), keys, "must not contain duplicate entries");
+        }
+    }
+}
+
+/// What identifies an item of a set or map list must always be present.
+fn check_identities(schema: &Value, at: &Location<'_>, report: &mut Report) {
+    let (list_type, items) = (schema.text(LIST_TYPE), &schema["items"]);
+    if matches!(list_type, "set" | "map") && items.flag("nullable") {
+        let detail = format!("cannot be nullable when {LIST_TYPE} is {list_type}");
+        report.forbidden(at.child("items").child("nullable"), &detail);
+    }
+    if list_type != "map" {
+        return;
+    }
+
+    let required: HashSet<&str> = items.list("required").iter().filter_map(Value::as_str).collect();
+    for key in schema.list(LIST_KEYS).iter().filter_map(Value::as_str) {
+        let Some(property) = items["properties"].get(key) else {
+            continue;
+        };
+        let path = at.child("items").child("properties").key(key);
+        let reason = format!("this property is in {LIST_KEYS}, so it");
+        if !required.contains(key) && !property.has("default") {
+            report.required(
+                path.child("default"),
+                &format!("{reason} must have a default or be a required property"),
+            );
+        }
+        if property.flag("nullable") {
+            report.forbidden(path.child("nullable"), &format!("{reason} cannot be nullable"));
+        }
+    }
+}

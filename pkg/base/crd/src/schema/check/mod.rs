@@ -1,0 +1,116 @@
+//! Validates the schema of a CustomResourceDefinition.
+
+mod defaults;
+mod expressions;
+mod keywords;
+mod structural;
+
+use serde_json::Value;
+use svcnet_api::{FieldError, FieldPath, Fields};
+
+use super::limits;
+use super::report::{Location, Report};
+use super::shape::{self, EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE};
+
+/// The keywords that a root with the `status` subresource may not have.
+const NOT_WITH_STATUS: [&str; 22] = [
+    "id",
+    "$schema",
+    "$ref",
+    "nullable",
+    "default",
+    "enum",
+    "maxProperties",
+    "minProperties",
+    "allOf",
+    "oneOf",
+    "anyOf",
+    "not",
+    "additionalProperties",
+    "patternProperties",
+    "dependencies",
+    "additionalItems",
+    "definitions",
+    EMBEDDED,
+    INT_OR_STRING,
+    LIST_KEYS,
+    LIST_TYPE,
+    MAP_TYPE,
+];
+
+/// Validates one schema. `path` ends with `openAPIV3Schema`, and `old` is the stored schema
+/// of the same version: if it is equal, the cost of individual rules is not limited.
+pub fn check(
+    open_api_v3: &Value,
+    old: Option<&Value>,
+    path: &FieldPath,
+    has_status: bool,
+) -> Vec<FieldError> {
+    let base = path.to_string();
+    let at = Location::Field(&Location::Root, &base);
+    if let Err(detail) = limits::check_size(open_api_v3) {
+        return vec![FieldError::forbidden(at.path(), detail)];
+    }
+
+    let mut report = Report::default();
+    if has_status {
+        check_root_with_status(open_api_v3, &at, &mut report);
+    }
+    if open_api_v3.flag("nullable") {
+        report.forbidden(at.child("nullable"), "nullable cannot be true at the root");
+    }
+
+    // Each stage relies on the one before it.
+    let root = shape::build(open_api_v3);
+    let unsupported = structural::unsupported_keyword(open_api_v3);
+    let mut structure = Report::default();
+    if unsupported.is_none() {
+        structure = structural::check(open_api_v3, &at);
+        if structure.is_empty() {
+            defaults::check(&root, &at, &mut structure);
+        }
+    }
+    let is_structural = unsupported.is_none() && structure.is_empty();
+    report.extend(structure);
+
+    let mut costs = expressions::Costs::new(old != Some(open_api_v3));
+    keywords::check(
+        open_api_v3,
+        &root,
+        &at,
+        is_structural.then_some(&mut costs),
+        &mut report,
+    );
+    if let Some(detail) = unsupported.filter(|_| report.is_empty()) {
+        report.push(FieldError::invalid(at.path(), "", detail));
+    }
+    costs.check_total(&at, &mut report);
+    report.into_errors()
+}
+
+fn check_root_with_status(schema: &Value, at: &Location<'_>, report: &mut Report) {
+    let suffix = "at the root of the schema if the status subresource is enabled";
+    if !["", "object"].contains(&schema.text("type")) {
+        let detail = format!("only \"object\" is allowed as the type {suffix}");
+        report.invalid(at.child("type"), &schema["type"], detail);
+    } else if NOT_WITH_STATUS
+        .iter()
+        .any(|keyword| structural::is_set(schema, keyword))
+    {
+        let allowed = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
+                       MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties \
+                       ExternalDocs Example XPreserveUnknownFields XValidations";
+        // Kubernetes prints the whole schema here, which can be megabytes.
+        let offending = NOT_WITH_STATUS
+            .iter()
+            .filter(|keyword| structural::is_set(schema, keyword));
+        let shown: Value = offending
+            .map(|keyword| (*keyword, schema[keyword].clone()))
+            .collect();
+        report.invalid(
+            at.path(),
+            &shown,
+            format!("only [{allowed}] fields are allowed {suffix}"),
+        );
+    }
+}

@@ -1,0 +1,283 @@
+//! The rules that make a schema structural: every field has a type outside of `allOf`, `anyOf`, `oneOf` and `not`.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+use svcnet_api::Fields;
+use svcnet_cel::Pattern;
+
+use crate::schema::report::{Location, Report};
+use crate::schema::shape::{
+    EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot, subschemas,
+};
+
+const JUNCTORS: [&str; 4] = ["allOf", "anyOf", "oneOf", "not"];
+
+/// The keywords that may not appear within a junctor, with the value that they must have there.
+const NOT_IN_JUNCTORS: [(&str, &str); 12] = [
+    ("type", "empty"),
+    ("default", "undefined"),
+    ("title", "empty"),
+    ("description", "empty"),
+    ("nullable", "false"),
+    (PRESERVE, "false"),
+    (EMBEDDED, "false"),
+    (INT_OR_STRING, "false"),
+    (LIST_KEYS, "empty"),
+    (LIST_TYPE, "undefined"),
+    (MAP_TYPE, "undefined"),
+    (RULES, "empty"),
+];
+
+/// Whether a keyword differs from its zero value in Go, where some are pointers.
+pub(super) fn is_set(schema: &Value, keyword: &str) -> bool {
+    let is_pointer = matches!(
+        keyword,
+        "default"
+            | "not"
+            | "items"
+            | "additionalProperties"
+            | "additionalItems"
+            | "$ref"
+            | LIST_TYPE
+            | MAP_TYPE
+    );
+    match &schema[keyword] {
+        Value::Null => false,
+        _ if is_pointer => true,
+        Value::Bool(flag) => *flag,
+        Value::Number(_) => true,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(entries) => !entries.is_empty(),
+    }
+}
+
+/// Why the structure of a schema cannot be examined at all.
+pub(super) fn unsupported_keyword(schema: &Value) -> Option<String> {
+    let unsupported = [
+        "id",
+        "$schema",
+        "$ref",
+        "patternProperties",
+        "dependencies",
+        "additionalItems",
+        "definitions",
+    ];
+    if let Some(keyword) = unsupported.into_iter().find(|keyword| is_set(schema, keyword)) {
+        let name = if keyword == "$schema" { "schema" } else { keyword };
+        return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
+    }
+    if schema[PRESERVE] == false {
+        return Some(format!("internal error: '{PRESERVE}' must be true or undefined"));
+    }
+    if !schema.list("items").is_empty() {
+        return Some("OpenAPIV3Schema 'items' must be a schema, but is an array".to_string());
+    }
+    subschemas(schema).find_map(|(_, _, child)| unsupported_keyword(child))
+}
+
+pub(super) fn check(schema: &Value, at: &Location<'_>) -> Report {
+    let mut checker = Checker::default();
+    checker.node(schema, Level::Root, at);
+    // Kubernetes checks this only for the junctors of the root.
+    for (keyword, slot, nested) in subschemas(schema).filter(|(keyword, ..)| JUNCTORS.contains(keyword)) {
+        checker.completeness(nested, schema, &Location::Schema(at, keyword, slot), at);
+    }
+    checker.report.sort();
+    checker.report
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Level {
+    Root,
+    Item,
+    Field,
+}
+
+#[derive(Default)]
+struct Checker<'a> {
+    report: Report,
+    valid_patterns: HashSet<&'a str>,
+}
+
+impl<'a> Checker<'a> {
+    fn node(&mut self, schema: &'a Value, level: Level, at: &Location<'_>) {
+        self.type_(schema, level, at);
+        self.pattern(schema, at);
+        if level == Level::Root || schema.flag(EMBEDDED) {
+            self.resource(schema, level, at);
+        }
+        for keyword in [PRESERVE, EMBEDDED] {
+            if schema.flag(INT_OR_STRING) && schema.flag(keyword) {
+                let detail = format!("must be false if {INT_OR_STRING} is true");
+                self.report.invalid(at.child(keyword), &schema[keyword], detail);
+            }
+        }
+
+        for (keyword, slot, child) in subschemas(schema) {
+            let at = Location::Schema(at, keyword, slot);
+            match (keyword, slot) {
+                ("items", _) => self.node(child, Level::Item, &at),
+                ("properties" | "additionalProperties", _) => self.node(child, Level::Field, &at),
+                ("anyOf", _) if is_int_or_string(schema) => {}
+                ("allOf", Slot::Index(0)) => self.nested(child, is_int_or_string(child), &at),
+                _ => self.nested(child, false, &at),
+            }
+        }
+    }
+
+    fn type_(&mut self, schema: &Value, level: Level, at: &Location<'_>) {
+        let type_ = schema.text("type");
+        if type_ == "array" && !schema["items"].is_object() {
+            self.report.required(at.child("items"), "must be specified");
+        }
+
+        if schema.flag(EMBEDDED) && type_ != "object" {
+            let detail = format!("must be object if {EMBEDDED} is true");
+            self.report.required_or_invalid(at.child("type"), type_, &detail);
+        } else if type_.is_empty() && !schema.flag(INT_OR_STRING) && !schema.flag(PRESERVE) {
+            let detail = match level {
+                Level::Root => "must not be empty at the root",
+                Level::Item => "must not be empty for specified array items",
+                Level::Field => "must not be empty for specified object fields",
+            };
+            self.report.required(at.child("type"), detail);
+        }
+        if level == Level::Root && !type_.is_empty() && type_ != "object" {
+            self.report
+                .invalid(at.child("type"), &schema["type"], "must be object at the root");
+        }
+    }
+
+    /// The root, or an embedded resource.
+    fn resource(&mut self, schema: &Value, level: Level, at: &Location<'_>) {
+        let additional = "additionalProperties";
+        if level == Level::Root && is_set(schema, additional) {
+            self.report
+                .forbidden(at.child(additional), "must not be used at the root");
+        }
+        if schema.flag(EMBEDDED) && is_set(schema, additional) {
+            self.report.forbidden(
+                at.child(additional),
+                &format!("must not be used if {EMBEDDED} is set"),
+            );
+        }
+        if schema.flag(EMBEDDED) && !schema.flag(PRESERVE) && !is_set(schema, "properties") {
+            let detail = format!("must not be empty if {EMBEDDED} is true without {PRESERVE}");
+            self.report.required(at.child("properties"), &detail);
+        }
+
+        for (name, expected) in [
+            ("apiVersion", "string"),
+            ("kind", "string"),
+            ("metadata", "object"),
+        ] {
+            let Some(property) = schema["properties"].get(name) else {
+                continue;
+            };
+            let path = at.child("properties").key(name);
+            if property.text("type") != expected {
+                let detail = format!("must be {expected}");
+                self.report
+                    .invalid(path.child("type"), &property.text("type").into(), detail);
+            }
+            if name == "metadata" && level == Level::Root && !specifies_only_names(property) {
+                let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
+                self.report.forbidden(path, detail);
+            }
+        }
+    }
+
+    /// A schema within a junctor.
+    fn nested(&mut self, schema: &'a Value, skips_any_of: bool, at: &Location<'_>) {
+        self.pattern(schema, at);
+        for (keyword, expected) in NOT_IN_JUNCTORS {
+            if is_set(schema, keyword) {
+                self.report
+                    .forbidden(at.child(keyword), &format!("must be {expected} to be structural"));
+            }
+        }
+        if is_set(schema, "additionalProperties") && schema["additionalProperties"] != false {
+            self.report.forbidden(
+                at.child("additionalProperties"),
+                "must be undefined to be structural",
+            );
+        }
+        if schema["properties"].get("metadata").is_some() {
+            let path = at.child("properties").key("metadata");
+            self.report
+                .forbidden(path, "must not be specified in a nested context");
+        }
+
+        for (keyword, slot, child) in subschemas(schema) {
+            if keyword != "additionalProperties" && !(skips_any_of && keyword == "anyOf") {
+                self.nested(child, false, &Location::Schema(at, keyword, slot));
+            }
+        }
+    }
+
+    fn pattern(&mut self, schema: &'a Value, at: &Location<'_>) {
+        let text = schema.text("pattern");
+        if text.is_empty() || self.valid_patterns.contains(text) || self.report.is_full() {
+            return;
+        }
+        match Pattern::new(text) {
+            Ok(_) => _ = self.valid_patterns.insert(text),
+            Err(error) => {
+                let detail = format!("must be a valid regular expression, but isn't: {error}");
+                self.report
+                    .invalid(at.child("pattern"), &schema["pattern"], detail);
+            }
+        }
+    }
+
+    /// Each field and item that a junctor mentions must also be specified outside of it.
+    fn completeness(
+        &mut self,
+        nested: &Value,
+        outer: &Value,
+        nested_at: &Location<'_>,
+        outer_at: &Location<'_>,
+    ) {
+        if !outer.is_object() {
+            return self
+                .report
+                .required(outer_at.path(), &format!("because it is defined in {nested_at}"));
+        }
+        for (keyword, slot, child) in subschemas(nested) {
+            let child_at = Location::Schema(nested_at, keyword, slot);
+            let below = Location::Schema(outer_at, keyword, slot);
+            match (keyword, slot) {
+                ("properties", Slot::Name(name)) => {
+                    self.completeness(child, &outer[keyword][name], &child_at, &below)
+                }
+                ("items", _) => self.completeness(child, &outer[keyword], &child_at, &below),
+                ("additionalProperties", _) => {}
+                _ => self.completeness(child, outer, &child_at, outer_at),
+            }
+        }
+    }
+}
+
+/// The keywords that are set, without those that a structural schema drops.
+fn keywords(schema: &Value) -> impl Iterator<Item = &str> {
+    let names = schema
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| name.as_str());
+    names.filter(|name| is_set(schema, name) && !["example", "externalDocs"].contains(name))
+}
+
+/// `anyOf: [{type: integer}, {type: string}]` is the only place for types in a junctor.
+fn is_int_or_string(schema: &Value) -> bool {
+    let is_only = |schema: &Value, type_: &str| schema["type"] == type_ && keywords(schema).count() == 1;
+    matches!(schema.list("anyOf"), [first, second] if is_only(first, "integer") && is_only(second, "string"))
+}
+
+fn specifies_only_names(metadata: &Value) -> bool {
+    let mut names = metadata["properties"].as_object().into_iter().flatten();
+    keywords(metadata).all(|keyword| ["type", "default", "properties"].contains(&keyword))
+        && names.all(|(name, _)| name == "name" || name == "generateName")
+}

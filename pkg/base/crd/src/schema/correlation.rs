@@ -1,0 +1,69 @@
+//! Finds the old counterpart of a value, for transition rules and validation ratcheting.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use super::shape::{ListType, Shape};
+
+/// The items of an old list, by key. Only the items of an `x-kubernetes-list-type: map` have counterparts.
+pub(super) struct OldItems<'a> {
+    keys: &'a [String],
+    items: HashMap<Vec<&'a Value>, &'a Value>,
+}
+
+impl<'a> OldItems<'a> {
+    pub(super) fn new(list: &'a Shape, old: Option<&'a Value>) -> Self {
+        let mut found = Self {
+            keys: &list.constraints().list_keys,
+            items: HashMap::new(),
+        };
+        if list.list_type == Some(ListType::Map) {
+            for item in old.and_then(Value::as_array).into_iter().flatten() {
+                if let Some(key) = found.key(item) {
+                    found.items.entry(key).or_insert(item);
+                }
+            }
+        }
+        found
+    }
+
+    pub(super) fn get(&self, new: &'a Value) -> Option<&'a Value> {
+        if self.items.is_empty() {
+            return None;
+        }
+        self.items.get(&self.key(new)?).copied()
+    }
+
+    fn key(&self, item: &'a Value) -> Option<Vec<&'a Value>> {
+        let is_scalar = |value: &&Value| value.is_string() || value.is_number() || value.is_boolean();
+        self.keys
+            .iter()
+            .map(|key| item.get(key).filter(is_scalar))
+            .collect()
+    }
+}
+
+/// Whether errors in a value are tolerated. The order of a map list is irrelevant. As in Kubernetes, an object
+/// with a field that has no schema counts as changed.
+pub(super) fn is_unchanged(shape: &Shape, new: &Value, old: &Value) -> bool {
+    match (new, old, shape.items.as_deref()) {
+        (Value::Object(new), Value::Object(old), _) => {
+            new.len() == old.len()
+                && new
+                    .iter()
+                    .all(|(name, new)| match (shape.child(name), old.get(name)) {
+                        (Some(shape), Some(old)) => is_unchanged(shape, new, old),
+                        _ => false,
+                    })
+        }
+        (Value::Array(items), Value::Array(before), Some(item)) if shape.list_type == Some(ListType::Map) => {
+            let old = OldItems::new(shape, Some(old));
+            items.len() == before.len()
+                && items
+                    .iter()
+                    .all(|new| old.get(new).is_some_and(|old| is_unchanged(item, new, old)))
+        }
+        _ => new == old,
+    }
+}

@@ -1,0 +1,300 @@
+//! The string formats that Kubernetes validates. It ignores all others.
+
+use std::net::Ipv6Addr;
+use std::sync::OnceLock;
+
+use svcnet_api::types::{GoDuration, legacy};
+use svcnet_cel::Pattern;
+
+#[derive(Clone, Copy)]
+pub(super) struct Format(fn(&str) -> bool);
+
+/// Whether a text matches a constant pattern, which is compiled on first use.
+macro_rules! matches_pattern {
+    ($text:expr, $pattern:expr) => {{
+        static PATTERN: OnceLock<Option<Pattern>> = OnceLock::new();
+        let pattern = PATTERN.get_or_init(|| Pattern::new($pattern).ok());
+        pattern.as_ref().is_some_and(|pattern| pattern.is_match($text))
+    }};
+}
+
+impl Format {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Some(Self(match name.replace('-', "").as_str() {
+            "bsonobjectid" => |text| text.len() == 24 && is_hex(text),
+            "byte" => is_base64,
+            "cidr" => |text| legacy::network(text).is_some(),
+            "creditcard" => is_credit_card,
+            "date" => is_date,
+            "datetime" => is_date_time,
+            "duration" => is_duration,
+            "email" => is_email,
+            "hexcolor" => |text| matches_pattern!(text, "^#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})$"),
+            "hostname" => is_hostname,
+            "ipv4" => |text| text.contains('.') && legacy::address(text).is_some(),
+            "ipv6" => |text| text.parse::<Ipv6Addr>().is_ok(),
+            "isbn" => |text| is_isbn10(text) || is_isbn13(text),
+            "isbn10" => is_isbn10,
+            "isbn13" => is_isbn13,
+            "mac" => is_mac,
+            "password" => |_| true,
+            "rgbcolor" => is_rgb_color,
+            "ssn" => |text| matches_pattern!(text, r"^\d{3}[- ]\d{2}[- ]\d{4}$"),
+            "uri" => is_request_uri,
+            "uuid" => |text| uuid_digits(text).is_some(),
+            "uuid3" => |text| uuid_digits(text).is_some_and(|digits| digits[12] == b'3'),
+            "uuid4" => |text| is_rfc_uuid(text, b'4'),
+            "uuid5" => |text| is_rfc_uuid(text, b'5'),
+            _ => return None,
+        }))
+    }
+
+    pub(super) fn accepts(self, text: &str) -> bool {
+        self.0(text)
+    }
+}
+
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn is_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn is_base64(text: &str) -> bool {
+    let data = text.trim_end_matches('=');
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
+    !text.is_empty()
+        && text.len().is_multiple_of(4)
+        && text.len() - data.len() <= 2
+        && data.bytes().all(is_valid)
+}
+
+/// Each dash is optional.
+fn uuid_digits(mut text: &str) -> Option<Vec<u8>> {
+    let mut digits = Vec::new();
+    for length in [8, 4, 4, 4, 12] {
+        if !digits.is_empty() {
+            text = text.strip_prefix('-').unwrap_or(text);
+        }
+        let (group, rest) = text.split_at_checked(length).filter(|(group, _)| is_hex(group))?;
+        digits.extend(group.bytes());
+        text = rest;
+    }
+    text.is_empty().then_some(digits)
+}
+
+fn is_rfc_uuid(text: &str, version: u8) -> bool {
+    uuid_digits(text).is_some_and(|digits| digits[12] == version && b"89abAB".contains(&digits[16]))
+}
+
+/// Go's `net.ParseMAC`.
+fn is_mac(text: &str) -> bool {
+    [(':', 2), ('-', 2), ('.', 4)]
+        .into_iter()
+        .any(|(separator, width)| {
+            let mut groups = text.split(separator);
+            [12, 16, 40].contains(&(groups.clone().count() * width))
+                && groups.all(|group| group.len() == width && is_hex(group))
+        })
+}
+
+fn is_date(text: &str) -> bool {
+    let parts: Vec<&str> = text.splitn(3, '-').collect();
+    let [year, month, day] = parts[..] else {
+        return false;
+    };
+    let number = |part: &str, width| {
+        part.parse::<u16>()
+            .ok()
+            .filter(|_| part.len() == width && is_digits(part))
+    };
+    let (Some(year), Some(month), Some(day)) = (number(year, 4), number(month, 2), number(day, 2)) else {
+        return false;
+    };
+
+    let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+    let days = match month {
+        2 => 28 + u16::from(is_leap),
+        4 | 6 | 9 | 11 => 30,
+        1..=12 => 31,
+        _ => 0,
+    };
+    (1..=days).contains(&day)
+}
+
+/// Like Kubernetes, this accepts any character for the decimal point, and ignores what follows a second `T`.
+fn is_date_time(text: &str) -> bool {
+    let mut parts = text.split(['t', 'T']);
+    parts.next().is_some_and(is_date)
+        && parts.next().is_some_and(|time| {
+            matches_pattern!(
+                time,
+                r"^([01]\d|2[0-3]):[0-5]\d:[0-5]\d(.\d+)?([zZ]|[+-]\d\d:\d\d)$"
+            )
+        })
+}
+
+/// Go's notation, or any text that contains a number with a unit, as in `3 weeks`.
+fn is_duration(text: &str) -> bool {
+    const UNITS: [&str; 11] = ["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk"];
+    const STEMS: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
+    if text.parse::<GoDuration>().is_ok() {
+        return true;
+    }
+
+    let mut has_unit = false;
+    let mut rest = text;
+    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+        let (number, after) = split_while(&rest[start..], |c| c.is_ascii_digit());
+        let (unit, after) = split_while(after.trim_ascii_start(), |c| c.is_ascii_alphabetic() || c == 'µ');
+        if !unit.is_empty() && number.parse::<i64>().is_err() {
+            return false;
+        }
+        let unit = unit.to_ascii_lowercase();
+        has_unit |= UNITS.contains(&unit.as_str()) || STEMS.iter().any(|stem| unit.starts_with(stem));
+        rest = after;
+    }
+    has_unit
+}
+
+fn split_while(text: &str, belongs: fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+}
+
+/// A single label may have a dash only as its second character, and a top-level domain has only letters.
+fn is_hostname(text: &str) -> bool {
+    let is_word = |part: &str| matches_pattern!(part, r"^[0-9\pS\pL]*$");
+    if text.len() > 255 || text.split('.').any(|label| label.is_empty() || label.len() > 63) {
+        return false;
+    }
+    let Some((labels, top)) = text.rsplit_once('.') else {
+        let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
+        return is_word(first) && is_word(rest.strip_prefix('-').unwrap_or(rest));
+    };
+    let is_label =
+        |label: &str| !label.starts_with('-') && !label.ends_with('-') && label.split('-').all(is_word);
+    labels.split('.').all(is_label) && matches_pattern!(top, r"^\pL\pL+$")
+}
+
+/// An address of RFC 5322 with an optional display name or comment, like Go's `mail.ParseAddress`.
+fn is_email(text: &str) -> bool {
+    const ATOM: &str = r#"[^\x00-\x20\x7f()<>\[\]:;@\\,."]+"#;
+    const QUOTED: &str = r#""(?:[^\x00-\x08\x0a-\x1f\x7f"\\]|\\[^\x00-\x08\x0a-\x1f\x7f])+""#;
+    const COMMENTS: &str = r"(?:[ \t]|\((?:[^()\\]|\\.)*\))*";
+    matches_pattern!(text, &{
+        let dotted = format!(r"{ATOM}(?:\.{ATOM})*");
+        let address = format!(r"[ \t]*(?:{dotted}|{QUOTED})@[ \t]*(?:{dotted}|\[[0-9a-fA-F:.]+\])");
+        let name = format!(r#"(?:(?:{ATOM}|\.|""|{QUOTED}){COMMENTS})*"#);
+        let mailbox = format!(r"(?:{address}|[ \t]*{name}<{address}>){COMMENTS}");
+        format!(r"^(?:{mailbox}|[ \t]*{name}:{mailbox};{COMMENTS})$")
+    })
+}
+
+/// Go's `url.ParseRequestURI`: an absolute URI or an absolute path.
+fn is_request_uri(text: &str) -> bool {
+    if text.bytes().any(|byte| byte.is_ascii_control()) {
+        return false;
+    }
+    let target = text.split('?').next().unwrap_or_default();
+    if target.starts_with('/') || text == "*" {
+        return has_valid_escapes(target);
+    }
+
+    let Some((scheme, rest)) = target.split_once(':') else {
+        return false;
+    };
+    if !matches_pattern!(scheme, "^[a-zA-Z][a-zA-Z0-9+.-]*$") {
+        return false;
+    }
+    match rest.strip_prefix("//") {
+        Some(rest) => is_authority(rest.split('/').next().unwrap_or_default()) && has_valid_escapes(rest),
+        None => !rest.starts_with('/') || has_valid_escapes(rest),
+    }
+}
+
+fn has_valid_escapes(text: &str) -> bool {
+    text.split('%')
+        .skip(1)
+        .all(|rest| rest.get(..2).is_some_and(is_hex))
+}
+
+fn is_authority(authority: &str) -> bool {
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    if !matches_pattern!(user, r"^[a-zA-Z0-9._:~!$&'()*+,;=%@-]*$") {
+        return false;
+    }
+    if let Some(rest) = host.strip_prefix('[') {
+        let Some((address, port)) = rest.rsplit_once(']') else {
+            return false;
+        };
+        let address = address.split("%25").next().unwrap_or_default();
+        return address.parse::<Ipv6Addr>().is_ok()
+            && (port.is_empty() || port.strip_prefix(':').is_some_and(is_digits));
+    }
+    // Only bytes outside of ASCII may be escaped.
+    host.rsplit_once(':').is_none_or(|(_, port)| is_digits(port))
+        && matches_pattern!(host, r"^(?:[^ #%/?@\\^`{|}]|%25|%[89a-fA-F])*$")
+}
+
+fn isbn_digits(text: &str) -> Vec<u32> {
+    let symbols = text.chars().filter(|c| *c != '-' && !c.is_ascii_whitespace());
+    let value = |c: char| {
+        if c == 'X' {
+            10
+        } else {
+            c.to_digit(10).unwrap_or(u32::MAX)
+        }
+    };
+    symbols.take(14).map(value).collect()
+}
+
+fn is_isbn10(text: &str) -> bool {
+    let digits = isbn_digits(text);
+    digits.len() == 10
+        && digits[..9].iter().all(|digit| *digit < 10)
+        && digits[9] <= 10
+        && digits
+            .iter()
+            .zip(1..)
+            .map(|(digit, weight)| digit * weight)
+            .sum::<u32>()
+            .is_multiple_of(11)
+}
+
+fn is_isbn13(text: &str) -> bool {
+    let digits = isbn_digits(text);
+    let weighted = digits.iter().zip([1, 3].into_iter().cycle());
+    digits.len() == 13
+        && digits.iter().all(|digit| *digit < 10)
+        && weighted
+            .map(|(digit, weight)| digit * weight)
+            .sum::<u32>()
+            .is_multiple_of(10)
+}
+
+/// A known issuer and the Luhn checksum. Everything but digits is ignored.
+fn is_credit_card(text: &str) -> bool {
+    const ISSUERS: &str = concat!(
+        r"^(?:4\d{12}(?:\d{3})?|5[1-5]\d{14}|",
+        r"6(?:011|5\d\d)\d{12}|3[47]\d{13}|3(?:0[0-5]|[68]\d)\d{11}|(?:2131|1800|35\d{3})\d{11})$"
+    );
+    let number: String = text.chars().filter(char::is_ascii_digit).collect();
+    let weighted = number.bytes().rev().zip([1, 2].into_iter().cycle());
+    let products = weighted.map(|(digit, weight)| u32::from(digit - b'0') * weight);
+    matches_pattern!(&number, ISSUERS)
+        && products
+            .map(|product| product / 10 + product % 10)
+            .sum::<u32>()
+            .is_multiple_of(10)
+}
+
+fn is_rgb_color(text: &str) -> bool {
+    let is_channel = |part: &str| {
+        let part = part.trim_ascii();
+        part.parse::<u8>().is_ok_and(|value| value.to_string() == part)
+    };
+    let channels = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
+    channels.is_some_and(|channels| channels.split(',').count() == 3 && channels.split(',').all(is_channel))
+}

@@ -1,0 +1,44 @@
+//! Limits that Kubernetes does not have. Each is far above what real charts need.
+
+use serde_json::Value;
+
+use super::shape::{RULES, subschemas};
+
+/// Levels of nested schemas. A level takes up to two of the 128 levels that the JSON parser accepts.
+const DEPTH_MAX: usize = 56;
+/// Schemas within the schema of one version.
+const NODES_MAX: usize = 100_000;
+/// Schemas that rules can access, summed over the schemas that have rules. Each of those has its own CEL types.
+const RULE_SCOPE_MAX: usize = 500_000;
+/// Errors or warnings per request.
+pub(super) const ERRORS_MAX: usize = 100;
+/// Paths of unknown fields per request.
+pub(super) const UNKNOWN_FIELDS_MAX: usize = 1000;
+/// Comparisons of a value with a schema, per request. `anyOf` and its relatives multiply them.
+pub(super) const STEPS_MAX: usize = 20_000_000;
+/// The JSON size of the defaults added to one object. A request has at most 3 MiB.
+pub(super) const DEFAULTS_BYTES_MAX: usize = 4 << 20;
+
+pub(super) fn check_size(schema: &Value) -> Result<(), String> {
+    let mut pending = vec![(schema, 1, 0)];
+    let (mut count, mut in_scope) = (0, 0);
+    while let Some((schema, depth, scopes)) = pending.pop() {
+        let scopes = scopes + usize::from(schema.get(RULES).is_some());
+        count += 1;
+        in_scope += scopes;
+
+        if depth > DEPTH_MAX {
+            return Err(format!("must not be nested more than {DEPTH_MAX} levels deep"));
+        }
+        if count > NODES_MAX {
+            return Err(format!("must not contain more than {NODES_MAX} schemas"));
+        }
+        if in_scope > RULE_SCOPE_MAX {
+            return Err(format!(
+                "must not have more than {RULE_SCOPE_MAX} schemas in the scopes of all its rules"
+            ));
+        }
+        pending.extend(subschemas(schema).map(|(_, _, child)| (child, depth + 1, scopes)));
+    }
+    Ok(())
+}

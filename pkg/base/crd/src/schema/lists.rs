@@ -1,0 +1,81 @@
+//! Finds duplicates in lists of the types `set` and `map`.
+
+use std::collections::HashMap;
+
+use serde_json::{Map, Value};
+
+use super::report::{Location, Report};
+use super::shape::{ListType, Shape};
+
+pub(super) fn validate(shape: &Shape, object: &Value) -> Report {
+    let mut report = Report::default();
+    walk(shape, object, &Location::Root, &mut report);
+    report
+}
+
+fn walk(shape: &Shape, value: &Value, at: &Location<'_>, report: &mut Report) {
+    if !shape.has_unique_lists || report.is_full() {
+        return;
+    }
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                if let Some(child) = shape.child(name) {
+                    walk(child, value, &at.member(shape, name), report);
+                }
+            }
+        }
+        Value::Array(items) => {
+            match shape.list_type {
+                Some(ListType::Set) => check_unique(items, at, report),
+                Some(ListType::Map) => check_keys(&shape.constraints().list_keys, items, at, report),
+                _ => {}
+            }
+            if let Some(shape) = &shape.items {
+                for (index, item) in items.iter().enumerate() {
+                    walk(shape, item, &at.index(index), report);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn check_keys(names: &[String], items: &[Value], at: &Location<'_>, report: &mut Report) {
+    if let Some(index) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
+        let detail = "must be an object for an array of list-type map";
+        return report.invalid(at.index(index).path(), &items[index], detail);
+    }
+    if items.len() < 2 {
+        return;
+    }
+
+    let mut counts: HashMap<Vec<Option<&Value>>, usize> = HashMap::with_capacity(items.len());
+    for (index, item) in items.iter().enumerate() {
+        let count = counts
+            .entry(names.iter().map(|name| item.get(name)).collect())
+            .or_default();
+        *count += 1;
+        if *count == 2 && !report.is_full() {
+            let key = names
+                .iter()
+                .filter_map(|name| Some((name.clone(), item.get(name)?.clone())));
+            report.duplicate(at.index(index).path(), &key.collect::<Map<_, _>>().into());
+        }
+    }
+}
+
+/// Reports only the second occurrence of each value.
+fn check_unique(items: &[Value], at: &Location<'_>, report: &mut Report) {
+    if items.len() < 2 {
+        return;
+    }
+    let mut counts: HashMap<&Value, usize> = HashMap::with_capacity(items.len());
+    for (index, item) in items.iter().enumerate() {
+        let count = counts.entry(item).or_default();
+        *count += 1;
+        if *count == 2 && !report.is_full() {
+            report.duplicate(at.index(index).path(), item);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! `minimum`, `maximum` and `multipleOf`, with the conversions of k8s.io/kube-openapi.
+
+use std::cmp::Ordering;
+
+use serde_json::Number;
+
+use super::report::go_float;
+use super::shape::{Bound, Constraints};
+
+/// The largest integer that every JSON parser represents exactly.
+pub(super) const INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
+
+pub(super) enum Violation {
+    /// As in `should be less than 5`.
+    Keyword(String),
+    FactorNotPositive(String),
+}
+
+/// Tolerates the rounding errors of a division, as Kubernetes does.
+pub(super) fn is_integer(number: f64) -> bool {
+    let whole = number.trunc();
+    number.abs() <= INTEGER_MAX
+        && (number == whole || (whole > 0.0 && (number - whole) / (number + whole) < 1e-9))
+}
+
+/// An integer is compared with the truncated keywords.
+pub(super) fn check(constraints: &Constraints, number: &Number) -> impl Iterator<Item = Violation> {
+    let (integer, float) = (number.as_i64(), number.as_f64().unwrap_or_default());
+    let found = [
+        constraints
+            .multiple_of
+            .and_then(|factor| check_factor(integer, float, factor)),
+        constraints
+            .minimum
+            .and_then(|bound| check_bound(integer, float, bound, Ordering::Greater)),
+        constraints
+            .maximum
+            .and_then(|bound| check_bound(integer, float, bound, Ordering::Less)),
+    ];
+    found.into_iter().flatten()
+}
+
+fn check_factor(integer: Option<i64>, float: f64, factor: f64) -> Option<Violation> {
+    let is_multiple = match integer {
+        Some(integer) => (factor >= 1.0).then(|| integer % factor as i64 == 0),
+        None if factor < 1.0 => (factor > 0.0).then(|| is_integer(1.0 / factor * float)),
+        None => Some(is_integer(float / factor)),
+    };
+    match is_multiple {
+        Some(true) => None,
+        Some(false) => Some(Violation::Keyword(format!(
+            "should be a multiple of {}",
+            show(integer, factor)
+        ))),
+        None => Some(Violation::FactorNotPositive(show(integer, factor))),
+    }
+}
+
+fn check_bound(integer: Option<i64>, float: f64, bound: Bound, expected: Ordering) -> Option<Violation> {
+    let order = match integer {
+        Some(integer) => integer.cmp(&(bound.limit as i64)),
+        None => float.partial_cmp(&bound.limit)?,
+    };
+    if order == expected || (order.is_eq() && !bound.is_exclusive) {
+        return None;
+    }
+    let relation = if expected.is_lt() { "less" } else { "greater" };
+    let or_equal = if bound.is_exclusive { "" } else { "or equal to " };
+    let limit = show(integer, bound.limit);
+    Some(Violation::Keyword(format!(
+        "should be {relation} than {or_equal}{limit}"
+    )))
+}
+
+fn show(integer: Option<i64>, keyword: f64) -> String {
+    integer.map_or_else(|| go_float(keyword), |_| (keyword as i64).to_string())
+}

@@ -1,0 +1,107 @@
+//! Removes the fields that a schema does not specify.
+
+use serde_json::{Map, Value};
+use svcnet_sort::CompactSort;
+
+use super::embedded;
+use super::limits::UNKNOWN_FIELDS_MAX;
+use super::numbers::INTEGER_MAX;
+use super::report::Location;
+use super::shape::{Additional, META_FIELDS, Shape};
+
+/// Returns the paths of the unknown fields. The metadata of the root is left to the caller.
+pub(super) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
+    let mut pruner = Pruner::default();
+    if let Value::Object(fields) = object {
+        pruner.object(Some(shape), fields, &Location::Root, false, true);
+    }
+    pruner.unknown.compact_sort();
+    pruner.unknown_in_metadata.compact_sort();
+    pruner.unknown.append(&mut pruner.unknown_in_metadata);
+    pruner.unknown
+}
+
+/// Whether pruning would report a field outside of metadata.
+pub(super) fn has_unknown_fields(shape: &Shape, value: &Value, is_root: bool) -> bool {
+    let mut pruner = Pruner::default();
+    match &mut value.clone() {
+        Value::Object(fields) => pruner.object(Some(shape), fields, &Location::Root, false, is_root),
+        value => pruner.value(Some(shape), value, &Location::Root, false),
+    }
+    !pruner.unknown.is_empty()
+}
+
+#[derive(Default)]
+struct Pruner {
+    unknown: Vec<String>,
+    unknown_in_metadata: Vec<String>,
+}
+
+impl Pruner {
+    /// `preserve` is inherited by the items of a list, and by values without a schema.
+    fn value(&mut self, shape: Option<&Shape>, value: &mut Value, at: &Location<'_>, preserve: bool) {
+        match value {
+            Value::Object(fields) => self.object(shape, fields, at, preserve, false),
+            Value::Array(items) => {
+                let preserve = preserve || shape.is_some_and(|shape| shape.preserves_unknown);
+                let shape = shape.and_then(|shape| shape.items.as_deref());
+                for (index, item) in items.iter_mut().enumerate() {
+                    self.value(shape, item, &at.index(index), preserve);
+                }
+            }
+            // Go writes 1.0 as 1, and typed clients cannot decode the former into an integer.
+            Value::Number(number) if number.is_f64() => {
+                let float = number.as_f64().unwrap_or_default();
+                if float.fract() == 0.0 && float.abs() <= INTEGER_MAX {
+                    *value = Value::from(float as i64);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn object(
+        &mut self,
+        shape: Option<&Shape>,
+        fields: &mut Map<String, Value>,
+        at: &Location<'_>,
+        preserve: bool,
+        is_root: bool,
+    ) {
+        let preserve = preserve || shape.is_some_and(|shape| shape.preserves_unknown);
+        let is_embedded = shape.is_some_and(|shape| shape.is_embedded);
+        let is_open = shape.is_some_and(|shape| !matches!(shape.additional, Additional::Unspecified));
+
+        fields.retain(|name, value| {
+            let is_meta = (is_root || is_embedded) && META_FIELDS.contains(&name.as_str());
+            if is_meta && is_root {
+                return true;
+            }
+            let child = shape.and_then(|shape| shape.child(name));
+            if value.is_null()
+                && child.is_some_and(|child| !child.is_nullable && child.default_value().is_none())
+            {
+                return false;
+            }
+
+            if is_meta {
+                if name == "metadata" {
+                    let room = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
+                    let unknown = embedded::coerce_metadata(value).into_iter().take(room);
+                    self.unknown_in_metadata
+                        .extend(unknown.map(|path| at.field(&path).to_string()));
+                }
+            } else if child.is_some() || is_open {
+                self.value(child, value, &at.field(name), false);
+            } else if preserve {
+                self.value(None, value, &at.field(name), true);
+            } else {
+                if self.unknown.len() < UNKNOWN_FIELDS_MAX {
+                    self.unknown.push(at.field(name).to_string());
+                }
+                return false;
+            }
+            true
+        });
+    }
+}

@@ -1,0 +1,212 @@
+//! Paths that cost nothing until an error needs them, a bounded list of errors, and values in Go's notation.
+
+use std::fmt::{self, Write as _};
+
+use serde_json::Value;
+use svcnet_api::field::Problem;
+use svcnet_api::{FieldError, FieldPath};
+use svcnet_sort::CompactSort;
+
+use super::limits::ERRORS_MAX;
+use super::shape::{Shape, Slot};
+
+/// Longer keys are cut off in paths, because each error below a key repeats it.
+const KEY_CHARS_MAX: usize = 1024;
+
+#[derive(Clone, Copy)]
+pub(super) enum Location<'a> {
+    Root,
+    Field(&'a Location<'a>, &'a str),
+    Key(&'a Location<'a>, &'a str),
+    Index(&'a Location<'a>, usize),
+    /// A subschema, with its keyword.
+    Schema(&'a Location<'a>, &'a str, Slot<'a>),
+}
+
+/// The first [`ERRORS_MAX`] errors.
+#[derive(Default)]
+pub(super) struct Report {
+    errors: Vec<FieldError>,
+    is_aborted: bool,
+    /// The work that validation has taken so far.
+    pub steps: usize,
+}
+
+impl<'a> Location<'a> {
+    pub(super) fn field(&'a self, name: &'a str) -> Self {
+        Self::Field(self, name)
+    }
+
+    pub(super) fn index(&'a self, index: usize) -> Self {
+        Self::Index(self, index)
+    }
+
+    /// A property of `parent`, or else an entry of its map.
+    pub(super) fn member(&'a self, parent: &Shape, name: &'a str) -> Self {
+        match parent.values() {
+            Some(_) => Self::Key(self, name),
+            None => Self::Field(self, name),
+        }
+    }
+
+    pub(super) fn path(&self) -> FieldPath {
+        match self {
+            // Go prints the path of the whole object like this.
+            Self::Root => FieldPath::new("<nil>"),
+            _ => FieldPath::new(&self.to_string()),
+        }
+    }
+
+    pub(super) fn child(&self, name: &str) -> FieldPath {
+        self.field(name).path()
+    }
+}
+
+impl fmt::Display for Location<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Root => Ok(()),
+            Self::Field(Self::Root, name) => write!(f, "{name:.KEY_CHARS_MAX$}"),
+            Self::Field(parent, name) => write!(f, "{parent}.{name:.KEY_CHARS_MAX$}"),
+            Self::Key(parent, key) => write!(f, "{parent}[{key:.KEY_CHARS_MAX$}]"),
+            Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
+            Self::Schema(parent, keyword, Slot::Only) => write!(f, "{parent}.{keyword}"),
+            Self::Schema(parent, keyword, Slot::Name(name)) => {
+                write!(f, "{parent}.{keyword}[{name:.KEY_CHARS_MAX$}]")
+            }
+            Self::Schema(parent, keyword, Slot::Index(index)) => write!(f, "{parent}.{keyword}[{index}]"),
+        }
+    }
+}
+
+impl Report {
+    pub(super) fn push(&mut self, error: FieldError) {
+        if !self.is_full() {
+            self.errors.push(error);
+        }
+    }
+
+    /// Adds an error after which validation does not continue.
+    pub(super) fn abort(&mut self, error: FieldError) {
+        self.push(error);
+        self.is_aborted = true;
+    }
+
+    pub(super) fn extend(&mut self, other: Self) {
+        for error in other.errors {
+            self.push(error);
+        }
+        self.is_aborted |= other.is_aborted;
+    }
+
+    pub(super) fn sort(&mut self) {
+        self.errors.compact_sort_by_key(ToString::to_string);
+    }
+
+    /// For a text that is missing or wrong.
+    pub(super) fn required_or_invalid(&mut self, path: FieldPath, text: &str, detail: &str) {
+        match text {
+            "" => self.required(path, detail),
+            _ => self.invalid(path, &text.into(), detail),
+        }
+    }
+
+    pub(super) fn invalid(&mut self, path: FieldPath, value: &Value, detail: impl Into<String>) {
+        if !self.is_full() {
+            self.push(FieldError::invalid_struct(path, go_value(value), detail));
+        }
+    }
+
+    pub(super) fn required(&mut self, path: FieldPath, detail: &str) {
+        self.push(FieldError::required(path, detail));
+    }
+
+    pub(super) fn forbidden(&mut self, path: FieldPath, detail: &str) {
+        self.push(FieldError::forbidden(path, detail));
+    }
+
+    pub(super) fn duplicate(&mut self, path: FieldPath, value: &Value) {
+        self.push(FieldError {
+            path,
+            problem: Problem::DuplicateStruct(go_value(value)),
+            detail: String::new(),
+        });
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.errors.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.errors.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.is_aborted || self.errors.len() >= ERRORS_MAX
+    }
+
+    /// Whether the object may lack the types and size bounds that rules and their cost estimates rely on.
+    pub(super) fn blocks_rules(&self) -> bool {
+        self.is_full()
+            || self.errors.iter().any(|error| {
+                error.is_type_invalid()
+                    || matches!(
+                        error.problem,
+                        Problem::NotSupported(..)
+                            | Problem::Required
+                            | Problem::TooLong(_)
+                            | Problem::TooMany(..)
+                    )
+            })
+    }
+
+    pub(super) fn into_errors(self) -> Vec<FieldError> {
+        self.errors
+    }
+}
+
+/// Formats the value of a field error.
+pub(super) fn go_value(value: &Value) -> String {
+    match value {
+        Value::String(text) => go_quote(text),
+        Value::Number(number) if !number.is_i64() => go_float(number.as_f64().unwrap_or_default()),
+        _ => go_json(value),
+    }
+}
+
+/// Go's JSON encoder escapes the special characters of HTML.
+pub(super) fn go_json(value: &Value) -> String {
+    let json = value.to_string();
+    json.replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026")
+}
+
+/// Go's `%q`.
+pub(super) fn go_quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        let escape = "\"\\\x07\x08\x0c\n\r\t\x0b"
+            .find(c)
+            .and_then(|at| "\"\\abfnrtv".get(at..=at));
+        _ = match escape {
+            Some(letter) => write!(quoted, "\\{letter}"),
+            None if c.is_ascii_control() => write!(quoted, "\\x{:02x}", u32::from(c)),
+            None if c != ' ' && (c.is_control() || c.is_whitespace()) => {
+                write!(quoted, "\\u{:04x}", u32::from(c))
+            }
+            None => quoted.write_char(c),
+        };
+    }
+    quoted + "\""
+}
+
+/// Go's `%v`.
+pub(super) fn go_float(number: f64) -> String {
+    let scientific = format!("{number:e}");
+    let (digits, exponent) = scientific.split_once('e').unwrap_or_default();
+    match exponent.parse::<i32>() {
+        Ok(exponent) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
+        _ => number.to_string(),
+    }
+}

@@ -1,0 +1,157 @@
+//! The CEL type of a schema, with the size bounds for cost estimates (`SchemaDeclType` in Kubernetes).
+
+use std::collections::HashSet;
+
+use svcnet_cel::{ListKind, Type, escape};
+
+use crate::schema::shape::{Declared, JsonType, ListType, META_FIELDS, Shape};
+
+/// The size of the largest request, which bounds everything that a schema does not.
+pub(in crate::schema) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
+/// Without the enclosing quotes or brackets.
+const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
+/// Object types are named after their paths. Beyond this length they are numbered.
+const NAME_BYTES_MAX: usize = 256;
+
+/// `None` if rules cannot access such values.
+pub(super) fn declare(shape: &Shape, is_root: bool) -> Option<Declared> {
+    Declarer::default().declare(shape, "selfType", is_root)
+}
+
+#[derive(Default)]
+struct Declarer {
+    long_names: usize,
+}
+
+impl Declarer {
+    fn declare(&mut self, shape: &Shape, name: &str, is_root: bool) -> Option<Declared> {
+        let constraints = shape.constraints();
+        let (type_, json_bytes_min) = match (shape.type_, shape.values()) {
+            _ if shape.is_int_or_string => (
+                Type::Dyn.bounded(string_bytes_max(shape).unwrap_or(CONTENT_BYTES_MAX)),
+                1,
+            ),
+            (JsonType::Unspecified, _) => return None,
+            (JsonType::Boolean, _) => (Type::Bool, 4),
+            (JsonType::Integer, _) => (Type::Int, 1),
+            (JsonType::Number, _) => (Type::Double, 1),
+            (JsonType::String, _) => string(shape),
+            (JsonType::Array, _) => {
+                let items = self.child(shape.items.as_deref()?, name, "@idx")?;
+                let fitting = CONTENT_BYTES_MAX / (items.json_bytes_min + 1);
+                let kind = match shape.list_type {
+                    Some(ListType::Set) => ListKind::Set,
+                    Some(ListType::Map) => ListKind::Map(constraints.list_keys.to_vec().into()),
+                    _ => ListKind::Atomic,
+                };
+                let size_max = constraints.items.limit().unwrap_or(fitting);
+                (Type::list_of_kind(items.type_, kind).bounded(size_max), 2)
+            }
+            (JsonType::Object, Some(values)) => {
+                let values = self.child(values, name, "@elem")?;
+                // Each entry has a key of two characters in quotes, a colon and a comma.
+                let fitting = CONTENT_BYTES_MAX / (values.json_bytes_min + 6);
+                let size_max = constraints.properties.limit().unwrap_or(fitting);
+                (Type::map(Type::String, values.type_).bounded(size_max), 2)
+            }
+            (JsonType::Object, None) => self.object(shape, name, is_root || shape.is_embedded),
+        };
+        Some(Declared {
+            type_,
+            json_bytes_min,
+        })
+    }
+
+    fn child(&mut self, shape: &Shape, parent: &str, field: &str) -> Option<Declared> {
+        let name = if parent.len() + field.len() < NAME_BYTES_MAX {
+            format!("{parent}.{field}")
+        } else {
+            self.long_names += 1;
+            format!("selfType{}", self.long_names)
+        };
+        self.declare(shape, &name, false)
+    }
+
+    fn object(&mut self, shape: &Shape, name: &str, is_resource: bool) -> (Type, u64) {
+        let adds_meta = is_resource && !specifies_meta(shape);
+        let required: HashSet<&str> = shape.required.iter().map(String::as_str).collect();
+        let mut fields = Vec::new();
+        let mut json_bytes_min = 2;
+        let mut add = |property: &str, declared: Declared, has_default: bool| {
+            if required.contains(property) && !has_default {
+                json_bytes_min += property.len() as u64 + declared.json_bytes_min + 4;
+            }
+            fields.extend(escape(property).map(|escaped| (escaped.into_owned(), declared.type_)));
+        };
+
+        for (property, child) in &shape.properties {
+            if adds_meta && META_FIELDS.contains(&&**property) {
+                continue;
+            }
+            let escaped = escape(property).unwrap_or_default();
+            if let Some(declared) = self.child(child, name, &escaped) {
+                add(property, declared, child.default_value().is_some());
+            }
+        }
+        if adds_meta {
+            let text = Type::String.bounded(CONTENT_BYTES_MAX);
+            let names = ["name", "generateName"].map(|field| (field.to_string(), text.clone()));
+            let metadata = Type::object(format!("{name}.metadata"), names);
+            for (property, type_) in META_FIELDS.into_iter().zip([text.clone(), text, metadata]) {
+                add(
+                    property,
+                    Declared {
+                        type_,
+                        json_bytes_min: 2,
+                    },
+                    false,
+                );
+            }
+        }
+        (Type::object(name, fields), json_bytes_min)
+    }
+}
+
+/// Whether a resource's schema has all the fields that rules can always access.
+fn specifies_meta(shape: &Shape) -> bool {
+    let is_string = |parent: &Shape, name| {
+        parent
+            .property(name)
+            .is_some_and(|field| field.type_ == JsonType::String)
+    };
+    let has_names = |metadata| is_string(metadata, "name") && is_string(metadata, "generateName");
+    is_string(shape, "apiVersion")
+        && is_string(shape, "kind")
+        && shape.property("metadata").is_some_and(has_names)
+}
+
+/// The sizes are those of k8s.io/apiserver, pkg/cel/limits.go.
+fn string(shape: &Shape) -> (Type, u64) {
+    let constraints = shape.constraints();
+    match &*constraints.format_name {
+        "byte" => (
+            Type::Bytes.bounded(constraints.length.limit().unwrap_or(CONTENT_BYTES_MAX)),
+            2,
+        ),
+        "duration" => (Type::Duration.bounded(32), 3),
+        "date" => (Type::Timestamp.bounded(12), 12),
+        "date-time" => (Type::Timestamp.bounded(32), 21),
+        _ => {
+            let lengths = constraints
+                .allowed
+                .iter()
+                .map(|entry| entry.as_str().map_or(0, str::len) as u64);
+            let size_max = string_bytes_max(shape).or(lengths.max());
+            (Type::String.bounded(size_max.unwrap_or(CONTENT_BYTES_MAX)), 2)
+        }
+    }
+}
+
+/// `maxLength` counts characters, of up to four bytes each.
+fn string_bytes_max(shape: &Shape) -> Option<u64> {
+    shape
+        .constraints()
+        .length
+        .limit()
+        .map(|length| length.saturating_mul(4))
+}

@@ -1,0 +1,317 @@
+//! Compiles and evaluates `x-kubernetes-validations`.
+
+mod declared;
+pub(super) mod field_path;
+
+use serde_json::Value;
+use svcnet_api::{FieldError, FieldPath};
+use svcnet_cel::{Budget, Env, EvalError, Program, Type, Value as CelValue};
+
+pub(super) use declared::REQUEST_BYTES_MAX;
+
+use super::correlation::{OldItems, is_unchanged};
+use super::limits::ERRORS_MAX;
+use super::report::{Location, Report};
+use super::shape::{Compiled, Programs, Rule, Shape};
+
+/// MaxEvaluatedMessageExpressionSizeBytes
+const MESSAGE_BYTES_MAX: usize = 5 * 1024;
+const NO_FURTHER: &str = "no further validation rules will be run";
+
+/// The rules of one node, compiled on first use. `None` if the node has no CEL type.
+pub(super) fn compiled(shape: &Shape, is_root: bool) -> Option<&Compiled> {
+    let constraints = shape.constraints();
+    let compiled = constraints.compiled.get_or_init(|| {
+        let declared = declared::declare(shape, is_root)?;
+        let programs = constraints
+            .rules
+            .iter()
+            .map(|rule| compile(rule, &declared.type_))
+            .collect();
+        Some(Box::new(Compiled { declared, programs }))
+    });
+    compiled.as_deref()
+}
+
+fn compile(rule: &Rule, type_: &Type) -> Result<Programs, String> {
+    let old_type = match rule.optional_old_self {
+        Some(true) => Type::optional(type_.clone()),
+        _ => type_.clone(),
+    };
+    let env = Env::kubernetes()
+        .time_zones(svcnet_api::types::time_zone)
+        .variable("self", type_.clone())
+        .variable("oldSelf", old_type);
+
+    let program = env
+        .compile(&rule.expression)
+        .map_err(|error| format!("compilation failed: {error}"))?;
+    if *program.result_type() != Type::Bool {
+        return Err("cel expression must evaluate to a bool".to_string());
+    }
+    let message =
+        (!rule.message_expression.is_empty()).then(|| match env.compile(&rule.message_expression) {
+            Ok(program) if *program.result_type() == Type::String => Ok(program),
+            Ok(_) => Err("messageExpression must evaluate to a string".to_string()),
+            Err(error) => Err(format!("messageExpression compilation failed: {error}")),
+        });
+    Ok(Programs {
+        uses_old_self: program.uses("oldSelf"),
+        rule: program,
+        message,
+    })
+}
+
+/// Returns the violations by unchanged values, as warnings.
+pub(super) fn validate_object(
+    root: &Shape,
+    new: &Value,
+    old: Option<&Value>,
+    report: &mut Report,
+) -> Vec<String> {
+    let mut evaluator = Evaluator {
+        root,
+        budget: &mut Budget::new(Budget::PER_REQUEST),
+        report,
+        ratchets: true,
+        warnings: Vec::new(),
+    };
+    evaluator.walk(root, new, old, &Location::Root, false);
+    evaluator.warnings
+}
+
+/// A default must be valid both when it stays the same and when it is new.
+pub(super) fn validate_default(
+    root: &Shape,
+    shape: &Shape,
+    at: &Location<'_>,
+    budget: &mut Budget,
+    report: &mut Report,
+) {
+    let Some(default) = shape.default_value() else {
+        return;
+    };
+    let mut found = Report::default();
+    let before = budget.clone();
+    for old in [Some(default), None] {
+        let mut own = before.clone();
+        let mut evaluator = Evaluator {
+            root,
+            budget: &mut own,
+            report: &mut found,
+            ratchets: false,
+            warnings: Vec::new(),
+        };
+        evaluator.walk(shape, default, old, at, false);
+        *budget = Budget::new(own.remaining().min(budget.remaining()));
+        if !found.is_empty() {
+            break;
+        }
+    }
+    report.extend(found);
+}
+
+struct Evaluator<'a> {
+    root: &'a Shape,
+    budget: &'a mut Budget,
+    report: &'a mut Report,
+    ratchets: bool,
+    warnings: Vec<String>,
+}
+
+impl Evaluator<'_> {
+    /// `inherited` says whether the nearest ancestor that has an old value is unchanged. It applies to values
+    /// that have none, such as the items of an atomic list.
+    fn walk(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, inherited: bool) {
+        if !shape.has_rules || new.is_null() || self.report.is_full() {
+            return;
+        }
+        let old = old.filter(|old| !old.is_null());
+        let is_same = inherited || (self.ratchets && old.is_some_and(|old| is_unchanged(shape, new, old)));
+        if !shape.constraints().rules.is_empty() {
+            self.node(shape, new, old, at, is_same);
+        }
+
+        match (new, &shape.items) {
+            (Value::Object(fields), _) => {
+                for (name, value) in fields {
+                    let Some(child) = shape.child(name) else { continue };
+                    let old = old.and_then(|old| old.get(name));
+                    // The old object was converted to the version of the request, so these always appear unchanged.
+                    if matches!(at, Location::Root) && (name == "apiVersion" || name == "kind") {
+                        let ratchets = std::mem::replace(&mut self.ratchets, false);
+                        self.walk(child, value, old, &at.field(name), false);
+                        self.ratchets = ratchets;
+                    } else {
+                        self.walk(child, value, old, &at.member(shape, name), is_same);
+                    }
+                }
+            }
+            (Value::Array(items), Some(item_shape)) if item_shape.has_rules => {
+                let old = OldItems::new(shape, old);
+                for (index, item) in items.iter().enumerate() {
+                    self.walk(item_shape, item, old.get(item), &at.index(index), is_same);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn node(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, is_same: bool) {
+        let invalid = |detail: String| FieldError::invalid(at.path(), shape.type_.name(), detail);
+        let Some(compiled) = compiled(shape, std::ptr::eq(shape, self.root)) else {
+            return;
+        };
+        if self.budget.remaining() == 0 {
+            return self.report.abort(invalid(EvalError::OutOfBudget.to_string()));
+        }
+        let type_ = &compiled.declared.type_;
+        let new = CelValue::typed(new, type_);
+        let old = old.map(|old| CelValue::typed(old, type_)).transpose();
+
+        for (rule, programs) in shape.constraints().rules.iter().zip(&compiled.programs) {
+            if self.report.is_full() {
+                return;
+            }
+            let programs = match programs {
+                Ok(programs) => programs,
+                Err(error) => {
+                    self.report.push(invalid(format!("rule compile error: {error}")));
+                    continue;
+                }
+            };
+            let is_optional = rule.optional_old_self == Some(true);
+            if programs.uses_old_self && !is_optional && matches!(old, Ok(None)) {
+                continue;
+            }
+
+            let outcome = variables(&new, &old, programs, is_optional).and_then(|variables| {
+                let is_valid = programs.rule.eval(&variables, self.budget)?.as_bool() == Some(true);
+                Ok((!is_valid).then_some(variables))
+            });
+            let name = if rule.message.is_empty() {
+                &rule.expression
+            } else {
+                &rule.message
+            }
+            .trim();
+            match outcome {
+                Ok(None) => {}
+                Ok(Some(variables)) => {
+                    let message = programs
+                        .message
+                        .as_ref()
+                        .and_then(|program| program.as_ref().ok());
+                    let message = message.map(|program| self.message(program, rule, &variables));
+                    self.violation(
+                        shape,
+                        rule,
+                        at,
+                        message.unwrap_or(Ok(None)),
+                        is_same && !programs.uses_old_self,
+                    );
+                }
+                Err(error @ EvalError::OutOfBudget) => self.report.abort(invalid(error.to_string())),
+                Err(error @ EvalError::CostLimit) => {
+                    let detail =
+                        format!("'{error}': {NO_FURTHER} due to call cost exceeds limit for rule: {name}");
+                    self.report.abort(invalid(detail));
+                }
+                Err(error) if error.to_string().starts_with("no such overload") => {
+                    let problem =
+                        "call arguments did not match a supported operator, function or macro signature";
+                    self.report
+                        .push(invalid(format!("'{error}': {problem} for rule: {name}")));
+                }
+                Err(error) => self
+                    .report
+                    .push(invalid(format!("{error} evaluating rule: {name}"))),
+            }
+        }
+    }
+
+    /// `None` falls back to the static message. An error stops the validation.
+    fn message(
+        &mut self,
+        program: &Program,
+        rule: &Rule,
+        variables: &Variables<'_>,
+    ) -> Result<Option<String>, String> {
+        match program.eval(variables, self.budget) {
+            Ok(value) => {
+                let is_usable =
+                    |text: &&str| (1..=MESSAGE_BYTES_MAX).contains(&text.len()) && !text.contains('\n');
+                Ok(value
+                    .as_str()
+                    .map(str::trim)
+                    .filter(is_usable)
+                    .map(str::to_string))
+            }
+            Err(EvalError::OutOfBudget) => Err(format!(
+                "messageExpression evaluation failed due to running out of cost budget, {NO_FURTHER}"
+            )),
+            Err(EvalError::CostLimit) => Err(format!(
+                "{NO_FURTHER} due to call cost exceeds limit for messageExpression: {:?}",
+                rule.message_expression
+            )),
+            Err(_) => Ok(None),
+        }
+    }
+
+    fn violation(
+        &mut self,
+        shape: &Shape,
+        rule: &Rule,
+        at: &Location<'_>,
+        message: Result<Option<String>, String>,
+        is_tolerated: bool,
+    ) {
+        let relative =
+            field_path::resolve(shape, &rule.field_path).filter(|path| *path != FieldPath::default());
+        let path = relative.map_or_else(|| at.path(), |relative| at.child(&relative.to_string()));
+        let type_ = shape.type_.name();
+        let detail = match message {
+            Ok(Some(message)) => message,
+            Ok(None) if rule.message.is_empty() => format!("failed rule: {}", rule.expression.trim()),
+            Ok(None) => rule.message.trim().to_string(),
+            // Even for an unchanged value: the rules that do not run may concern changed ones.
+            Err(detail) => return self.report.abort(FieldError::invalid(path, type_, detail)),
+        };
+
+        let error = match &*rule.reason {
+            "FieldValueForbidden" => FieldError::forbidden(path, detail),
+            "FieldValueRequired" => FieldError::required(path, detail),
+            "FieldValueDuplicate" => FieldError::duplicate(path, type_),
+            _ => FieldError::invalid(path, type_, detail),
+        };
+        if !is_tolerated {
+            self.report.push(error);
+        } else if self.warnings.len() < ERRORS_MAX {
+            self.warnings.push(error.to_string());
+        }
+    }
+}
+
+type Variables<'a> = Vec<(&'static str, CelValue<'a>)>;
+
+fn variables<'a>(
+    new: &Result<CelValue<'a>, EvalError>,
+    old: &Result<Option<CelValue<'a>>, EvalError>,
+    programs: &Programs,
+    is_optional: bool,
+) -> Result<Variables<'a>, EvalError> {
+    // An old value of the wrong type only affects the rules that read it.
+    let old = if programs.uses_old_self {
+        old.clone()?
+    } else {
+        old.clone().unwrap_or_default()
+    };
+    let old = if is_optional {
+        Some(CelValue::optional(old))
+    } else {
+        old
+    };
+    let mut variables = vec![("self", new.clone()?)];
+    variables.extend(old.map(|old| ("oldSelf", old)));
+    Ok(variables)
+}

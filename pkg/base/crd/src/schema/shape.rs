@@ -1,0 +1,464 @@
+//! The compiled form of a schema.
+//!
+//! Generated schemas repeat large subtrees (label selectors, containers, TLS settings), so equal subtrees share
+//! one node, and with it their compiled patterns and rules.
+
+use std::collections::HashMap;
+use std::fmt::Write as _;
+use std::sync::{Arc, OnceLock};
+
+use serde_json::Value;
+use svcnet_api::Fields;
+use svcnet_cel::{Pattern, Program, Type};
+use svcnet_sort::CompactSort;
+
+use super::formats::Format;
+
+pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+pub(super) const LIST_TYPE: &str = "x-kubernetes-list-type";
+pub(super) const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
+pub(super) const MAP_TYPE: &str = "x-kubernetes-map-type";
+pub(super) const RULES: &str = "x-kubernetes-validations";
+
+/// The fields that every resource has, whatever its schema says.
+pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum JsonType {
+    #[default]
+    Unspecified,
+    Array,
+    Boolean,
+    Integer,
+    Number,
+    Object,
+    String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListType {
+    Atomic,
+    Set,
+    Map,
+}
+
+#[derive(Default)]
+pub(super) enum Additional {
+    #[default]
+    Unspecified,
+    Allowed(bool),
+    Schema(Arc<Shape>),
+}
+
+#[derive(Default)]
+pub(super) struct Shape {
+    pub type_: JsonType,
+    pub list_type: Option<ListType>,
+    pub is_nullable: bool,
+    pub is_int_or_string: bool,
+    pub is_embedded: bool,
+    pub is_atomic_map: bool,
+    pub preserves_unknown: bool,
+    /// These four describe the whole subtree, so that a walk can skip it.
+    pub has_defaults: bool,
+    pub has_embedded: bool,
+    pub has_unique_lists: bool,
+    pub has_rules: bool,
+    /// Sorted by name.
+    pub properties: Box<[(Box<str>, Arc<Shape>)]>,
+    pub additional: Additional,
+    pub items: Option<Arc<Shape>>,
+    pub required: Box<[String]>,
+    /// The indexes of the properties that have a default.
+    pub defaulted: Box<[usize]>,
+    constraints: Option<Box<Constraints>>,
+}
+
+/// The keywords that most nodes lack.
+#[derive(Default)]
+pub(super) struct Constraints {
+    /// With its size as JSON.
+    pub default: Option<(Value, usize)>,
+    pub format_name: Box<str>,
+    pub format: Option<Format>,
+    pub pattern: Option<Arc<LazyPattern>>,
+    pub allowed: Box<[Value]>,
+    pub minimum: Option<Bound>,
+    pub maximum: Option<Bound>,
+    pub multiple_of: Option<f64>,
+    pub length: Range,
+    pub items: Range,
+    pub properties: Range,
+    pub list_keys: Box<[String]>,
+    pub all_of: Box<[Arc<Shape>]>,
+    pub any_of: Box<[Arc<Shape>]>,
+    pub one_of: Box<[Arc<Shape>]>,
+    pub not: Option<Arc<Shape>>,
+    pub rules: Box<[Rule]>,
+    pub compiled: OnceLock<Option<Box<Compiled>>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Bound {
+    pub limit: f64,
+    pub is_exclusive: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Range {
+    pub min: Option<i64>,
+    pub max: Option<i64>,
+}
+
+pub(super) struct LazyPattern {
+    pub text: Box<str>,
+    compiled: OnceLock<Result<Pattern, String>>,
+}
+
+/// An entry of `x-kubernetes-validations`. Absent texts are empty.
+pub(super) struct Rule {
+    pub expression: Box<str>,
+    pub message: Box<str>,
+    pub message_expression: Box<str>,
+    pub reason: Box<str>,
+    pub field_path: Box<str>,
+    pub optional_old_self: Option<bool>,
+}
+
+pub(super) struct Compiled {
+    pub declared: Declared,
+    /// One entry per rule.
+    pub programs: Box<[Result<Programs, String>]>,
+}
+
+/// The CEL type of a value.
+pub(super) struct Declared {
+    pub type_: Type,
+    pub json_bytes_min: u64,
+}
+
+pub(super) struct Programs {
+    pub rule: Program,
+    pub uses_old_self: bool,
+    pub message: Option<Result<Program, String>>,
+}
+
+/// The position of a subschema under its keyword.
+#[derive(Clone, Copy)]
+pub(super) enum Slot<'a> {
+    Only,
+    Name(&'a str),
+    Index(usize),
+}
+
+impl JsonType {
+    const NAMED: [Self; 6] = [
+        Self::Array,
+        Self::Boolean,
+        Self::Integer,
+        Self::Number,
+        Self::Object,
+        Self::String,
+    ];
+
+    pub(super) fn names() -> [&'static str; 6] {
+        Self::NAMED.map(Self::name)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Unspecified => "",
+            Self::Array => "array",
+            Self::Boolean => "boolean",
+            Self::Integer => "integer",
+            Self::Number => "number",
+            Self::Object => "object",
+            Self::String => "string",
+        }
+    }
+}
+
+impl Shape {
+    pub(super) fn property(&self, name: &str) -> Option<&Self> {
+        let at = self
+            .properties
+            .binary_search_by(|(own, _)| (**own).cmp(name))
+            .ok()?;
+        self.properties.get(at).map(|(_, shape)| &**shape)
+    }
+
+    /// The schema of a map's values.
+    pub(super) fn values(&self) -> Option<&Self> {
+        match &self.additional {
+            Additional::Schema(shape) => Some(shape),
+            _ => None,
+        }
+    }
+
+    /// The schema of a property or of a map's value.
+    pub(super) fn child(&self, name: &str) -> Option<&Self> {
+        self.property(name).or_else(|| self.values())
+    }
+
+    pub(super) fn constraints(&self) -> &Constraints {
+        static NONE: OnceLock<Constraints> = OnceLock::new();
+        self.constraints
+            .as_deref()
+            .unwrap_or_else(|| NONE.get_or_init(Constraints::default))
+    }
+
+    pub(super) fn default_value(&self) -> Option<&Value> {
+        self.constraints
+            .as_ref()?
+            .default
+            .as_ref()
+            .map(|(value, _)| value)
+    }
+
+    fn summarize(&mut self) {
+        let properties = self.properties.iter().map(|(_, shape)| &**shape);
+        let children: Vec<&Self> = properties
+            .chain(self.values())
+            .chain(self.items.as_deref())
+            .collect();
+        let any = |has: fn(&Self) -> bool| children.iter().any(|child| has(child));
+        let is_unique = matches!(self.list_type, Some(ListType::Set | ListType::Map));
+
+        (
+            self.has_defaults,
+            self.has_embedded,
+            self.has_unique_lists,
+            self.has_rules,
+        ) = (
+            self.default_value().is_some() || any(|child| child.has_defaults),
+            self.is_embedded || any(|child| child.has_embedded),
+            is_unique || any(|child| child.has_unique_lists),
+            !self.constraints().rules.is_empty() || any(|child| child.has_rules),
+        );
+        self.defaulted = (0..self.properties.len())
+            .filter(|at| self.properties[*at].1.default_value().is_some())
+            .collect();
+    }
+}
+
+impl Range {
+    /// The maximum, or 0 if it is negative.
+    pub(super) fn limit(self) -> Option<u64> {
+        self.max.map(|max| u64::try_from(max).unwrap_or_default())
+    }
+
+    /// The minimum, if `count` is below it.
+    pub(super) fn missed_by(self, count: usize) -> Option<i64> {
+        self.min.filter(|min| (count as i64) < *min)
+    }
+
+    /// The maximum, if `count` is above it.
+    pub(super) fn exceeded_by(self, count: usize) -> Option<usize> {
+        let max = self.max.filter(|max| count as i64 > *max)?;
+        Some(usize::try_from(max).unwrap_or_default())
+    }
+}
+
+impl LazyPattern {
+    pub(super) fn get(&self) -> &Result<Pattern, String> {
+        self.compiled.get_or_init(|| Pattern::new(&self.text))
+    }
+}
+
+impl Rule {
+    pub(super) fn parse(rule: &Value) -> Self {
+        Self {
+            expression: rule.text("rule").into(),
+            message: rule.text("message").into(),
+            message_expression: rule.text("messageExpression").into(),
+            reason: rule.text("reason").into(),
+            field_path: rule.text("fieldPath").into(),
+            optional_old_self: rule["optionalOldSelf"].as_bool(),
+        }
+    }
+}
+
+/// The schemas directly within a schema, with their keywords, in the order in which Kubernetes validates them.
+pub(super) fn subschemas(schema: &Value) -> impl Iterator<Item = (&'static str, Slot<'_>, &Value)> {
+    let mut found = Vec::new();
+    for keyword in [
+        "additionalProperties",
+        "properties",
+        "not",
+        "allOf",
+        "oneOf",
+        "anyOf",
+        "definitions",
+        "items",
+        "dependencies",
+    ] {
+        match (keyword, &schema[keyword]) {
+            ("properties" | "definitions" | "dependencies", Value::Object(named)) => {
+                found.extend(
+                    named
+                        .iter()
+                        .map(|(name, child)| (keyword, Slot::Name(name), child)),
+                );
+            }
+            ("allOf" | "oneOf" | "anyOf" | "items", Value::Array(list)) => {
+                found.extend(
+                    list.iter()
+                        .enumerate()
+                        .map(|(at, child)| (keyword, Slot::Index(at), child)),
+                );
+            }
+            ("additionalProperties" | "not" | "items", child @ Value::Object(_)) => {
+                found.push((keyword, Slot::Only, child));
+            }
+            _ => {}
+        }
+    }
+    found.into_iter()
+}
+
+/// Compiles a schema whose size has been checked.
+pub(super) fn build(schema: &Value) -> Arc<Shape> {
+    // The root is never shared: it is larger than each of its subtrees.
+    Builder::default().shape(schema)
+}
+
+#[derive(Default)]
+struct Builder<'a> {
+    /// By their keywords and the addresses of their children.
+    shapes: HashMap<String, Arc<Shape>>,
+    patterns: HashMap<&'a str, Arc<LazyPattern>>,
+}
+
+type Children<'a> = Vec<(&'static str, Slot<'a>, Arc<Shape>)>;
+
+impl<'a> Builder<'a> {
+    fn shape(&mut self, schema: &'a Value) -> Arc<Shape> {
+        let mut identity = String::new();
+        let mut has_constraints = false;
+        for (keyword, value) in schema.as_object().into_iter().flatten() {
+            match keyword.as_str() {
+                "description" | "title" | "example" | "externalDocs" | "properties" | "items" => continue,
+                "additionalProperties" if value.is_object() => continue,
+                "allOf" | "anyOf" | "oneOf" | "not" => {
+                    has_constraints = true;
+                    continue;
+                }
+                "type" | "nullable" | "required" | "additionalProperties" => {}
+                PRESERVE | EMBEDDED | INT_OR_STRING | LIST_TYPE | MAP_TYPE => {}
+                _ => has_constraints = true,
+            }
+            _ = write!(identity, "{keyword:?}{value},");
+        }
+
+        let mut children = Children::new();
+        for (keyword, slot, child) in subschemas(schema) {
+            let child = self.shape(child);
+            let name = if let Slot::Name(name) = slot { name } else { "" };
+            _ = write!(identity, "{keyword}{name:?}{:p},", Arc::as_ptr(&child));
+            children.push((keyword, slot, child));
+        }
+        if let Some(shape) = self.shapes.get(&identity) {
+            return shape.clone();
+        }
+
+        let mut shape = structure(schema, &children);
+        shape.constraints = has_constraints.then(|| Box::new(self.constraints(schema, &children)));
+        shape.summarize();
+        let shape = Arc::new(shape);
+        self.shapes.insert(identity, shape.clone());
+        shape
+    }
+
+    fn constraints(&mut self, schema: &'a Value, children: &Children<'_>) -> Constraints {
+        let bound = |limit: &str, exclusive: &str| {
+            let is_exclusive = schema.flag(exclusive);
+            schema[limit].as_f64().map(|limit| Bound { limit, is_exclusive })
+        };
+        let range = |min: &str, max: &str| Range {
+            min: schema[min].as_i64(),
+            max: schema[max].as_i64(),
+        };
+        let default = Some(&schema["default"]).filter(|value| !value.is_null());
+        let pattern = Some(schema.text("pattern")).filter(|text| !text.is_empty());
+
+        Constraints {
+            default: default.map(|value| (value.clone(), value.to_string().len())),
+            format_name: schema.text("format").into(),
+            format: Format::named(schema.text("format")),
+            pattern: pattern.map(|text| self.pattern(text)),
+            allowed: schema.list("enum").into(),
+            minimum: bound("minimum", "exclusiveMinimum"),
+            maximum: bound("maximum", "exclusiveMaximum"),
+            multiple_of: schema["multipleOf"].as_f64(),
+            length: range("minLength", "maxLength"),
+            items: range("minItems", "maxItems"),
+            properties: range("minProperties", "maxProperties"),
+            list_keys: texts(schema, LIST_KEYS),
+            all_of: under(children, "allOf").collect(),
+            any_of: under(children, "anyOf").collect(),
+            one_of: under(children, "oneOf").collect(),
+            not: under(children, "not").next(),
+            rules: schema.list(RULES).iter().map(Rule::parse).collect(),
+            compiled: OnceLock::new(),
+        }
+    }
+
+    fn pattern(&mut self, text: &'a str) -> Arc<LazyPattern> {
+        let pattern = self.patterns.entry(text).or_insert_with(|| {
+            Arc::new(LazyPattern {
+                text: text.into(),
+                compiled: OnceLock::new(),
+            })
+        });
+        pattern.clone()
+    }
+}
+
+fn structure(schema: &Value, children: &Children<'_>) -> Shape {
+    let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
+    for (keyword, slot, child) in children {
+        if let ("properties", Slot::Name(name)) = (*keyword, slot) {
+            properties.push(((*name).into(), child.clone()));
+        }
+    }
+    properties.compact_sort_by(|a, b| a.0.cmp(&b.0));
+
+    let allowed = schema["additionalProperties"].as_bool();
+    let type_ = JsonType::NAMED
+        .into_iter()
+        .find(|type_| type_.name() == schema.text("type"));
+    Shape {
+        type_: type_.unwrap_or_default(),
+        list_type: match schema.text(LIST_TYPE) {
+            "atomic" => Some(ListType::Atomic),
+            "set" => Some(ListType::Set),
+            "map" => Some(ListType::Map),
+            _ => None,
+        },
+        is_nullable: schema.flag("nullable"),
+        is_int_or_string: schema.flag(INT_OR_STRING),
+        is_embedded: schema.flag(EMBEDDED),
+        is_atomic_map: schema.text(MAP_TYPE) == "atomic",
+        preserves_unknown: schema.flag(PRESERVE),
+        properties: properties.into(),
+        additional: match under(children, "additionalProperties").next() {
+            Some(shape) => Additional::Schema(shape),
+            None => allowed.map_or(Additional::Unspecified, Additional::Allowed),
+        },
+        items: under(children, "items").next(),
+        required: texts(schema, "required"),
+        ..Shape::default()
+    }
+}
+
+fn under(children: &Children<'_>, keyword: &str) -> impl Iterator<Item = Arc<Shape>> {
+    let found = children.iter().filter(move |(own, ..)| *own == keyword);
+    found.map(|(_, _, shape)| shape.clone())
+}
+
+fn texts(schema: &Value, keyword: &str) -> Box<[String]> {
+    let texts = schema.list(keyword).iter().filter_map(Value::as_str);
+    texts.map(str::to_string).collect()
+}

@@ -1,0 +1,215 @@
+//! The tables have the answers of kube-apiserver 1.34.3, with the errors sorted.
+
+use serde_json::{Value, json};
+use svcnet_api::{FieldError, FieldPath, Fields};
+
+use super::shape::{LIST_KEYS, LIST_TYPE, RULES};
+use super::{Part, Schema, check, fuzzing};
+
+const DEFINITIONS: &str = include_str!("definitions.jsonl");
+/// Each schema of `spec` is followed by its cases.
+const RESOURCES: &str = include_str!("resources.jsonl");
+
+fn rows(table: &str) -> impl Iterator<Item = Value> {
+    table.lines().map(|line| serde_json::from_str(line).unwrap())
+}
+
+fn with_spec(spec: &Value) -> Value {
+    json!({"type": "object", "properties": {"spec": spec}})
+}
+
+fn texts(errors: &[FieldError]) -> Vec<String> {
+    let text = |error: &FieldError| {
+        format!(
+            "{} {error}",
+            error.to_cause().text("reason").replace("FieldValue", "")
+        )
+    };
+    let mut texts: Vec<String> = errors.iter().map(text).collect();
+    texts.sort_unstable();
+    texts
+}
+
+fn check_texts(schema: &Value, old: Option<&Value>, has_status: bool) -> Vec<String> {
+    texts(&check(schema, old, &FieldPath::new("root"), has_status))
+}
+
+#[test]
+fn schemas_are_checked_like_in_kubernetes() {
+    let mut differences = Vec::new();
+    for row in rows(DEFINITIONS) {
+        let errors = json!(check_texts(&row["schema"], None, false));
+        if errors != row["errors"] {
+            differences.push(format!("{row}\n  got {errors}"));
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn resources_are_pruned_defaulted_and_validated_like_in_kubernetes() {
+    let mut schema = Schema::compile(&json!({})).unwrap();
+    let mut differences = Vec::new();
+    for row in rows(RESOURCES) {
+        if let Some(spec) = row.get("schema") {
+            assert_eq!(check_texts(&with_spec(spec), None, false), [""; 0]);
+            schema = Schema::compile(&with_spec(spec)).unwrap();
+            continue;
+        }
+        let read = |spec: &Value| {
+            let mut object =
+                json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});
+            let unknown = schema.prune(&mut object);
+            schema.default(&mut object);
+            (object, unknown)
+        };
+        let (new, unknown) = read(&row["new"]);
+        let old = row.get("old").map(|old| read(old).0);
+        let (errors, mut warnings) = schema.validate_with_warnings(&new, old.as_ref(), Part::Object);
+        warnings.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
+        warnings.sort_unstable();
+
+        let (errors, stored) = (texts(&errors), errors.is_empty().then_some(&new["spec"]));
+        if row.list("errors") != errors || row.list("warnings") != warnings || row.get("stored") != stored {
+            differences.push(format!("{row}\n  got {errors:?} {warnings:?} {new}"));
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn a_status_update_validates_only_the_values_of_the_status() {
+    let counts = json!({"type": "object", "properties": {"count": {"type": "integer", "minimum": 0}}});
+    let schema =
+        Schema::compile(&json!({"type": "object", "properties": {"spec": counts, "status": counts}}))
+            .unwrap();
+    let new = json!({"spec": {"count": -1}, "status": {"count": -1}});
+
+    assert_eq!(
+        texts(&schema.validate(&new, Some(&json!({})), Part::Status)),
+        ["Invalid status.count: Invalid value: -1: count in body should be greater than or equal to 0"]
+    );
+    assert_eq!(schema.validate(&new, Some(&new), Part::Status), []);
+}
+
+#[test]
+fn the_status_subresource_restricts_the_root() {
+    let schema = json!({"type": "object", "minProperties": 1});
+    assert_eq!(check_texts(&schema, None, false), [""; 0]);
+    assert!(check_texts(&schema, None, true)[0].ends_with("if the status subresource is enabled"));
+}
+
+#[test]
+fn an_unchanged_schema_may_keep_an_expensive_rule() {
+    let text = json!({"type": "string", RULES: [{"rule": "self.contains('a')"}]});
+    let schema = with_spec(&json!({"type": "array", "maxItems": 100, "items": text}));
+    assert!(check_texts(&schema, None, false)[0].contains("estimated rule cost exceeds budget"));
+    assert_eq!(check_texts(&schema, Some(&schema), false), [""; 0]);
+}
+
+#[test]
+fn rules_stop_at_their_cost_limits() {
+    let rule = "self.all(a, self.all(b, a == b))";
+    let list = json!({"type": "array", "items": {"type": "integer"}, RULES: [{"rule": rule}]});
+    let schema = Schema::compile(&with_spec(&json!({"type": "array", "items": list}))).unwrap();
+    for (spec, expected) in [
+        (
+            json!(vec![vec![0; 1000]; 2]),
+            "due to call cost exceeds limit for rule",
+        ),
+        (json!(vec![vec![0; 300]; 100]), "running out of cost budget"),
+    ] {
+        let errors = texts(&schema.validate(&json!({"spec": spec}), None, Part::Object));
+        assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
+    }
+}
+
+#[test]
+fn oversized_schemas_are_refused() {
+    let deep = (0..60).fold(json!({"type": "string"}), |inner, _| with_spec(&inner));
+    let wide = json!({"type": "object", "allOf": vec![json!({}); 100_000]});
+    for (schema, expected) in [
+        (deep, "must not be nested more than 56 levels deep"),
+        (wide, "must not contain more than 100000 schemas"),
+    ] {
+        assert_eq!(
+            check_texts(&schema, None, false),
+            [format!("Forbidden root: Forbidden: {expected}")]
+        );
+        assert_eq!(Schema::compile(&schema).unwrap_err(), expected);
+    }
+}
+
+#[test]
+fn long_lists_yield_bounded_errors_and_defaults() {
+    let properties = json!({"key": {"type": "integer", "maximum": 0}, "text": {"type": "string", "default": "x".repeat(1000)}});
+    let item = json!({"type": "object", "required": ["key"], "properties": properties});
+    let list = json!({"type": "array", "items": item, LIST_TYPE: "map", LIST_KEYS: ["key"]});
+    let schema = Schema::compile(&with_spec(&list)).unwrap();
+    let items: Vec<Value> = (0..30_000).map(|key| json!({"key": key, "unknown": 1})).collect();
+    let mut object = json!({"spec": items});
+
+    assert_eq!(schema.prune(&mut object).len(), 1000);
+    assert_eq!(schema.validate(&object, None, Part::Object).len(), 100);
+    assert_eq!(schema.validate(&object, Some(&object), Part::Object), []);
+    schema.default(&mut object);
+    assert!((4 << 20..5 << 20).contains(&object.to_string().len()));
+}
+
+#[test]
+fn alternatives_cannot_multiply_the_work_without_bound() {
+    let item = json!({"type": "string", "allOf": vec![json!({"minLength": 1}); 20_000]});
+    let schema = Schema::compile(&with_spec(&json!({"type": "array", "items": item}))).unwrap();
+    let object = json!({"spec": vec!["x".repeat(1600); 1000]});
+    let errors = texts(&schema.validate(&object, None, Part::Object));
+    assert!(
+        errors.len() == 1 && errors[0].contains("more than 20000000 steps"),
+        "{errors:?}"
+    );
+}
+
+#[test]
+fn equal_subtrees_are_stored_once() {
+    let text =
+        |description: &str, max: u32| json!({"type": "string", "description": description, "maxLength": max});
+    let properties = json!({"a": text("A", 1), "b": text("B", 1), "c": text("A", 2)});
+    let schema = Schema::compile(&json!({"type": "object", "properties": properties})).unwrap();
+    let shape = |name| schema.root.property(name).unwrap();
+    assert!(std::ptr::eq(shape("a"), shape("b")));
+    assert!(!std::ptr::eq(shape("a"), shape("c")));
+}
+
+/// Combines the schemas and values of the tables, with parts swapped between them.
+#[test]
+fn pruning_and_defaulting_are_idempotent_and_nothing_panics() {
+    let all: Vec<Value> = rows(DEFINITIONS).chain(rows(RESOURCES)).collect();
+    let schemas: Vec<&Value> = all.iter().filter_map(|row| row.get("schema")).collect();
+    let values: Vec<&Value> = all.iter().filter_map(|row| row.get("new")).collect();
+    let mut state: u64 = 1;
+    let mut pick = |from: &[&Value]| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        from[(state >> 33) as usize % from.len()].clone()
+    };
+
+    for round in 0..3000 {
+        let keywords = [
+            "",
+            "",
+            "items",
+            "additionalProperties",
+            "not",
+            "default",
+            "enum",
+            "properties",
+            RULES,
+        ];
+        let mut spec = pick(&schemas);
+        spec[keywords[round % keywords.len()]] = if round % 2 == 0 {
+            pick(&schemas)
+        } else {
+            pick(&values)
+        };
+        let input = json!([with_spec(&spec), {"spec": pick(&values)}, {"spec": pick(&values)}]);
+        fuzzing::custom_schema(input.to_string().as_bytes());
+    }
+}

@@ -1,0 +1,410 @@
+//! The OpenAPI validation keywords, as k8s.io/kube-openapi applies them, with validation ratcheting.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Number, Value};
+use svcnet_api::{FieldError, FieldPath};
+
+use super::correlation::{OldItems, is_unchanged};
+use super::limits::{ERRORS_MAX, STEPS_MAX};
+use super::numbers::{self, Violation};
+use super::report::{Location, Report, go_json, go_quote, go_value};
+use super::shape::{Additional, JsonType, Range, Shape};
+
+/// The steps that an error counts as, in addition to its size.
+const ERROR_STEPS: usize = 10;
+/// The bytes of a string that count as one step.
+const BYTES_PER_STEP: usize = 16;
+
+#[derive(Clone, Copy)]
+pub(super) enum Subject<'a> {
+    Object,
+    Status,
+    /// A default in a schema. Kubernetes validates it with all formats, and without `x-kubernetes-int-or-string`.
+    Default(&'a Location<'a>),
+}
+
+pub(super) fn validate(
+    shape: &Shape,
+    new: &Value,
+    old: Option<&Value>,
+    subject: Subject<'_>,
+    report: &mut Report,
+) {
+    let mut validator = Validator {
+        subject,
+        errors: Vec::new(),
+        steps: report.steps,
+    };
+    validator.correlated(shape, new, old, &Location::Root);
+    report.steps = validator.steps;
+
+    if validator.steps > STEPS_MAX {
+        let detail =
+            format!("validation takes more than {STEPS_MAX} steps: simplify the schema or the object");
+        let path = validator.path(&Location::Root);
+        return report.abort(FieldError::forbidden(path, detail));
+    }
+    for (at, error) in validator.errors.iter().enumerate() {
+        if !validator.errors[..at].contains(error) {
+            report.push(error.clone());
+        }
+    }
+}
+
+struct Validator<'a> {
+    subject: Subject<'a>,
+    errors: Vec<FieldError>,
+    steps: usize,
+}
+
+/// The outcome of one alternative. If all fail, the errors of the one with the most matches are reported.
+struct Branch {
+    errors: Vec<FieldError>,
+    matches: usize,
+}
+
+// The methods that return a number count matches like kube-openapi's `Result.MatchCount`.
+impl Validator<'_> {
+    /// Drops the errors of a value that has not changed.
+    fn correlated(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>) -> usize {
+        let before = self.errors.len();
+        let matches = self.value(shape, new, old, at);
+        if self.errors.len() > before && old.is_some_and(|old| is_unchanged(shape, new, old)) {
+            self.errors.truncate(before);
+        }
+        matches
+    }
+
+    fn value(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>) -> usize {
+        self.steps += 1;
+        if self.steps > STEPS_MAX || self.errors.len() >= ERRORS_MAX {
+            return 0;
+        }
+        let mut matches = self.type_(shape, new, at);
+        if !new.is_null() {
+            matches += 4 + self.alternatives(shape, new, at);
+        }
+
+        matches += match new {
+            Value::String(text) => self.string(shape, text, at),
+            Value::Number(number) => self.number(shape, number, at),
+            Value::Array(items) => self.array(shape, items, old, at),
+            _ => 0,
+        };
+        self.enumeration(shape, new, at);
+        if let Value::Object(fields) = new {
+            matches += self.object(shape, fields, old, at);
+        }
+        matches
+    }
+
+    fn type_(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> usize {
+        let is_default = matches!(self.subject, Subject::Default(_));
+        let is_either = shape.is_int_or_string && !is_default;
+        let expected = if is_either {
+            "integer,string"
+        } else {
+            shape.type_.name()
+        };
+        let constraints = shape.constraints();
+        let format = if is_default || constraints.format.is_some() {
+            &*constraints.format_name
+        } else {
+            ""
+        };
+
+        let (actual, actual_format) = match value {
+            Value::Null if expected.is_empty() || shape.is_nullable => return 1,
+            Value::Null => {
+                self.wrong_type(at, expected, "null");
+                return 0;
+            }
+            _ if expected.is_empty() && format.is_empty() => return 0,
+            Value::Bool(_) => (JsonType::Boolean, ""),
+            Value::Number(number) if number.is_i64() => (JsonType::Integer, "int64"),
+            Value::Number(_) => (JsonType::Number, "float64"),
+            Value::String(_) => (JsonType::String, ""),
+            Value::Array(_) => (JsonType::Array, ""),
+            Value::Object(_) => (JsonType::Object, ""),
+        };
+        let allows = |type_| match is_either {
+            true => matches!(type_, JsonType::Integer | JsonType::String),
+            false => shape.type_ == type_,
+        };
+        let is_allowed = allows(actual)
+            || (actual == JsonType::Integer && allows(JsonType::Number))
+            || (allows(JsonType::Integer) && value.as_f64().is_some_and(numbers::is_integer));
+        // With a format, Kubernetes accepts strings and arrays for all types but numbers.
+        let is_sequence = matches!(actual, JsonType::String | JsonType::Array);
+        let is_numeric = allows(JsonType::Integer) || allows(JsonType::Number);
+        if is_allowed || (is_sequence && !is_numeric && !format.is_empty()) {
+            return 2;
+        }
+
+        if !is_sequence && !format.is_empty() && format != actual_format {
+            self.wrong_type(at, format, actual_format);
+        } else {
+            self.wrong_type(at, expected, actual.name());
+        }
+        1
+    }
+
+    /// `anyOf`, `oneOf`, `allOf` and `not`. Their subschemas are not ratcheted by themselves.
+    fn alternatives(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> usize {
+        let constraints = shape.constraints();
+        let mut matches = 0;
+        if !constraints.any_of.is_empty() {
+            let (valid, best) = self.choose(&constraints.any_of, value, at, 1);
+            if valid == 0 {
+                self.composite(at, "must validate at least one schema (anyOf)");
+            }
+            matches += self.merge(best);
+        }
+
+        if !constraints.one_of.is_empty() {
+            let (valid, best) = self.choose(&constraints.one_of, value, at, usize::MAX);
+            let rule = "must validate one and only one schema (oneOf)";
+            match valid {
+                0 => self.composite(at, &format!("{rule}. Found none valid")),
+                1 => {}
+                _ => self.composite(at, &format!("{rule}. Found {valid} valid alternatives")),
+            }
+            matches += self.merge(best.filter(|_| valid < 2));
+        }
+
+        let mut failed = 0;
+        for shape in &constraints.all_of {
+            let branch = self.branch(shape, value, at);
+            failed += usize::from(!branch.errors.is_empty());
+            matches += self.merge(Some(branch));
+        }
+        if failed > 0 {
+            let none = if failed == constraints.all_of.len() {
+                ". None validated"
+            } else {
+                ""
+            };
+            self.composite(at, &format!("must validate all the schemas (allOf){none}"));
+        }
+
+        if let Some(shape) = &constraints.not
+            && self.branch(shape, value, at).errors.is_empty()
+        {
+            self.composite(at, "must not validate the schema (not)");
+        }
+        matches
+    }
+
+    /// Counts up to `enough` valid alternatives, and returns the first of them or else the best failure.
+    fn choose(
+        &mut self,
+        shapes: &[Arc<Shape>],
+        value: &Value,
+        at: &Location<'_>,
+        enough: usize,
+    ) -> (usize, Option<Branch>) {
+        let mut valid = 0;
+        let mut best: Option<Branch> = None;
+        for shape in shapes {
+            let branch = self.branch(shape, value, at);
+            let is_valid = branch.errors.is_empty();
+            if valid == 0 && (is_valid || best.as_ref().is_none_or(|best| branch.matches > best.matches)) {
+                best = Some(branch);
+            }
+            valid += usize::from(is_valid);
+            if valid == enough {
+                break;
+            }
+        }
+        (valid, best)
+    }
+
+    fn branch(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> Branch {
+        let outer = std::mem::take(&mut self.errors);
+        let matches = self.value(shape, value, None, at);
+        let errors = std::mem::replace(&mut self.errors, outer);
+        Branch { errors, matches }
+    }
+
+    fn merge(&mut self, branch: Option<Branch>) -> usize {
+        let Some(branch) = branch else { return 0 };
+        let room = ERRORS_MAX.saturating_sub(self.errors.len());
+        self.errors.extend(branch.errors.into_iter().take(room));
+        branch.matches
+    }
+
+    fn string(&mut self, shape: &Shape, text: &str, at: &Location<'_>) -> usize {
+        let constraints = shape.constraints();
+        self.steps += text.len() / BYTES_PER_STEP;
+        let has_range = constraints.length.min.is_some() || constraints.length.max.is_some();
+        let length = if has_range { text.chars().count() } else { 0 };
+
+        if let Some(max) = constraints.length.exceeded_by(length) {
+            self.push(FieldError::too_long(self.path(at), max), 0);
+        } else if let Some(min) = constraints.length.missed_by(length) {
+            self.invalid(
+                at,
+                go_quote(text),
+                &format!("should be at least {min} chars long"),
+            );
+        } else if let Some(pattern) = &constraints.pattern {
+            let source = &pattern.text;
+            match pattern.get() {
+                Ok(compiled) if compiled.is_match(text) => {}
+                Ok(_) => self.invalid(at, go_quote(text), &format!("should match '{source}'")),
+                Err(error) => {
+                    let detail = format!("should match '{source}, but pattern is invalid: {error}'");
+                    self.invalid(at, go_quote(text), &detail);
+                }
+            }
+        }
+
+        let Some(format) = constraints.format else {
+            return 1;
+        };
+        if !format.accepts(text) {
+            self.wrong_type(at, &constraints.format_name, text);
+        }
+        2
+    }
+
+    fn number(&mut self, shape: &Shape, number: &Number, at: &Location<'_>) -> usize {
+        for violation in numbers::check(shape.constraints(), number) {
+            match violation {
+                Violation::Keyword(detail) => self.invalid(at, go_value(&number.clone().into()), &detail),
+                Violation::FactorNotPositive(factor) => {
+                    let detail = format!("factor MultipleOf declared for {at} must be positive: {factor}");
+                    self.push(FieldError::invalid_struct(self.path(at), factor, detail), 0);
+                }
+            }
+        }
+        2
+    }
+
+    fn array(&mut self, shape: &Shape, items: &[Value], old: Option<&Value>, at: &Location<'_>) -> usize {
+        let mut matches = 2;
+        if let Some(item_shape) = &shape.items {
+            let old = OldItems::new(shape, old);
+            for (index, item) in items.iter().enumerate() {
+                matches += self.correlated(item_shape, item, old.get(item), &at.index(index));
+            }
+        }
+        self.count(shape.constraints().items, items.len(), "items", at);
+        matches
+    }
+
+    fn object(
+        &mut self,
+        shape: &Shape,
+        fields: &Map<String, Value>,
+        old: Option<&Value>,
+        at: &Location<'_>,
+    ) -> usize {
+        self.count(shape.constraints().properties, fields.len(), "properties", at);
+        self.steps += fields.len() + shape.required.len();
+
+        let mut matches = 1;
+        for (name, value) in fields {
+            if let Some(child) = shape.child(name) {
+                // The old object was converted to the version of the request, so these always appear unchanged.
+                let is_type = matches!(at, Location::Root) && (name == "apiVersion" || name == "kind");
+                let old = old.filter(|_| !is_type).and_then(|old| old.get(name));
+                matches += self.correlated(child, value, old, &at.field(name));
+            } else if matches!(shape.additional, Additional::Allowed(false)) && self.errors.len() < ERRORS_MAX
+            {
+                let detail = format!("{at}.{name} in body is a forbidden property");
+                self.push(
+                    FieldError::invalid(self.path(at), name.as_str(), detail),
+                    name.len(),
+                );
+            }
+        }
+
+        for name in &shape.required {
+            if !fields.contains_key(name) && self.errors.len() < ERRORS_MAX {
+                self.push(FieldError::required(self.path(&at.field(name)), ""), 0);
+            }
+        }
+        matches
+    }
+
+    fn count(&mut self, range: Range, count: usize, noun: &str, at: &Location<'_>) {
+        if let Some(min) = range.missed_by(count) {
+            self.invalid(
+                at,
+                count.to_string(),
+                &format!("should have at least {min} {noun}"),
+            );
+        }
+        if let Some(max) = range.exceeded_by(count) {
+            self.push(FieldError::too_many(self.path(at), count, max), 0);
+        }
+    }
+
+    fn enumeration(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) {
+        let allowed = &shape.constraints().allowed;
+        self.steps += allowed.len() / 4;
+        // Kubernetes converts the value to the type of each entry. Null matches nothing, not even null.
+        let is_match = |entry: &Value| match (entry.as_i64(), entry.as_f64(), value.as_f64()) {
+            (Some(entry), _, Some(float)) => value.as_i64().unwrap_or(float as i64) == entry,
+            (None, Some(entry), Some(float)) => entry == float,
+            _ => !value.is_null() && entry == value,
+        };
+        if allowed.is_empty() || allowed.iter().any(is_match) {
+            return;
+        }
+
+        let texts: Vec<String> = allowed
+            .iter()
+            .map(|entry| entry.as_str().map_or_else(|| go_json(entry), str::to_string))
+            .collect();
+        let known: Vec<&str> = texts.iter().map(String::as_str).collect();
+        let size = value.to_string().len()
+            + known
+                .iter()
+                .map(|text| text.len() + BYTES_PER_STEP)
+                .sum::<usize>();
+        self.push(
+            FieldError::not_supported(self.path(at), value.clone(), &known),
+            size,
+        );
+    }
+
+    fn wrong_type(&mut self, at: &Location<'_>, expected: &str, actual: &str) {
+        let error = FieldError::type_invalid(self.path(at), &at.to_string(), expected, &go_quote(actual));
+        self.push(error, 0);
+    }
+
+    fn invalid(&mut self, at: &Location<'_>, value: String, detail: &str) {
+        self.push(
+            FieldError::invalid_struct(self.path(at), value, format!("{at} in body {detail}")),
+            0,
+        );
+    }
+
+    /// Kubernetes reports the errors of junctors at the root.
+    fn composite(&mut self, at: &Location<'_>, detail: &str) {
+        let detail = format!("{} {detail}", go_quote(&at.to_string()));
+        self.push(FieldError::invalid(self.path(&Location::Root), "", detail), 0);
+    }
+
+    fn push(&mut self, error: FieldError, value_bytes: usize) {
+        self.steps += ERROR_STEPS + (error.detail.len() + value_bytes) / BYTES_PER_STEP;
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(error);
+        }
+    }
+
+    fn path(&self, at: &Location<'_>) -> FieldPath {
+        let base = match self.subject {
+            Subject::Object => return at.path(),
+            Subject::Status => FieldPath::new("status"),
+            Subject::Default(base) => base.path(),
+        };
+        match at {
+            Location::Root => base,
+            _ => base.child(&at.to_string()),
+        }
+    }
+}
