@@ -1,0 +1,254 @@
+//! The parser of client-go's JSONPath dialect (k8s.io/client-go/util/jsonpath).
+
+use serde_json::Value;
+
+pub(super) const BYTES_MAX: usize = 1024;
+/// Maximum nesting of brackets and filters.
+const DEPTH_MAX: usize = 8;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Path(pub(super) Vec<Step>);
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Step {
+    Field(String),
+    /// `.*`
+    Wildcard,
+    /// `..`
+    Descendants,
+    /// `[1]`
+    Index(i64),
+    /// `[1:5:2]` or `[*]`
+    Slice {
+        start: i64,
+        end: Option<i64>,
+        stride: i64,
+    },
+    /// `[0,2]` or `['a','b']`
+    Union(Vec<Path>),
+    /// `[?(@.a)]`
+    Exists(Path),
+    /// `[?(@.a == 1)]`. An unknown operator parses, and fails when it is evaluated.
+    Compare(Path, Option<Operator>, Path),
+    Literal(Value),
+    /// A bare word, which parses, and fails when it is evaluated.
+    Identifier,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Operator {
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+impl Path {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        if text.len() > BYTES_MAX {
+            return None;
+        }
+        Self::nested(text, 0)
+    }
+
+    pub(super) fn of_fields(names: &[&str]) -> Self {
+        Self(names.iter().map(|name| Step::Field(name.to_string())).collect())
+    }
+
+    fn nested(mut rest: &str, depth: usize) -> Option<Self> {
+        if depth > DEPTH_MAX {
+            return None;
+        }
+
+        let mut steps = Vec::new();
+        while let Some(first) = rest.chars().next() {
+            let after = &rest[first.len_utf8()..];
+            rest = match first {
+                // The path is a template without its outer braces. Only its first action yields the cell.
+                '}' => break,
+                ' ' | '@' | '$' => after,
+                '.' => dot(after, &mut steps)?,
+                '[' => match after.strip_prefix("?(") {
+                    Some(inside) => filter(inside, depth, &mut steps)?,
+                    None => {
+                        let (inside, after) = after.split_once(']')?;
+                        bracket(inside, depth, &mut steps)?;
+                        after
+                    }
+                },
+                '"' | '\'' => quoted(after, first, &mut steps)?,
+                '+' | '-' | '0'..='9' => number(rest, &mut steps)?,
+                _ if is_word(first) => {
+                    let (word, after) = rest.split_at(rest.find(is_terminator).unwrap_or(rest.len()));
+                    steps.push(
+                        word.parse()
+                            .map_or(Step::Identifier, |flag| Step::Literal(Value::Bool(flag))),
+                    );
+                    after
+                }
+                _ => return None,
+            };
+        }
+        Some(Self(steps))
+    }
+}
+
+fn is_word(character: char) -> bool {
+    character == '_' || character.is_alphanumeric()
+}
+
+fn is_terminator(character: char) -> bool {
+    " \t\r\n.,[]$@{}".contains(character)
+}
+
+// The following functions parse what follows the opening characters of a step, and return the remaining text.
+
+fn dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
+    if let Some(after) = rest.strip_prefix('.') {
+        if steps.last() == Some(&Step::Descendants) {
+            return None;
+        }
+        steps.push(Step::Descendants);
+        if !after.starts_with(is_word) {
+            return Some(after);
+        }
+        rest = after;
+    }
+
+    let mut is_escaped = false;
+    let end = rest.find(|character: char| {
+        let is_end = !is_escaped && is_terminator(character);
+        is_escaped = !is_escaped && character == '\\';
+        is_end
+    });
+    if is_escaped {
+        return None;
+    }
+
+    let (name, after) = rest.split_at(end.unwrap_or(rest.len()));
+    steps.push(match name {
+        "*" => Step::Wildcard,
+        name => Step::Field(name.replace('\\', "")),
+    });
+    Some(after)
+}
+
+fn bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()> {
+    if inside.contains(',') {
+        let branch = |part: &str| Path::nested(&format!("[{}]", part.trim_matches(' ')), depth + 1);
+        steps.push(Step::Union(inside.split(',').map(branch).collect::<Option<_>>()?));
+        return Some(());
+    }
+
+    // As in client-go, a dot in a quoted key separates fields unless it is escaped.
+    let key = inside.strip_prefix('\'').and_then(|key| key.strip_suffix('\''));
+    if let Some(key) = key.filter(|key| !key.contains('\'')) {
+        steps.extend(Path::nested(&format!(".{key}"), depth + 1)?.0);
+        return Some(());
+    }
+
+    let mut bounds = Vec::new();
+    for bound in if inside == "*" { ":" } else { inside }.split(':') {
+        bounds.push(match bound {
+            "" => None,
+            _ if bound.starts_with('+') => return None,
+            _ => Some(bound.parse::<i64>().ok()?),
+        });
+    }
+    let slice = |start: Option<i64>, end, stride: Option<i64>| Step::Slice {
+        start: start.unwrap_or(0),
+        end,
+        stride: stride.unwrap_or(1),
+    };
+    steps.push(match bounds[..] {
+        [index] => Step::Index(index.unwrap_or(0)),
+        [start, end] => slice(start, end, None),
+        [start, end, stride] => slice(start, end, stride),
+        _ => return None,
+    });
+    Some(())
+}
+
+fn filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a str> {
+    // client-go recognizes only the first quoted string of a filter.
+    let (mut quote, mut is_closed, mut previous) = (None, false, '(');
+    let end = rest.find(|character: char| {
+        match quote {
+            None if character == '"' || character == '\'' => quote = Some(character),
+            Some(quote) if character == quote && previous != '\\' => is_closed = true,
+            _ => {}
+        }
+        previous = character;
+        character == ')' && quote.is_some() == is_closed
+    })?;
+    let (inside, after) = rest.split_at(end);
+    let after = after.strip_prefix(")]")?;
+
+    let is_operator = |character: char| "!<>=".contains(character);
+    let (left, tail) = inside.split_at(inside.find(is_operator).unwrap_or(inside.len()));
+    if left.is_empty() || tail.is_empty() {
+        steps.push(Step::Exists(Path::nested(inside, depth + 1)?));
+        return Some(after);
+    }
+
+    let (operator, right) = tail.split_at(tail.find(|character| !is_operator(character))?);
+    let operator = match operator {
+        "==" => Some(Operator::Equal),
+        "!=" => Some(Operator::NotEqual),
+        "<" => Some(Operator::Less),
+        "<=" => Some(Operator::LessOrEqual),
+        ">" => Some(Operator::Greater),
+        ">=" => Some(Operator::GreaterOrEqual),
+        _ => None,
+    };
+    let (left, right) = (Path::nested(left, depth + 1)?, Path::nested(right, depth + 1)?);
+    steps.push(Step::Compare(left, operator, right));
+    Some(after)
+}
+
+/// A string with Go's escape sequences.
+fn quoted<'a>(rest: &'a str, quote: char, steps: &mut Vec<Step>) -> Option<&'a str> {
+    let mut text = String::new();
+    let mut characters = rest.chars();
+    loop {
+        let character = match characters.next()? {
+            '\n' => return None,
+            end if end == quote => break,
+            '\\' => escaped(&mut characters, quote)?,
+            other => other,
+        };
+        text.push(character);
+    }
+
+    steps.push(Step::Literal(text.into()));
+    Some(characters.as_str())
+}
+
+fn escaped(characters: &mut std::str::Chars<'_>, quote: char) -> Option<char> {
+    let from_letter = characters.as_str();
+    let (digits, radix, rest) = match characters.next()? {
+        'x' => (2, 16, characters.as_str()),
+        'u' => (4, 16, characters.as_str()),
+        'U' => (8, 16, characters.as_str()),
+        '0'..='3' => (3, 8, from_letter),
+        same if same == quote || same == '\\' => return Some(same),
+        letter => return "\x07\x08\x0c\n\r\t\x0b".chars().nth("abfnrtv".find(letter)?),
+    };
+
+    let (code, rest) = rest.split_at_checked(digits)?;
+    *characters = rest.chars();
+    char::from_u32(u32::from_str_radix(code, radix).ok()?)
+}
+
+fn number<'a>(rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
+    let unsigned = rest.strip_prefix(['+', '-']).unwrap_or(rest);
+    let after = unsigned.trim_start_matches(|character: char| character == '.' || character.is_ascii_digit());
+    let number = &rest[..rest.len() - after.len()];
+    steps.push(Step::Literal(match number.parse::<i64>() {
+        Ok(integer) => integer.into(),
+        Err(_) => number.parse::<f64>().ok()?.into(),
+    }));
+    Some(after)
+}

@@ -1,0 +1,21 @@
+//! CustomResourceDefinitions: their defaults, their validation, and the parsed form from which kinds are built.
+
+pub(crate) mod approval;
+mod client_config;
+pub(crate) mod conversion;
+mod defaults;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+mod parsed;
+mod pick;
+mod selectable;
+mod subschemas;
+mod validation;
+mod versions;
+
+pub use defaults::default;
+pub use parsed::{Definition, Names, Scale, Version, schema_of};
+pub use validation::{validate, warnings};
+
+#[cfg(test)]
+pub(crate) mod tests;

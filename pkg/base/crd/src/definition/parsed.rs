@@ -1,0 +1,264 @@
+//! A stored definition without its schemas.
+
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use svcnet_api::Fields;
+
+use super::pick::{Segment, pick};
+use crate::columns::Column;
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Definition {
+    /// `PLURAL.GROUP`
+    pub name: String,
+    pub uid: String,
+    pub generation: i64,
+    pub group: String,
+    pub namespaced: bool,
+    /// The requested names.
+    pub names: Names,
+    /// The names that do not conflict with another definition's. Only these are served.
+    pub accepted: Names,
+    pub is_established: bool,
+    /// Whether the definition has a deletion timestamp.
+    pub is_terminating: bool,
+    pub versions: Vec<Version>,
+    /// `spec.conversion.webhook`, if the strategy is `Webhook`.
+    pub conversion: Option<Value>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Names {
+    pub plural: String,
+    pub singular: String,
+    pub kind: String,
+    pub list_kind: String,
+    pub short_names: Vec<String>,
+    pub categories: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Version {
+    pub name: String,
+    pub served: bool,
+    pub storage: bool,
+    /// Whether the version has the `status` subresource.
+    pub status: bool,
+    /// The warning for clients of a deprecated version.
+    pub deprecation: Option<String>,
+    pub scale: Option<Scale>,
+    /// The columns after `Name`.
+    pub columns: Vec<Column>,
+    /// As in `spec.color`.
+    pub selectable_fields: Vec<String>,
+}
+
+/// The paths of the `scale` subresource, as in `.spec.replicas`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Scale {
+    pub spec_replicas_path: String,
+    pub status_replicas_path: String,
+    pub label_selector_path: Option<String>,
+}
+
+// The stored form. serde skips the fields that are not declared here.
+
+#[derive(Deserialize)]
+struct Stored {
+    metadata: StoredMetadata,
+    spec: StoredSpec,
+    #[serde(default)]
+    status: Value,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct StoredMetadata {
+    name: String,
+    uid: String,
+    generation: i64,
+    deletion_timestamp: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredSpec {
+    group: String,
+    scope: String,
+    names: Value,
+    conversion: Value,
+    versions: Vec<StoredVersion>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct StoredVersion {
+    name: String,
+    served: bool,
+    storage: bool,
+    deprecated: bool,
+    deprecation_warning: Option<String>,
+    subresources: Value,
+    additional_printer_columns: Value,
+    selectable_fields: Value,
+}
+
+impl Definition {
+    /// Parses the JSON of a valid definition.
+    pub fn parse(stored: &[u8]) -> Result<Self, String> {
+        let Stored {
+            metadata,
+            spec,
+            status,
+        } = decode(stored)?;
+        let versions = spec.versions.iter().map(|version| version.parse(&spec)).collect();
+        let is_webhook = spec.conversion["strategy"] == "Webhook";
+
+        Ok(Self {
+            name: metadata.name,
+            uid: metadata.uid,
+            generation: metadata.generation,
+            namespaced: spec.scope == "Namespaced",
+            names: Names::of(&spec.names),
+            accepted: Names::of(&status["acceptedNames"]),
+            is_established: is_established(&status),
+            is_terminating: metadata.deletion_timestamp.is_some(),
+            versions,
+            conversion: is_webhook.then(|| spec.conversion["webhook"].clone()),
+            group: spec.group,
+        })
+    }
+}
+
+/// The `openAPIV3Schema` of one version of a stored definition.
+pub fn schema_of(stored: &[u8], version: &str) -> Result<Value, String> {
+    let versions = decode(stored)?.spec.versions;
+    let index = versions.iter().position(|each| each.name == version);
+    let path = [
+        Segment::Key("spec"),
+        Segment::Key("versions"),
+        Segment::Index(index.ok_or_else(|| format!("the definition has no version {version}"))?),
+        Segment::Key("schema"),
+        Segment::Key("openAPIV3Schema"),
+    ];
+
+    match pick(stored, &path) {
+        Ok(Value::Null) => Err(format!("version {version} has no schema")),
+        Ok(schema) => Ok(schema),
+        Err(error) => Err(format!("cannot decode the schema of version {version}: {error}")),
+    }
+}
+
+fn decode(stored: &[u8]) -> Result<Stored, String> {
+    serde_json::from_slice(stored).map_err(|error| format!("cannot decode the definition: {error}"))
+}
+
+pub(super) fn is_established(status: &Value) -> bool {
+    let mut conditions = status.list("conditions").iter();
+    let established = conditions.find(|condition| condition["type"] == "Established");
+    established.is_some_and(|condition| condition["status"] == "True")
+}
+
+impl Names {
+    pub(crate) fn of(names: &Value) -> Self {
+        let texts = |field: &str| {
+            let items = names.list(field).iter();
+            items
+                .map(|item| item.as_str().unwrap_or_default().to_string())
+                .collect()
+        };
+        Self {
+            plural: names.text("plural").to_string(),
+            singular: names.text("singular").to_string(),
+            kind: names.text("kind").to_string(),
+            list_kind: names.text("listKind").to_string(),
+            short_names: texts("shortNames"),
+            categories: texts("categories"),
+        }
+    }
+
+    pub(crate) fn to_value(&self) -> Value {
+        let mut fields = Map::new();
+        fields.insert("plural".to_string(), self.plural.clone().into());
+        fields.insert("kind".to_string(), self.kind.clone().into());
+        for (field, name) in [("singular", &self.singular), ("listKind", &self.list_kind)] {
+            if !name.is_empty() {
+                fields.insert(field.to_string(), name.clone().into());
+            }
+        }
+        for (field, names) in [
+            ("shortNames", &self.short_names),
+            ("categories", &self.categories),
+        ] {
+            if !names.is_empty() {
+                fields.insert(field.to_string(), names.clone().into());
+            }
+        }
+        fields.into()
+    }
+}
+
+impl StoredVersion {
+    fn parse(&self, spec: &StoredSpec) -> Version {
+        let scale = &self.subresources["scale"];
+        let selector = Some(scale.text("labelSelectorPath")).filter(|path| !path.is_empty());
+        let scale = scale.is_object().then(|| Scale {
+            spec_replicas_path: scale.text("specReplicasPath").to_string(),
+            status_replicas_path: scale.text("statusReplicasPath").to_string(),
+            label_selector_path: selector.map(str::to_string),
+        });
+
+        // Like kube-apiserver, serve the columns before the first one whose path does not parse.
+        let columns = match self.additional_printer_columns.as_array() {
+            Some(columns) if !columns.is_empty() => columns.iter().map_while(Column::parse).collect(),
+            _ => vec![Column::age()],
+        };
+        let selectable = self.selectable_fields.as_array().into_iter().flatten();
+        let selectable = selectable.map(|field| field.text("jsonPath").trim_start_matches('.').to_string());
+
+        Version {
+            name: self.name.clone(),
+            served: self.served,
+            storage: self.storage,
+            status: self.subresources.has("status"),
+            deprecation: self.deprecated.then(|| self.deprecation(spec)),
+            scale,
+            columns,
+            selectable_fields: selectable.collect(),
+        }
+    }
+
+    fn deprecation(&self, spec: &StoredSpec) -> String {
+        if let Some(warning) = &self.deprecation_warning {
+            return warning.clone();
+        }
+
+        let (group, kind) = (&spec.group, spec.names.text("kind"));
+        let warning = format!("{group}/{} {kind} is deprecated", self.name);
+        let current = spec
+            .versions
+            .iter()
+            .filter(|other| other.served && !other.deprecated);
+        match current.max_by_key(|other| priority(&other.name)) {
+            Some(best) if priority(&best.name) > priority(&self.name) => {
+                format!("{warning}; use {group}/{} {kind}", best.name)
+            }
+            _ => warning,
+        }
+    }
+}
+
+/// Orders versions like Kubernetes: stable above beta above alpha, then by their numbers. Other names rank
+/// lowest, the alphabetically first of them highest.
+fn priority(name: &str) -> impl Ord {
+    let numbered = || {
+        let rest = name.strip_prefix('v')?;
+        let (stability, (major, minor)) = match (rest.split_once("alpha"), rest.split_once("beta")) {
+            (Some(numbers), _) => (0, numbers),
+            (_, Some(numbers)) => (1, numbers),
+            _ => (2, (rest, "0")),
+        };
+        Some((stability, major.parse::<u64>().ok()?, minor.parse::<u64>().ok()?))
+    };
+    (numbered(), std::cmp::Reverse(name))
+}

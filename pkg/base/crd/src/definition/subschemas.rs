@@ -1,0 +1,60 @@
+//! Traversal of the schemas that are nested in a schema.
+
+use serde_json::Value;
+
+/// Keywords whose value is a schema or a list of schemas.
+const DIRECT: [&str; 7] = [
+    "items",
+    "allOf",
+    "anyOf",
+    "oneOf",
+    "not",
+    "additionalProperties",
+    "additionalItems",
+];
+/// Keywords whose value is a map of schemas.
+const NAMED: [&str; 4] = ["properties", "patternProperties", "definitions", "dependencies"];
+
+/// A schema and all schemas in it, parents first.
+pub(super) fn all(schema: &Value) -> impl Iterator<Item = &Value> {
+    let mut pending = vec![schema];
+    std::iter::from_fn(move || {
+        let schema = pending.pop()?;
+        for (keyword, value) in schema.as_object().into_iter().flatten().rev() {
+            match value {
+                Value::Object(named) if NAMED.contains(&keyword.as_str()) => {
+                    pending.extend(named.values().rev())
+                }
+                Value::Array(items) if DIRECT.contains(&keyword.as_str()) => {
+                    pending.extend(items.iter().rev())
+                }
+                Value::Object(_) if DIRECT.contains(&keyword.as_str()) => pending.push(value),
+                _ => {}
+            }
+        }
+        Some(schema)
+    })
+}
+
+/// Calls `change` with a schema and all schemas in it, parents first.
+pub(super) fn change_all(schema: &mut Value, change: fn(&mut Value)) {
+    let mut pending = vec![schema];
+    while let Some(schema) = pending.pop() {
+        change(schema);
+        for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
+            if NAMED.contains(&keyword.as_str()) {
+                pending.extend(
+                    value
+                        .as_object_mut()
+                        .into_iter()
+                        .flat_map(|named| named.values_mut()),
+                );
+            } else if DIRECT.contains(&keyword.as_str()) {
+                match value {
+                    Value::Array(items) => pending.extend(items),
+                    value => pending.push(value),
+                }
+            }
+        }
+    }
+}

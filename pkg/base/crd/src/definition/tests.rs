@@ -1,0 +1,189 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::status;
+
+/// A valid definition with defaults.
+pub(crate) fn widgets() -> Value {
+    let schema = json!({"type": "object", "properties": {
+        "spec": {"type": "object", "properties": {"color": {"type": "string"}}},
+    }});
+    let mut definition = json!({
+        "metadata": {"name": "widgets.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": [
+                {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}},
+                {"name": "v1beta1", "served": true, "deprecated": true, "schema": {"openAPIV3Schema": schema}},
+            ],
+        },
+    });
+    default(&mut definition, None);
+    definition
+}
+
+pub(crate) fn established() -> Value {
+    let mut definition = widgets();
+    definition["status"] = status::desired(&definition, &[], "2030-01-01T00:00:00Z");
+    definition
+}
+
+pub(crate) fn parsed(definition: &Value) -> Definition {
+    Definition::parse(definition.to_string().as_bytes()).unwrap()
+}
+
+fn errors(mut new: Value, old: Option<&Value>) -> Vec<String> {
+    default(&mut new, old);
+    validate(&new, old).iter().map(ToString::to_string).collect()
+}
+
+fn paths(new: Value, old: Option<&Value>) -> Vec<String> {
+    let path = |error: &String| error.split(':').next().unwrap().to_string();
+    errors(new, old).iter().map(path).collect()
+}
+
+#[test]
+fn defaults_complete_the_names_and_drop_empty_values() {
+    let mut definition = widgets();
+    assert_eq!(errors(definition.clone(), None), [""; 0]);
+    assert_eq!(definition["spec"]["names"]["listKind"], "WidgetList");
+    assert_eq!(definition["spec"]["conversion"], json!({"strategy": "None"}));
+    assert_eq!(definition["status"]["storedVersions"], json!(["v1"]));
+
+    let schema = "/spec/versions/0/schema/openAPIV3Schema";
+    *definition.pointer_mut(schema).unwrap() =
+        json!({"required": [], "properties": {"a": {"nullable": false, "default": false, "minimum": 0}}});
+    default(&mut definition, None);
+    assert_eq!(
+        definition.pointer(schema),
+        Some(&json!({"properties": {"a": {"default": false, "minimum": 0}}}))
+    );
+}
+
+#[test]
+fn the_parsed_form_has_everything_but_the_schemas() {
+    let mut definition = established();
+    definition["spec"]["versions"][1]["schema"]["openAPIV3Schema"] = json!({"type": "object"});
+    definition["spec"]["versions"][0]["selectableFields"] = json!([{"jsonPath": ".spec.color"}]);
+    definition["spec"]["versions"][0]["additionalPrinterColumns"] = json!([{"name": "A", "jsonPath": ".a"}, {"name": "B", "jsonPath": ".b["}, {"name": "C", "jsonPath": ".c"}]);
+
+    let parsed = parsed(&definition);
+    assert!(parsed.is_established && parsed.namespaced && parsed.accepted == parsed.names);
+    let [v1, beta] = &parsed.versions[..] else {
+        panic!("{parsed:?}")
+    };
+    assert_eq!(v1.selectable_fields, ["spec.color"]);
+    assert_eq!((v1.columns.len(), beta.columns[0].name.as_str()), (1, "Age"));
+    let warning = "example.com/v1beta1 Widget is deprecated; use example.com/v1 Widget";
+    assert_eq!(beta.deprecation.as_deref(), Some(warning));
+
+    let stored = definition.to_string();
+    assert_eq!(
+        schema_of(stored.as_bytes(), "v1beta1"),
+        Ok(json!({"type": "object"}))
+    );
+    assert!(schema_of(stored.as_bytes(), "v2").is_err());
+    assert!(Definition::parse(&stored.as_bytes()[..40]).is_err());
+}
+
+#[test]
+fn errors_in_equal_parts_are_reported_once() {
+    let mut definition = widgets();
+    for index in 0..2 {
+        let version = &mut definition["spec"]["versions"][index];
+        version["schema"]["openAPIV3Schema"]["nullable"] = json!(true);
+        version["additionalPrinterColumns"] = json!([{"name": "A", "type": "string", "jsonPath": "a"}]);
+        version["selectableFields"] = json!([{"jsonPath": ".spec"}]);
+    }
+    definition["spec"]["versions"][1]["subresources"] = json!({"scale": {"specReplicasPath": ".spec.a"}});
+
+    assert_eq!(
+        paths(definition, None),
+        [
+            "spec.versions[1].subresources.scale.statusReplicasPath",
+            "spec.validation.openAPIV3Schema.nullable",
+            "spec.additionalPrinterColumns[0].JSONPath",
+            "spec.selectableFields[0].jsonPath",
+        ]
+    );
+}
+
+#[test]
+fn scope_and_kind_are_immutable_once_established() {
+    for (old, expected) in [
+        (widgets(), &[][..]),
+        (established(), &["spec.scope", "spec.names.kind"]),
+    ] {
+        let mut new = old.clone();
+        new["spec"]["scope"] = json!("Cluster");
+        new["spec"]["names"]["kind"] = json!("Other");
+        assert_eq!(paths(new, Some(&old)), expected);
+    }
+}
+
+#[test]
+fn a_stored_version_stays_until_a_status_update_removes_it() {
+    let first = established();
+    let mut second = first.clone();
+    second["spec"]["versions"][0]["storage"] = json!(false);
+    second["spec"]["versions"][1]["storage"] = json!(true);
+    default(&mut second, Some(&first));
+    assert_eq!(second["status"]["storedVersions"], json!(["v1", "v1beta1"]));
+
+    let without_v1 = |old: &Value| {
+        let mut new = old.clone();
+        new["spec"]["versions"].as_array_mut().unwrap().remove(0);
+        paths(new, Some(old))
+    };
+    assert_eq!(without_v1(&second), ["status.storedVersions[0]"]);
+
+    let mut migrated = second.clone();
+    migrated["status"]["storedVersions"] = json!(["v1beta1"]);
+    assert_eq!(errors(migrated.clone(), Some(&second)), [""; 0]);
+    assert_eq!(without_v1(&migrated), [""; 0]);
+}
+
+#[test]
+fn a_placeholder_ca_bundle_is_rejected_only_in_an_established_definition() {
+    let old = established();
+    let mut new = old.clone();
+    new["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+        "conversionReviewVersions": ["v1"],
+        "clientConfig": {"caBundle": "Cg==", "service": {"name": "a", "namespace": "b", "path": "/convert"}},
+    }});
+    assert_eq!(errors(new.clone(), None), [""; 0]);
+    assert_eq!(
+        paths(new, Some(&old)),
+        ["spec.conversion.webhookClientConfig.caBundle"]
+    );
+}
+
+#[test]
+fn long_lists_yield_one_error() {
+    for (pointer, field) in [
+        ("/spec", "versions"),
+        ("/spec/names", "shortNames"),
+        ("/spec/versions/0", "additionalPrinterColumns"),
+        ("/spec/versions/0", "selectableFields"),
+    ] {
+        let mut definition = widgets();
+        definition.pointer_mut(pointer).unwrap()[field] = vec![json!({}); 10_000].into();
+        let errors = errors(definition, None);
+        assert!(
+            errors.len() == 1 && errors[0].contains("Too many: 10000"),
+            "{field}: {errors:?}"
+        );
+    }
+}
+
+#[test]
+fn only_new_unrecognized_formats_are_reported() {
+    let mut definition = widgets();
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = json!({
+        "a": {"type": "string", "format": "date-time"},
+        "b": {"type": "array", "items": {"type": "string", "format": "color"}},
+        "c": {"type": "integer", "format": "int32"},
+    });
+    assert_eq!(warnings(&definition, None), ["unrecognized format \"color\""]);
+    assert_eq!(warnings(&definition, Some(&definition)), [""; 0]);
+}

@@ -1,0 +1,337 @@
+//! The validation of `spec.versions`.
+//!
+//! kube-apiserver validates an internal type, in which a field that is equal in all versions has moved to `spec`.
+//! It reports errors in such a field once, under that path, and so does this module.
+
+use serde_json::Value;
+use svcnet_api::{FieldError, FieldPath, Fields, names};
+
+use super::selectable;
+use crate::columns::PATH_BYTES_MAX;
+use crate::schema;
+
+/// Limits that Kubernetes lacks. Popular charts have up to a dozen versions and 20 columns.
+const VERSIONS_MAX: usize = 64;
+const COLUMNS_MAX: usize = 128;
+/// Kubernetes allows 8 distinct fields. This bounds the errors that a longer list yields.
+const SELECTABLE_MAX: usize = 128;
+/// Scaling creates the objects along its path, and they must stay within the nesting that JSON parsers accept.
+const SCALE_DEPTH_MAX: usize = 32;
+
+const WARNING_BYTES_MAX: usize = 256;
+const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
+const COLUMN_FORMATS: [&str; 8] = [
+    "byte",
+    "date",
+    "date-time",
+    "double",
+    "float",
+    "int32",
+    "int64",
+    "password",
+];
+
+/// The fields that move to `spec`, in the order of their errors.
+#[derive(Clone, Copy, PartialEq)]
+enum Part {
+    Schema,
+    Subresources,
+    Columns,
+    Selectable,
+}
+
+const PARTS: [Part; 4] = [Part::Schema, Part::Subresources, Part::Columns, Part::Selectable];
+
+impl Part {
+    fn field(self) -> &'static str {
+        match self {
+            Self::Schema => "schema",
+            Self::Subresources => "subresources",
+            Self::Columns => "additionalPrinterColumns",
+            Self::Selectable => "selectableFields",
+        }
+    }
+}
+
+pub(super) struct Versions<'a> {
+    all: &'a [Value],
+    old: &'a [Value],
+    /// The parts that are equal in all versions.
+    shared: Vec<Part>,
+}
+
+impl<'a> Versions<'a> {
+    pub(super) fn of(spec: &'a Value, old: Option<&'a Value>) -> Result<Self, FieldError> {
+        let all = spec.list("versions");
+        if all.len() > VERSIONS_MAX {
+            return Err(FieldError::too_many(
+                FieldPath::new("spec.versions"),
+                all.len(),
+                VERSIONS_MAX,
+            ));
+        }
+
+        let is_shared = |part: &Part| {
+            all.windows(2)
+                .all(|pair| pair[0][part.field()] == pair[1][part.field()])
+        };
+        Ok(Self {
+            all,
+            old: old.map_or(&[], |old| old["spec"].list("versions")),
+            shared: PARTS.into_iter().filter(is_shared).collect(),
+        })
+    }
+
+    /// The schemas, a shared one only once.
+    pub(super) fn schemas(&self) -> impl Iterator<Item = &'a Value> + use<'a> {
+        let count = if self.shared.contains(&Part::Schema) {
+            1
+        } else {
+            self.all.len()
+        };
+        self.all.iter().take(count).map(schema_of)
+    }
+
+    pub(super) fn require_schemas(&self, errors: &mut Vec<FieldError>) {
+        for (index, version) in self.all.iter().enumerate() {
+            if schema_of(version).is_null() {
+                let path = FieldPath::new("spec.versions").index(index);
+                errors.push(FieldError::required(path.child("schema.openAPIV3Schema"), ""));
+            }
+        }
+    }
+
+    /// Validates what differs between the versions.
+    pub(super) fn validate_each(&self, errors: &mut Vec<FieldError>) {
+        let list = FieldPath::new("spec.versions");
+        for (index, version) in self.all.iter().enumerate() {
+            let path = list.index(index);
+            validate_name(version.text("name"), path.child("name"), errors);
+            if let Some(warning) = version["deprecationWarning"].as_str() {
+                for problem in warning_problems(warning, version.flag("deprecated")) {
+                    errors.push(FieldError::invalid(
+                        path.child("deprecationWarning"),
+                        warning,
+                        problem,
+                    ));
+                }
+            }
+            for part in PARTS.into_iter().filter(|part| !self.shared.contains(part)) {
+                self.validate_part(part, version, &path.child(part.field()), errors);
+            }
+        }
+
+        // kube-apiserver prints the complete versions as the value, with their schemas.
+        let names: Vec<&str> = self.all.iter().map(|version| version.text("name")).collect();
+        let mut invalid = |detail| {
+            errors.push(FieldError::invalid_struct(
+                list.clone(),
+                Value::from(&names[..]).to_string(),
+                detail,
+            ))
+        };
+        if names
+            .iter()
+            .enumerate()
+            .any(|(index, name)| names[..index].contains(name))
+        {
+            invalid("must contain unique version names");
+        }
+        if self.all.iter().filter(|version| version.flag("storage")).count() != 1 {
+            invalid("must have exactly one version marked as storage version");
+        }
+        if let Some(first) = names.first().filter(|name| !name.is_empty()) {
+            validate_name(first, FieldPath::new("spec.version"), errors);
+        }
+    }
+
+    /// Validates what is equal in all versions.
+    pub(super) fn validate_shared(&self, errors: &mut Vec<FieldError>) {
+        let Some(version) = self.all.first() else {
+            return;
+        };
+        for &part in &self.shared {
+            let field = if part == Part::Schema {
+                "validation"
+            } else {
+                part.field()
+            };
+            self.validate_part(part, version, &FieldPath::new("spec").child(field), errors);
+        }
+    }
+
+    fn validate_part(&self, part: Part, version: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+        let items = version.list(part.field());
+        match part {
+            Part::Schema => self.validate_schema(version, &path.child("openAPIV3Schema"), errors),
+            Part::Subresources => {
+                validate_scale(&version["subresources"]["scale"], &path.child("scale"), errors)
+            }
+            Part::Columns if items.len() > COLUMNS_MAX => {
+                errors.push(FieldError::too_many(path.clone(), items.len(), COLUMNS_MAX));
+            }
+            Part::Columns => {
+                for (index, column) in items.iter().enumerate() {
+                    validate_column(column, &path.index(index), errors);
+                }
+            }
+            Part::Selectable if items.is_empty() => {}
+            Part::Selectable if items.len() > SELECTABLE_MAX => {
+                errors.push(FieldError::too_many(path.clone(), items.len(), SELECTABLE_MAX));
+            }
+            Part::Selectable => self.validate_selectable(version, path, errors),
+        }
+    }
+
+    fn validate_schema(&self, version: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+        let schema = schema_of(version);
+        if schema.is_null() {
+            return;
+        }
+        let has_status = if self.shared.contains(&Part::Schema) {
+            self.all.iter().any(has_status)
+        } else {
+            has_status(version)
+        };
+
+        // A stored schema has passed the check, which compiles all of its rules.
+        let old = self.old.iter().find(|old| old["name"] == version["name"]);
+        if old.is_some_and(|old| schema_of(old) == schema && (self::has_status(old) || !has_status)) {
+            return;
+        }
+        errors.extend(schema::check(schema, old.map(schema_of), path, has_status));
+    }
+
+    /// Kubernetes looks for the schema in the place to which the fields have moved, so it rejects equal fields
+    /// with different schemas, and the reverse.
+    fn validate_selectable(&self, version: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+        let is_shared = self.shared.contains(&Part::Selectable);
+        let schema = schema_of(version);
+        if !schema.is_null() && is_shared == self.shared.contains(&Part::Schema) {
+            selectable::validate(version.list("selectableFields"), schema, path, errors);
+            return;
+        }
+
+        let detail = if is_shared {
+            "may only be set when validations.schema is included"
+        } else {
+            "may only be set when `version.schema.openAPIV3Schema` is not included"
+        };
+        errors.push(FieldError::invalid(path.clone(), "", detail));
+    }
+}
+
+fn schema_of(version: &Value) -> &Value {
+    &version["schema"]["openAPIV3Schema"]
+}
+
+fn has_status(version: &Value) -> bool {
+    version["subresources"].has("status")
+}
+
+pub(super) fn validate_name(name: &str, path: FieldPath, errors: &mut Vec<FieldError>) {
+    let problems = names::dns_label_1035(name);
+    if !problems.is_empty() {
+        errors.push(FieldError::invalid(path, name, problems.join(",")));
+    }
+}
+
+fn warning_problems(warning: &str, is_deprecated: bool) -> Vec<String> {
+    if !is_deprecated {
+        return vec!["can only be set for deprecated versions".to_string()];
+    }
+
+    let mut problems = Vec::new();
+    if warning.len() > WARNING_BYTES_MAX {
+        problems.push(format!("must be <= {WARNING_BYTES_MAX} characters long"));
+    }
+    if warning.is_empty() {
+        problems.push("must not be an empty string".to_string());
+    }
+    let is_unprintable = |character: char| {
+        let is_format = matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
+        character.is_control() || is_format || character.is_whitespace() && character != ' '
+    };
+    if let Some(index) = warning.find(is_unprintable) {
+        problems.push(format!(
+            "must only contain printable UTF-8 characters; non-printable character found at index {index}"
+        ));
+    }
+    problems
+}
+
+fn validate_scale(scale: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+    if scale.is_null() {
+        return;
+    }
+
+    for (field, prefixes, place) in [
+        ("specReplicasPath", &[".spec."][..], ".spec"),
+        ("statusReplicasPath", &[".status."], ".status"),
+        (
+            "labelSelectorPath",
+            &[".spec.", ".status."],
+            "either .spec or .status",
+        ),
+    ] {
+        let (text, path) = (scale.text(field), path.child(field));
+        if text.is_empty() && field == "labelSelectorPath" {
+            continue;
+        }
+        if let Some(error) = json_path_error(text, &path) {
+            errors.push(error);
+        } else if !prefixes.iter().any(|prefix| text.starts_with(prefix)) {
+            errors.push(FieldError::invalid(
+                path,
+                text,
+                format!("should be a json path under {place}"),
+            ));
+        } else if text.matches('.').count() > SCALE_DEPTH_MAX {
+            let detail = format!("must have at most {SCALE_DEPTH_MAX} segments");
+            errors.push(FieldError::invalid(path, text, detail));
+        }
+    }
+}
+
+fn validate_column(column: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+    if column.text("name").is_empty() {
+        errors.push(FieldError::required(path.child("name"), ""));
+    }
+
+    let one_of = |known: &[&str]| format!("must be one of {}", known.join(","));
+    let (type_, format) = (column.text("type"), column.text("format"));
+    if type_.is_empty() {
+        errors.push(FieldError::required(path.child("type"), one_of(&COLUMN_TYPES)));
+    } else if !COLUMN_TYPES.contains(&type_) {
+        errors.push(FieldError::invalid(
+            path.child("type"),
+            type_,
+            one_of(&COLUMN_TYPES),
+        ));
+    }
+    if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
+        errors.push(FieldError::invalid(
+            path.child("format"),
+            format,
+            one_of(&COLUMN_FORMATS),
+        ));
+    }
+
+    errors.extend(json_path_error(column.text("jsonPath"), &path.child("JSONPath")));
+}
+
+fn json_path_error(text: &str, path: &FieldPath) -> Option<FieldError> {
+    if text.is_empty() {
+        Some(FieldError::required(path.clone(), ""))
+    } else if text.len() > PATH_BYTES_MAX {
+        Some(FieldError::too_long(path.clone(), PATH_BYTES_MAX))
+    } else if !text.starts_with('.') {
+        Some(FieldError::invalid(
+            path.clone(),
+            text,
+            "must be a simple json path starting with .",
+        ))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,254 @@
+//! The status of a definition: its accepted names and its conditions.
+
+use serde_json::{Value, json};
+use svcnet_api::Fields;
+
+use crate::definition::approval::Approval;
+use crate::definition::conversion::ca_bundle_error;
+use crate::definition::{Definition, Names};
+
+/// The complete status that a definition should have. `others_of_group` are the other definitions of its group,
+/// whose accepted names are taken. `now` is an RFC 3339 timestamp, for conditions whose status changes.
+///
+/// Conditions of other types and `storedVersions` are kept. Applied to its own result, it changes nothing.
+pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -> Value {
+    let mut status = definition["status"].as_object().cloned().unwrap_or_default();
+    let mut conditions = Conditions {
+        all: definition["status"].list("conditions").to_vec(),
+        now,
+    };
+
+    if let Some((approval, message)) = Approval::of(definition) {
+        let reason = match approval {
+            Approval::Approved => "ApprovedAnnotation",
+            Approval::Bypassed => "UnapprovedAnnotation",
+            Approval::Missing => "MissingAnnotation",
+            Approval::Invalid => "InvalidAnnotation",
+        };
+        let holds = approval == Approval::Approved;
+        conditions.set("KubernetesAPIApprovalPolicyConformant", holds, reason, &message);
+    }
+
+    let mut accepted = Names::of(&definition["status"]["acceptedNames"]);
+    let conflict = accept(
+        &Names::of(&definition["spec"]["names"]),
+        &mut accepted,
+        others_of_group,
+    );
+    match &conflict {
+        Some((reason, message)) => conditions.set("NamesAccepted", false, reason, message),
+        None => conditions.set("NamesAccepted", true, "NoConflicts", "no conflicts found"),
+    }
+
+    // An established definition stays established, under the names that it has.
+    if !conditions.holds("Established") {
+        let (holds, reason, message) = if conflict.is_some() {
+            (false, "NotAccepted", "not all names are accepted")
+        } else if ca_bundle_error(&definition["spec"]).is_some() {
+            (
+                false,
+                "InvalidCABundle",
+                "The conversion webhook CABundle is invalid",
+            )
+        } else {
+            (
+                true,
+                "InitialNamesAccepted",
+                "the initial names have been accepted",
+            )
+        };
+        conditions.set("Established", holds, reason, message);
+    }
+
+    let metadata = &definition["metadata"];
+    if metadata.has("deletionTimestamp") {
+        let (holds, reason, message) = if metadata
+            .list("finalizers")
+            .iter()
+            .any(|name| name == CLEANUP_FINALIZER)
+        {
+            (
+                true,
+                "InstanceDeletionInProgress",
+                "CustomResource deletion is in progress",
+            )
+        } else if conditions.holds("Established") {
+            (false, "InstanceDeletionCompleted", "removed all instances")
+        } else {
+            (false, "NeverEstablished", "resource was never established")
+        };
+        conditions.set("Terminating", holds, reason, message);
+    }
+
+    status.insert("acceptedNames".to_string(), accepted.to_value());
+    status.insert("conditions".to_string(), conditions.all.into());
+    status.into()
+}
+
+/// The finalizer that keeps a definition until its objects are deleted.
+pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+
+/// Accepts the requested names that are free. Returns the reason and message of the last conflict.
+fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Option<(&'static str, String)> {
+    let is_resource_taken = |name: &String| {
+        let mut taken = others.iter().map(|other| &other.accepted);
+        taken
+            .any(|taken| taken.plural == *name || taken.singular == *name || taken.short_names.contains(name))
+    };
+    let is_kind_taken = |name: &String| {
+        let mut taken = others.iter().map(|other| &other.accepted);
+        taken.any(|taken| taken.kind == *name || taken.list_kind == *name)
+    };
+    let in_use = |name: &String| format!("\"{name}\" is already in use");
+    let mut conflict = None;
+
+    for (reason, requested, accepted) in [
+        ("PluralConflict", &requested.plural, &mut accepted.plural),
+        ("SingularConflict", &requested.singular, &mut accepted.singular),
+    ] {
+        if requested != accepted && is_resource_taken(requested) {
+            conflict = Some((reason, in_use(requested)));
+        } else {
+            accepted.clone_from(requested);
+        }
+    }
+
+    let mut problems: Vec<String> = Vec::new();
+    for name in &requested.short_names {
+        if !accepted.short_names.contains(name)
+            && is_resource_taken(name)
+            && !problems.contains(&in_use(name))
+        {
+            problems.push(in_use(name));
+        }
+    }
+    match &problems[..] {
+        [] => accepted.short_names.clone_from(&requested.short_names),
+        [one] => conflict = Some(("ShortNamesConflict", one.clone())),
+        many => conflict = Some(("ShortNamesConflict", format!("[{}]", many.join(", ")))),
+    }
+
+    for (reason, requested, accepted) in [
+        ("KindConflict", &requested.kind, &mut accepted.kind),
+        ("ListKindConflict", &requested.list_kind, &mut accepted.list_kind),
+    ] {
+        if requested != accepted && is_kind_taken(requested) {
+            conflict = Some((reason, in_use(requested)));
+        } else {
+            accepted.clone_from(requested);
+        }
+    }
+
+    accepted.categories.clone_from(&requested.categories);
+    conflict
+}
+
+struct Conditions<'a> {
+    all: Vec<Value>,
+    now: &'a str,
+}
+
+impl Conditions<'_> {
+    fn holds(&self, type_: &str) -> bool {
+        let condition = self.all.iter().find(|condition| condition["type"] == type_);
+        condition.is_some_and(|condition| condition["status"] == "True")
+    }
+
+    fn set(&mut self, type_: &str, holds: bool, reason: &str, message: &str) {
+        let status = if holds { "True" } else { "False" };
+        let mut condition = json!({
+            "type": type_, "status": status, "reason": reason, "message": message, "lastTransitionTime": self.now,
+        });
+
+        let Some(existing) = self.all.iter_mut().find(|existing| existing["type"] == type_) else {
+            self.all.push(condition);
+            return;
+        };
+        if existing["status"] == status && existing.has("lastTransitionTime") {
+            condition["lastTransitionTime"] = existing["lastTransitionTime"].take();
+        }
+        *existing = condition;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::tests::{established, parsed, widgets};
+
+    fn reasons(status: &Value) -> Vec<String> {
+        let describe =
+            |condition: &Value| format!("{} {}", condition.text("reason"), condition.text("status"));
+        status.list("conditions").iter().map(describe).collect()
+    }
+
+    #[test]
+    fn free_names_are_accepted_and_the_status_converges() {
+        let definition = established();
+        assert_eq!(
+            reasons(&definition["status"]),
+            ["NoConflicts True", "InitialNamesAccepted True"]
+        );
+        assert_eq!(definition["status"]["acceptedNames"], definition["spec"]["names"]);
+        assert_eq!(desired(&definition, &[], "later"), definition["status"]);
+    }
+
+    #[test]
+    fn a_conflict_lasts_until_the_other_definition_is_gone() {
+        let mut second = widgets();
+        second["spec"]["names"] =
+            json!({"plural": "others", "singular": "other", "kind": "Widget", "listKind": "L"});
+        second["status"] = desired(&second, &[&parsed(&established())], "first");
+        assert_eq!(
+            reasons(&second["status"]),
+            ["KindConflict False", "NotAccepted False"]
+        );
+        assert_eq!(
+            second["status"]["conditions"][0]["message"],
+            "\"Widget\" is already in use"
+        );
+        assert_eq!(second["status"]["acceptedNames"]["kind"], "");
+
+        let status = desired(&second, &[], "later");
+        assert_eq!(
+            reasons(&status),
+            ["NoConflicts True", "InitialNamesAccepted True"]
+        );
+        assert_eq!(status["conditions"][1]["lastTransitionTime"], "later");
+    }
+
+    #[test]
+    fn an_established_definition_keeps_its_names_in_a_conflict() {
+        let mut other = parsed(&established());
+        other.accepted.short_names = vec!["a".to_string(), "b".to_string()];
+        let mut definition = established();
+        definition["spec"]["names"]["shortNames"] = json!(["a", "b", "c"]);
+
+        let status = desired(&definition, &[&other], "later");
+        assert_eq!(
+            reasons(&status),
+            ["ShortNamesConflict False", "InitialNamesAccepted True"]
+        );
+        assert_eq!(status["acceptedNames"], definition["status"]["acceptedNames"]);
+    }
+
+    #[test]
+    fn approval_ca_bundle_and_deletion_have_conditions() {
+        let mut definition = widgets();
+        definition["spec"]["group"] = json!("example.k8s.io");
+        definition["spec"]["conversion"] = json!({"webhook": {"clientConfig": {"caBundle": "Cg=="}}});
+        definition["metadata"] = json!({
+            "annotations": {"api-approved.kubernetes.io": "https://example.com/1"},
+            "deletionTimestamp": "now", "finalizers": [CLEANUP_FINALIZER],
+        });
+        assert_eq!(
+            reasons(&desired(&definition, &[], "now")),
+            [
+                "ApprovedAnnotation True",
+                "NoConflicts True",
+                "InvalidCABundle False",
+                "InstanceDeletionInProgress True"
+            ]
+        );
+    }
+}
