@@ -5,11 +5,13 @@ mod backends;
 mod change;
 mod cni;
 mod cpu;
+mod custom;
 mod dns;
 #[allow(clippy::unwrap_used, clippy::expect_used, reason = "shared with tests")]
 #[path = "../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;
 mod ingress;
+mod kube_apiserver;
 mod lab;
 mod lab_pods;
 mod memory;
@@ -78,6 +80,8 @@ enum What {
         #[arg(long, default_value_t = 240)]
         peer_seconds_max: u64,
     },
+    /// Custom resources against kube-apiserver with etcd, which must be on the PATH.
+    Custom(custom::Plan),
     /// DNS answers per second against NSD, which must be installed.
     Dns {
         /// Rounds; each measures both, one after the other.
@@ -240,6 +244,7 @@ fn main() -> anyhow::Result<()> {
                 peer_timeout: Duration::from_secs(peer_seconds_max),
             },
         ),
+        What::Custom(plan) => custom::measure(&plan),
         What::Dns {
             runs,
             services,

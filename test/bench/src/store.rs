@@ -52,7 +52,7 @@ pub(crate) fn measure(plan: &Plan) -> Result<()> {
 }
 
 /// `svcnet apiserver` in a directory of its own.
-struct Server {
+pub(crate) struct Server {
     child: Child,
     kubeconfig: PathBuf,
     _directory: tempfile::TempDir,
@@ -66,7 +66,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    async fn start() -> Result<Self> {
+    pub(crate) async fn start() -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let port = port::reserve()?;
         let kubeconfig = directory.path().join("kubeconfig.yaml");
@@ -113,12 +113,16 @@ impl Server {
         }
     }
 
-    async fn client(&self) -> Result<kube::Client> {
+    pub(crate) async fn client(&self) -> Result<kube::Client> {
         Ok(connect::client(&self.kubeconfig).await?)
     }
 
-    fn resident_mb(&self) -> Result<f64> {
+    pub(crate) fn resident_mb(&self) -> Result<f64> {
         resident_mb(self.child.id())
+    }
+
+    pub(crate) fn peak_mb(&self) -> Result<f64> {
+        peak_mb(self.child.id())
     }
 }
 
@@ -229,7 +233,7 @@ async fn large_list(plan: &Plan) -> Result<()> {
         bytes = drain(&client, "/api/v1/services").await?;
         seconds.push(begun.elapsed().as_secs_f64());
     }
-    let most = peak_mb(server.child.id())?;
+    let most = server.peak_mb()?;
     row(
         &format!(
             "listing {} Services: time; bytes; memory of the server before, and the most it ever was",
@@ -261,7 +265,7 @@ async fn fill(client: &kube::Client, services: u32) -> Result<()> {
     Ok(())
 }
 
-async fn drain(client: &kube::Client, path: &str) -> Result<usize> {
+pub(crate) async fn drain(client: &kube::Client, path: &str) -> Result<usize> {
     let answer = client.send(http::Request::get(path).body(Body::empty())?).await?;
     ensure!(answer.status().is_success(), "{}", answer.status());
     let mut body = answer.into_body();

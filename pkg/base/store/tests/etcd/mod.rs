@@ -61,6 +61,10 @@ impl Etcd {
         self.child.wait().unwrap();
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     fn log(&self) -> String {
         fs::read_to_string(self.file("log")).unwrap_or_default()
     }
