@@ -253,7 +253,7 @@ async fn post(client: &Client, path: &str, object: &Value) -> Result<()> {
 async fn send(client: &Client, request: http::Request<Body>) -> Result<(http::StatusCode, String)> {
     let (head, body) = client.send(request).await?.into_parts();
     let body = body.collect().await?.to_bytes();
-    let message = if head.status.is_success() { &[] } else { &body[..] };
+    let message: &[u8] = if head.status.is_success() { b"" } else { &body };
     Ok((head.status, String::from_utf8_lossy(message).into_owned()))
 }
 

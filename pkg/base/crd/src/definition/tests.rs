@@ -181,9 +181,9 @@ fn only_new_unrecognized_formats_are_reported() {
     let mut definition = widgets();
     definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = json!({
         "a": {"type": "string", "format": "date-time"},
-        "b": {"type": "array", "items": {"type": "string", "format": "color"}},
+        "b": {"type": "array", "items": {"type": "string", "format": "k8s-short-name"}},
         "c": {"type": "integer", "format": "int32"},
     });
-    assert_eq!(warnings(&definition, None), ["unrecognized format \"color\""]);
+    assert_eq!(warnings(&definition, None), ["unrecognized format \"k8s-short-name\""]);
     assert_eq!(warnings(&definition, Some(&definition)), [""; 0]);
 }

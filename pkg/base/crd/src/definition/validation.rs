@@ -9,15 +9,12 @@ use super::defaults::is_status_update;
 use super::parsed::{Names, is_established};
 use super::versions::{Versions, validate_name};
 use super::{approval, conversion, subschemas};
+use crate::schema::is_validated_format;
 
 /// Maximum number of short names, of categories and of stored versions. Kubernetes has no limit.
 const NAMES_MAX: usize = 128;
 /// Warnings are response headers, whose size clients limit.
 const WARNINGS_MAX: usize = 64;
-
-/// The formats of strings that Kubernetes validates, without dashes.
-const FORMATS: &str = "bsonobjectid uri email hostname ipv4 ipv6 cidr mac uuid uuid3 uuid4 uuid5 isbn isbn10 \
-    isbn13 creditcard ssn hexcolor rgbcolor byte password date duration datetime k8sshortname k8slongname";
 
 /// Validates a definition with defaults, on creation, update or status update. Of the metadata, it checks only
 /// what is specific to definitions.
@@ -81,10 +78,7 @@ pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn unrecognized_formats(definition: &Value) -> Vec<&str> {
-    let is_recognized = |format: &str| {
-        let normalized = format.replace('-', "");
-        format.is_empty() || FORMATS.split(' ').any(|known| known == normalized)
-    };
+    let is_recognized = |format: &str| format.is_empty() || is_validated_format(format);
     let mut formats = Vec::new();
     for version in definition["spec"].list("versions") {
         for schema in subschemas::all(&version["schema"]["openAPIV3Schema"]) {

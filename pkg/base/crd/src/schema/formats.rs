@@ -54,6 +54,10 @@ impl Format {
     }
 }
 
+pub(crate) fn is_validated_format(name: &str) -> bool {
+    Format::named(name).is_some()
+}
+
 fn is_hex(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

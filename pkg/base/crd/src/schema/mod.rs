@@ -26,6 +26,7 @@ use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath};
 
 pub use check::check;
+pub(crate) use formats::is_validated_format;
 pub use node::Node;
 
 use report::{Location, Report};
