@@ -346,7 +346,7 @@ impl<'a> Range<'a> {
     }
 }
 
-fn literal_value<'a>(literal: &Literal) -> Value<'a> {
+pub(crate) fn literal_value<'a>(literal: &Literal) -> Value<'a> {
     match literal {
         Literal::Null => Value::Null,
         Literal::Bool(value) => Value::Bool(*value),

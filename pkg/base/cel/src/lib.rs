@@ -36,6 +36,8 @@ mod escape;
 mod estimate;
 mod eval;
 mod functions;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod library;
 mod pattern;
 mod program;

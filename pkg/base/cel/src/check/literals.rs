@@ -1,7 +1,9 @@
 //! What Kubernetes requires of literals in an expression whose types are correct.
 
 use crate::error::{ISSUES_MAX, Issue};
+use crate::eval::literal_value;
 use crate::functions::{Function, Library};
+use crate::library;
 use crate::pattern::Pattern;
 use crate::scalar::{self, Piece, Timestamp};
 use crate::syntax::{Expr, Kind, Literal};
@@ -80,6 +82,13 @@ impl Validator {
             (Function::ToTimestamp, Literal::String(text)) if Timestamp::parse(text).is_none() => "timestamp",
             (Function::ToTimestamp, Literal::Int(seconds)) if Timestamp::from_seconds(*seconds).is_none() => {
                 "timestamp"
+            }
+            // cel-go converts constants in advance, and rejects the expression if that fails.
+            (Function::ToBool | Function::ToDouble | Function::ToInt | Function::ToUint, _) => {
+                if let Err(error) = library::convert(function, &literal_value(literal)) {
+                    self.report(argument, error.to_string());
+                }
+                return;
             }
             _ => return,
         };

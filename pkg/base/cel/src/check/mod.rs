@@ -206,6 +206,7 @@ impl Checker<'_> {
             is_member,
             updates_accumulator,
             is_free: false,
+            result: result.clone().unwrap_or(Type::Error),
             overloads,
             pattern: None,
         }));

@@ -39,7 +39,8 @@ impl Context {
         }
 
         self.meter.work(TIME_ZONE_WORK)?;
-        let Some(zone) = (self.find_zone)(name) else {
+        let local = (name == "Local").then(TimeZone::system);
+        let Some(zone) = local.or_else(|| (self.find_zone)(name)) else {
             fail!("unknown time zone {name}")
         };
         self.zones.truncate(CACHED_MAX - 1);

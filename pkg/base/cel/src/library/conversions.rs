@@ -6,7 +6,7 @@ use crate::functions::Function as F;
 use crate::scalar::{self, SECOND, Timestamp};
 use crate::value::{Extension, Value};
 
-pub(super) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
+pub(crate) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
     use Value::{Bool, Bytes, Double, Duration, Int, String, Uint};
 
     let in_range = |converted: Option<Value<'a>>, name: &str| {

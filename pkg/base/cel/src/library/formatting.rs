@@ -164,10 +164,7 @@ fn decimal(verb: char, precision: usize, value: f64) -> String {
             .bytes()
             .filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth((digit - b'0').into()))
             .collect();
-        return format!(
-            "{:>precision$}",
-            format!("{sign}{mantissa}\u{202f}×\u{202f}10{minus}{raised}")
-        );
+        return format!("{:>precision$}", format!("{sign}{mantissa}×10{minus}{raised}"));
     }
 
     let mut text = format!("{:.precision$}", value.abs());

@@ -8,6 +8,7 @@ use super::operators::{arithmetic, contains};
 use crate::budget::{Meter, scaled};
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
+use crate::types::{ListKind, Type};
 use crate::value::{List, Value, equal, order};
 
 pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
@@ -46,7 +47,7 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
             List::value(list.to_vec(meter)?.into_iter().rev().collect())
         }
         (F::Distinct, []) => {
-            let mut distinct = List::build(Vec::new(), &crate::types::ListKind::Atomic)?;
+            let mut distinct = List::build(Vec::new(), &ListKind::Atomic)?;
             for item in list.to_vec(meter)? {
                 if !contains(&distinct, &item, meter)? {
                     distinct.push(item, meter)?;
@@ -60,6 +61,16 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
             Ok((!has_item(other, list, false, meter)? && !has_item(list, other, false, meter)?).into())
         }
         _ => Err(EvalError::no_overload()),
+    }
+}
+
+/// The sum of an empty list.
+pub(super) fn zero<'a>(checked: &Type) -> Value<'a> {
+    match checked {
+        Type::Uint => Value::Uint(0),
+        Type::Double => Value::Double(0.0),
+        Type::Duration => Value::Duration(0),
+        _ => Value::Int(0),
     }
 }
 
@@ -101,7 +112,6 @@ fn reduce<'a>(function: F, list: &List<'a>, meter: &mut Meter) -> Result<Value<'
     if list.is_empty() {
         return match function {
             F::IsSorted => Ok(true.into()),
-            F::Sum => Ok(Value::Int(0)),
             _ => fail!(
                 "{} called on empty list",
                 if function == F::Min { "min" } else { "max" }

@@ -14,6 +14,7 @@ mod strings;
 
 pub(crate) use access::{accumulate, build_list, build_map, select};
 pub(crate) use context::{Context, TimeZones};
+pub(crate) use conversions::convert;
 
 use crate::error::Result;
 use crate::functions::{Function, Library};
@@ -34,6 +35,9 @@ pub(crate) fn call<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Conte
             formatting::format(template, values, meter)
         }
         (Library::String, [Value::String(text), rest @ ..]) => strings::call(function, text, rest, meter),
+        (Library::List, [Value::List(list)]) if function == Function::Sum && list.is_empty() => {
+            Ok(lists::zero(&call.result))
+        }
         (Library::String | Library::List, _) => lists::call(function, arguments, meter),
         (Library::Regex, _) => strings::search(call, arguments, context),
         (Library::Url, _) => kubernetes::url(function, arguments, meter),

@@ -86,7 +86,12 @@ fn parse_cidr(text: &str) -> Result<IpNet> {
             (Err(_), _) => format!("ParseAddr({}): unable to parse IP", quote(address)),
             (Ok(address), Ok(length)) if length.to_string() == bits => {
                 match IpNet::new(address, length.try_into().unwrap_or(u8::MAX)) {
-                    Ok(network) => return unmapped(address, text).map(|_| network),
+                    Ok(network) => {
+                        return match unmapped(address, text) {
+                            Ok(_) => Ok(network),
+                            Err(error) => fail!("{PREFIX}: {error}"),
+                        };
+                    }
                     Err(_) => "prefix length out of range".to_owned(),
                 }
             }

@@ -154,9 +154,10 @@ impl Quantity {
     }
 
     pub(crate) fn as_float(&self) -> f64 {
-        format!("{}e-{PLACES}", self.decimal(0))
-            .parse()
-            .unwrap_or(f64::NAN)
+        // Kubernetes multiplies in floating point, so that 0.3 becomes 0.30000000000000004.
+        let scale = self.scale.unwrap_or(-(PLACES as i32));
+        let number = |text: String| text.parse().unwrap_or(f64::NAN);
+        number(self.decimal((scale + PLACES as i32) as usize)) * number(format!("1e{scale}"))
     }
 
     /// The signed digits, without the `dropped` least significant ones.

@@ -206,6 +206,10 @@ impl<'s> Parser<'s> {
         let is_map = closing == "}";
         let offset = self.advance();
         let (mut operands, mut optional) = (Vec::new(), Vec::new());
+        // The grammar allows a trailing comma even without items.
+        if self.peek(1).text == closing {
+            self.accept(",");
+        }
         while self.peek(0).text != closing {
             optional.push(self.accept("?"));
             operands.push(*self.expression()?);

@@ -85,6 +85,8 @@ pub(crate) struct Call {
     pub(crate) updates_accumulator: bool,
     /// The conversion of a constant.
     pub(crate) is_free: bool,
+    /// The checked type of the result.
+    pub(crate) result: Type,
     /// Those that the types of the operands allow.
     pub(crate) overloads: Vec<Overload>,
     /// The compiled regular expression, if it is a literal.

@@ -1,0 +1,39 @@
+//! The body of the fuzz target `cel`.
+
+use crate::{Budget, Env, Pattern, Type, Value};
+
+/// Small enough for thousands of runs per second.
+const BUDGET: u64 = 20_000;
+
+/// Compiles the input as a regular expression and as an expression, and evaluates it. Nothing may panic or hang, and a
+/// second evaluation must have the same result and cost.
+pub fn expression(data: &[u8]) {
+    let Ok(source) = str::from_utf8(data) else { return };
+    if let Ok(pattern) = Pattern::new(source) {
+        pattern.is_match(source);
+    }
+
+    let Ok(program) = Env::kubernetes().variable("self", Type::Dyn).compile(source) else {
+        return;
+    };
+    let object = serde_json::json!({"name": "wéb", "count": 3, "ratio": 0.5, "tags": ["a", "b"], "labels": {"a": null}});
+    let run = || {
+        let mut budget = Budget::new(BUDGET);
+        let result = program.eval(&[("self", Value::json(&object))], &mut budget);
+        (format!("{result:?}"), budget.remaining())
+    };
+    assert_eq!(run(), run());
+}
+
+#[cfg(test)]
+mod tests {
+    include!(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../fuzz/over_seeds.rs"
+    ));
+
+    #[test]
+    fn seeds_pass() {
+        over_seeds("cel", super::expression);
+    }
+}

@@ -1,0 +1,123 @@
+//! Hostile expressions. A test's thread has 2 MB of stack, like those of the server.
+
+use crate::fixture::evaluate;
+
+const COST_LIMIT: &str = "actual cost limit exceeded";
+
+#[track_caller]
+fn assert_fails(source: &str, expected: &str) {
+    let outcome = evaluate(source);
+    assert!(
+        outcome.as_ref().is_err_and(|error| error.contains(expected)),
+        "{source:.100}: {:.200}",
+        format!("{outcome:?}")
+    );
+}
+
+/// Applies `step` to `x` repeatedly, and then evaluates `end`.
+fn iterated(start: &str, step: &str, count: usize, end: &str) -> String {
+    format!(
+        "[{start}]{}.all(x, {end})",
+        format!(".map(x, {step})").repeat(count)
+    )
+}
+
+#[test]
+fn nesting_is_limited() {
+    for (before, after) in [
+        ("(", ")"),
+        ("[", "]"),
+        ("{1:", "}"),
+        ("dyn(", ")"),
+        ("-(", ")"),
+        ("true?1:", ""),
+        ("", "+1"),
+        ("", ".a"),
+        ("[0][", "]"),
+        ("1+(", ")"),
+        ("[1].all(x,", ")"),
+        ("[1].map(x,", ")[0]"),
+        ("[1].sortBy(x,", ")[0]"),
+        ("optional.of(1).optMap(x,", ").value()"),
+    ] {
+        let nested = |depth: usize| format!("{}dyn(0){}", before.repeat(depth), after.repeat(depth));
+        // Near the limits, any outcome but a stack overflow is acceptable.
+        for depth in [40, 49, 60, 82, 122, 245] {
+            drop(evaluate(&nested(depth)));
+        }
+        assert_fails(&nested(2000), "recursion");
+    }
+
+    assert_eq!(evaluate(&format!("0{}", "+1".repeat(245))).unwrap(), "245");
+    assert_fails(
+        &iterated("dyn(1)", "dyn([x])", 100, "x == x"),
+        "nested too deeply",
+    );
+}
+
+#[test]
+fn long_expressions_are_accepted_up_to_a_limit() {
+    for source in [
+        format!("true{}", "&&true".repeat(16_000)),
+        format!("{}true", "!".repeat(99_000)),
+        format!("size([{}]) == 40000", "1,".repeat(40_000)),
+        format!("size('{}') == 99000", "é".repeat(99_000)),
+    ] {
+        assert_eq!(evaluate(&source).unwrap(), "true");
+    }
+
+    assert_fails(&" ".repeat(100_001), "code point size exceeds limit");
+    assert_fails(&"9".repeat(99_000), "invalid int literal");
+    assert_fails("quantity('1e2000000000')", "too many digits");
+    assert!(evaluate(&format!("[{}]", "a,".repeat(40_000))).unwrap_err().len() < 10_000);
+}
+
+#[test]
+fn types_cannot_grow_exponentially() {
+    assert_fails(&iterated("1", "{x: x}", 60, "true"), "too complex a type");
+}
+
+#[test]
+fn time_and_memory_are_limited() {
+    for source in [
+        "lists.range(5000000)".to_owned(),
+        "lists.range(2000).all(a, lists.range(2000).all(b, true)) || true".to_owned(),
+        "lists.range(1000).distinct()".to_owned(),
+        iterated("'ab'", "x + x", 60, "true"),
+        iterated("b'ab'", "x + x", 60, "true"),
+        iterated("[1]", "x + x", 60, "true"),
+        iterated("'aaaa'", "x.replace('a', x)", 10, "true"),
+        iterated("'aaaa'", "x.split('').join(x)", 10, "true"),
+        iterated("'ab'", "'%s%s'.format([x, x])", 60, "true"),
+        // These share their halves, and cost almost nothing in Kubernetes' units.
+        iterated("dyn(1)", "dyn([x, x])", 50, "x == x"),
+        iterated("dyn(1)", "dyn([x, x])", 50, "'%s'.format([x]) == ''"),
+        iterated("dyn(1)", "dyn([x, x])", 50, "x.flatten(99) == []"),
+    ] {
+        assert_fails(&source, COST_LIMIT);
+    }
+    assert_fails("lists.range(9223372036854775807)", "running out of cost budget");
+}
+
+#[test]
+fn regular_expressions_are_limited() {
+    assert_eq!(
+        evaluate(&format!("'{}!'.matches('^(a+)+$')", "a".repeat(5000))).unwrap(),
+        "false"
+    );
+
+    for pattern in [
+        "((a{1000}){1000}){1000}".to_owned(),
+        r"\pL".repeat(10_000),
+        format!("{}a{}", "(".repeat(20_000), ")*".repeat(20_000)),
+        format!("{}a{}", "(".repeat(200), ")*".repeat(200)),
+    ] {
+        assert_fails(&format!("'a'.matches(r'{pattern}')"), "invalid matches argument");
+    }
+
+    assert_fails(
+        &iterated("'ab'", "x + x", 18, "x.matches('[ab]{1000}c')"),
+        COST_LIMIT,
+    );
+    assert_fails("lists.range(9000).all(i, !'a'.matches(string(i)))", COST_LIMIT);
+}
