@@ -39,6 +39,11 @@ GROUP_VERSIONS = {
     ("events.k8s.io", "v1"): ("io.k8s.api.events.v1.", ["Event"]),
     ("apiextensions.k8s.io", "v1"): ("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.", [
         "CustomResourceDefinition"]),
+    ("admissionregistration.k8s.io", "v1"): ("io.k8s.api.admissionregistration.v1.", [
+        "MutatingWebhookConfiguration", "ValidatingWebhookConfiguration", "ValidatingAdmissionPolicy",
+        "ValidatingAdmissionPolicyBinding"]),
+    ("apiregistration.k8s.io", "v1"): ("io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.", ["APIService"]),
+    ("certificates.k8s.io", "v1"): ("io.k8s.api.certificates.v1.", ["CertificateSigningRequest"]),
     ("networking.k8s.io", "v1"): ("io.k8s.api.networking.v1.", [
         "NetworkPolicy", "Ingress", "IngressClass", "ServiceCIDR", "IPAddress"]),
     ("node.k8s.io", "v1"): ("io.k8s.api.node.v1.", ["RuntimeClass"]),
@@ -88,8 +93,6 @@ GATEWAY_RETRY = {
 }
 INT_OR_STRING = "io.k8s.apimachinery.pkg.util.intstr.IntOrString"
 QUANTITY = "io.k8s.apimachinery.pkg.api.resource.Quantity"
-# This recursive schema is long, and svcnet stores no CustomResourceDefinition.
-SCHEMA_OF_SCHEMAS = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps"
 
 
 def metallb(service, crate):
@@ -219,7 +222,8 @@ def rust_type(types, rust):
 
 def references(node, found):
     if isinstance(node, dict):
-        if "$ref" in node:
+        # JSONSchemaProps has a property with this name.
+        if isinstance(node.get("$ref"), str):
             found.add(node["$ref"].rsplit("/", 1)[-1])
         for child in node.values():
             references(child, found)
@@ -304,10 +308,6 @@ def main():
     definitions = json.loads(kubernetes.read_text())["$defs"]
     service = definitions["io.k8s.api.core.v1.Service"]
     definitions |= metallb(service, crates[0]) | gateway(service, crates[1])
-    definitions[SCHEMA_OF_SCHEMAS] = {
-        "type": "object", "x-kubernetes-preserve-unknown-fields": True,
-        "description": definitions[SCHEMA_OF_SCHEMAS]["description"],
-    }
     different = []
     for name, text in files(definitions).items():
         path = pathlib.Path(__file__).with_name(name)

@@ -5,6 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
+use super::definition::{self, Union};
 use super::model::{SchemaNode, Type};
 use crate::kind::Kind;
 use crate::types::{QuantityError, canonical_quantity};
@@ -44,6 +45,7 @@ pub fn check(kind: &Kind, object: &Value) -> Check {
         struct_name: "",
         fields: Vec::new(),
         path: String::new(),
+        is_in_union: false,
         found: Check::default(),
     };
     if let Some(root) = SchemaNode::root(kind) {
@@ -63,7 +65,8 @@ pub fn prune(kind: &Kind, object: &mut Value) {
 
 fn prune_value(value: &mut Value, schema: SchemaNode) {
     match (value, schema.type_()) {
-        (_, Type::Any) => {}
+        (value, Type::Any) => prune_union(value, schema),
+        (Value::Number(number), Type::Number) => *number = definition::as_float64(number),
         (value, Type::Quantity) => {
             if let Ok(canonical) = quantity(value) {
                 *value = canonical.into();
@@ -77,7 +80,7 @@ fn prune_value(value: &mut Value, schema: SchemaNode) {
                 *value = zero(child.type_());
             }
             prune_value(value, child);
-            !value.is_null()
+            !value.is_null() && !definition::omits(schema, name, value)
         }),
         (Value::Array(items), _) => {
             if let Some(schema) = schema.items() {
@@ -90,6 +93,27 @@ fn prune_value(value: &mut Value, schema: SchemaNode) {
             }
         }
         _ => {}
+    }
+}
+
+/// Go decodes a value that is no member of the union like a missing one.
+fn prune_union(value: &mut Value, schema: SchemaNode) {
+    let Some((union, member)) = Union::of(schema) else {
+        return;
+    };
+    match (union, value) {
+        (_, value @ Value::Object(_)) => prune_value(value, member),
+        (Union::OrBool, Value::Bool(_)) => {}
+        (Union::OrStringArray, Value::Array(names)) if !names.is_empty() => {}
+        (Union::OrArray, Value::Array(items)) if !items.is_empty() => {
+            for item in items {
+                if item.is_null() {
+                    *item = zero(Type::Object);
+                }
+                prune_value(item, member);
+            }
+        }
+        (_, value) => *value = Value::Null,
     }
 }
 
@@ -145,17 +169,26 @@ struct SchemaChecker {
     struct_name: &'static str,
     fields: Vec<String>,
     path: String,
+    /// Unions have their own decoders, which report no unknown fields and no inner path.
+    is_in_union: bool,
     found: Check,
 }
 
 impl SchemaChecker {
     fn value(&mut self, value: &Value, schema: SchemaNode) {
         match (schema.type_(), value) {
-            (Type::Any, _)
-            | (_, Value::Null)
+            (_, Value::Null)
             | (Type::String | Type::IntOrString, Value::String(_))
             | (Type::Number, Value::Number(_))
             | (Type::Boolean, Value::Bool(_)) => {}
+            (Type::Any, value) => self.union(value, schema),
+            (Type::Object, Value::Object(fields)) if self.is_in_union => {
+                for (name, value) in fields {
+                    if let Some(child) = schema.property(name) {
+                        self.value(value, child);
+                    }
+                }
+            }
             (Type::Object, Value::Object(fields)) => {
                 let outside = std::mem::replace(&mut self.struct_name, schema.struct_name());
                 for (name, value) in fields {
@@ -196,6 +229,29 @@ impl SchemaChecker {
             (Type::Int64, Value::Number(n)) if n.is_i64() => {}
             (_, value) => self.mismatch(value, schema),
         }
+    }
+
+    fn union(&mut self, value: &Value, schema: SchemaNode) {
+        let Some((union, member)) = Union::of(schema) else {
+            return;
+        };
+
+        let outside = std::mem::replace(&mut self.is_in_union, true);
+        match (union, value) {
+            (_, Value::Object(_)) => self.value(value, member),
+            (Union::OrArray, Value::Array(items)) => items.iter().for_each(|item| self.value(item, member)),
+            (Union::OrStringArray, Value::Array(_)) => {
+                // `required` is a list of strings too.
+                if let Some(names) = member.property("required") {
+                    self.value(value, names);
+                }
+            }
+            (Union::OrBool, value) if !value.is_boolean() => {
+                self.fail("boolean or JSON schema expected".to_string());
+            }
+            _ => {}
+        }
+        self.is_in_union = outside;
     }
 
     fn step(&mut self, step: &str, value: &Value, schema: SchemaNode) {

@@ -11,9 +11,12 @@ use crate::kind::Kind;
 
 /// By Go struct, the fields that are neither pointers nor omitted when empty. Not listed are `spec` and
 /// `status`, the required fields of a status, and those that have defaults or that validation requires.
-const NEVER_OMITTED: [(&str, &[&str]); 11] = [
+const NEVER_OMITTED: [(&str, &[&str]); 14] = [
+    ("APIServiceSpec", &["groupPriorityMinimum", "versionPriority"]),
     ("ContainerStatus", &["lastState", "state"]),
     ("ControllerRevision", &["revision"]),
+    ("CustomResourceDefinitionStatus", &["acceptedNames"]),
+    ("CustomResourceDefinitionVersion", &["served", "storage"]),
     ("Endpoint", &["conditions"]),
     (
         "Event",
@@ -34,8 +37,14 @@ const NEVER_OMITTED: [(&str, &[&str]); 11] = [
 ];
 
 /// Structs that are left unchanged. Controllers hash the JSON of templates, so a new field would replace all
-/// pods.
-const UNTOUCHED: [&str; 4] = ["JobTemplateSpec", "ObjectMeta", "PodSpec", "PodTemplateSpec"];
+/// pods. Schemas are large, and have nothing to complete.
+const UNTOUCHED: [&str; 5] = [
+    "JSONSchemaProps",
+    "JobTemplateSpec",
+    "ObjectMeta",
+    "PodSpec",
+    "PodTemplateSpec",
+];
 
 /// Adds the fields that Go never omits, and converts times to UTC with Go's precision. Returns whether the
 /// object has changed.

@@ -8,6 +8,7 @@ mod check;
 mod complete;
 mod custom;
 mod decode;
+mod definition;
 mod model;
 mod openapi;
 
@@ -48,7 +49,7 @@ macro_rules! source {
 
 const GATEWAY: Source = source!("gateway.networking.k8s.io", "v1", "gateway.networking.k8s.io.v1");
 
-static SOURCES: [Source; 21] = [
+static SOURCES: [Source; 24] = [
     source!("", "v1", "core.v1"),
     source!("discovery.k8s.io", "v1", "discovery.k8s.io.v1"),
     source!("coordination.k8s.io", "v1", "coordination.k8s.io.v1"),
@@ -64,6 +65,13 @@ static SOURCES: [Source; 21] = [
     source!("rbac.authorization.k8s.io", "v1", "rbac.authorization.k8s.io.v1"),
     source!("scheduling.k8s.io", "v1", "scheduling.k8s.io.v1"),
     source!("apiextensions.k8s.io", "v1", "apiextensions.k8s.io.v1"),
+    source!(
+        "admissionregistration.k8s.io",
+        "v1",
+        "admissionregistration.k8s.io.v1"
+    ),
+    source!("apiregistration.k8s.io", "v1", "apiregistration.k8s.io.v1"),
+    source!("certificates.k8s.io", "v1", "certificates.k8s.io.v1"),
     source!("metallb.io", "v1beta1", "metallb.io.v1beta1"),
     GATEWAY,
     GATEWAY.older("v1beta1"),

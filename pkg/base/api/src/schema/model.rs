@@ -9,6 +9,9 @@ use serde::Deserialize;
 use super::SOURCES;
 use crate::kind::Kind;
 
+/// The definition of a schema in a CustomResourceDefinition, and the start of the names of its unions.
+const SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+
 /// The schema of a value within an object.
 #[derive(Clone, Copy)]
 pub struct SchemaNode {
@@ -60,7 +63,7 @@ struct Node {
     package: Box<str>,
     /// Sorted by name.
     properties: Box<[(Box<str>, SchemaUse)]>,
-    /// The items of a list or the values of a map.
+    /// The items of a list, the values of a map, or the schema that a union may hold.
     inner: Option<SchemaUse>,
     /// `x-kubernetes-map-type` of a definition, which applies to all its uses.
     atomic_map: bool,
@@ -86,6 +89,12 @@ impl SchemaNode {
         Some(Self { slot, ..self })
     }
 
+    /// The fields of an object, by name.
+    pub fn properties(self) -> impl Iterator<Item = (&'static str, Self)> {
+        let properties = self.node().into_iter().flat_map(|node| &node.properties);
+        properties.map(move |(name, slot)| (&**name, Self { slot, ..self }))
+    }
+
     /// The names of the required fields.
     pub(super) fn required(self) -> impl Iterator<Item = &'static str> {
         let properties = self.node().into_iter().flat_map(|node| &node.properties);
@@ -102,6 +111,11 @@ impl SchemaNode {
     /// The values of a map.
     pub fn additional_properties(self) -> Option<Self> {
         self.inner(Type::Map)
+    }
+
+    /// The schema that a union such as `JSONSchemaPropsOrBool` may hold.
+    pub(super) fn union_member(self) -> Option<Self> {
+        self.inner(Type::Any)
     }
 
     fn inner(self, type_: Type) -> Option<Self> {
@@ -159,7 +173,7 @@ impl SchemaNode {
     }
 
     /// The Go struct, as in `ServicePort`. Empty for other types.
-    pub(super) fn struct_name(self) -> &'static str {
+    pub fn struct_name(self) -> &'static str {
         self.node().map_or("", |n| &n.name)
     }
 
@@ -279,6 +293,20 @@ impl Builder {
             atomic_map: raw.map_type.as_deref() == Some("atomic"),
             ..self.node(raw)
         };
+
+        // The documents describe neither the members of a union nor that a struct has no fields.
+        if name
+            .strip_prefix(SCHEMA_PROPS)
+            .is_some_and(|rest| rest.starts_with("Or"))
+        {
+            let node = self.named(SCHEMA_PROPS);
+            self.nodes[at].inner = Some(SchemaUse {
+                node,
+                ..SchemaUse::default()
+            });
+        } else if name.ends_with(".CustomResourceSubresourceStatus") {
+            self.nodes[at].type_ = Type::Object;
+        }
     }
 
     fn finish(mut self) -> Model {

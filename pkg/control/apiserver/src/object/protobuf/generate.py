@@ -29,6 +29,10 @@ FILES = {
     "scheduling": "api/scheduling/v1/mod.rs",
     "authentication": "api/authentication/v1/mod.rs",
     "authorization": "api/authorization/v1/mod.rs",
+    "admissionregistration": "api/admissionregistration/v1/mod.rs",
+    "certificates": "api/certificates/v1/mod.rs",
+    "apiextensions": "apiextensions_apiserver/pkg/apis/apiextensions/v1/mod.rs",
+    "apiregistration": "kube_aggregator/pkg/apis/apiregistration/v1/mod.rs",
     "meta": "apimachinery/pkg/apis/meta/v1/mod.rs",
 }
 ROOTS = [
@@ -44,9 +48,12 @@ ROOTS = [
     "autoscaling.HorizontalPodAutoscaler", "scale.HorizontalPodAutoscaler", "scale.Scale", "PodTemplate",
     "rbac.Role", "rbac.RoleBinding", "rbac.ClusterRole",
     "rbac.ClusterRoleBinding", "scheduling.PriorityClass", "storage.StorageClass",
+    "admissionregistration.MutatingWebhookConfiguration", "admissionregistration.ValidatingWebhookConfiguration",
+    "admissionregistration.ValidatingAdmissionPolicy", "admissionregistration.ValidatingAdmissionPolicyBinding",
+    "apiextensions.CustomResourceDefinition", "apiregistration.APIService", "certificates.CertificateSigningRequest",
 ]
 SCALARS = {"string", "int32", "int64", "bool", "bytes", "double"}
-SPECIAL = {"Time", "MicroTime", "IntOrString", "Quantity", "FieldsV1", "RawExtension", "ExtraValue"}
+SPECIAL = {"Time", "MicroTime", "IntOrString", "Quantity", "FieldsV1", "RawExtension", "ExtraValue", "Json"}
 # Go encodes a field that is no pointer even if it is zero. These are the ones whose zero its JSON omits (`omitempty` in the types.go of
 # k8s.io/api). Any other zero or `false` was set by the client, and says something else than its absence.
 OMITTED = {
@@ -72,6 +79,14 @@ OMITTED = {
     "batch.JobStatus": "active succeeded failed", "policy.PodDisruptionBudgetStatus": "observedGeneration",
     "autoscaling.HorizontalPodAutoscalerStatus": "currentReplicas", "scale.ScaleSpec": "replicas",
     "scheduling.PriorityClass": "globalDefault",
+    "admissionregistration.ValidatingAdmissionPolicyStatus": "observedGeneration",
+    "admissionregistration.WebhookClientConfig": "caBundle", "apiextensions.WebhookClientConfig": "caBundle",
+    "apiextensions.CustomResourceDefinitionSpec": "preserveUnknownFields",
+    "apiextensions.CustomResourceDefinitionVersion": "deprecated", "apiextensions.CustomResourceColumnDefinition": "priority",
+    "apiextensions.JsonSchemaProps":
+        "exclusiveMaximum exclusiveMinimum uniqueItems nullable x-kubernetes-embedded-resource x-kubernetes-int-or-string",
+    "apiregistration.APIServiceSpec": "caBundle insecureSkipTLSVerify",
+    "certificates.CertificateSigningRequestStatus": "certificate",
     "GcePersistentDiskVolumeSource": "partition readOnly", "AwsElasticBlockStoreVolumeSource": "partition readOnly",
     "IscsiVolumeSource": "readOnly chapAuthDiscovery chapAuthSession", "ScaleIoVolumeSource": "sslEnabled readOnly",
     **{f"{source}VolumeSource": "readOnly" for source in (
@@ -80,13 +95,25 @@ OMITTED = {
 }
 # Texts are the other way round: an empty one is as good as none, except for these pointers.
 KEPT = {"storageClassName", "volumeAttributesClassName", "apiGroup"}
+KEPT_IN = {
+    **{f"admissionregistration.{kind}Webhook": "failurePolicy matchPolicy sideEffects reinvocationPolicy"
+       for kind in ("Mutating", "Validating")},
+    **{f"{group}.{message}": field for group in ("admissionregistration", "apiextensions")
+       for message, field in (("WebhookClientConfig", "url"), ("ServiceReference", "path"))},
+    "admissionregistration.Rule": "scope", "admissionregistration.MatchResources": "matchPolicy",
+    "admissionregistration.ValidatingAdmissionPolicySpec": "failurePolicy", "admissionregistration.Validation": "reason",
+    "admissionregistration.ParamRef": "parameterNotFoundAction",
+    "apiextensions.CustomResourceDefinitionVersion": "deprecationWarning", "apiextensions.ValidationRule": "reason",
+    "apiextensions.CustomResourceSubresourceScale": "labelSelectorPath",
+    "apiextensions.JsonSchemaProps": "$ref x-kubernetes-list-type x-kubernetes-map-type",
+}
 
 
 def structs(path):
     """Each message of a file: name -> [(field, kind, tag, rust type)]."""
     text = re.sub(r"^\s*//.*\n", "", path.read_text(), flags=re.M)
     found = {}
-    for name, body in re.findall(r"pub struct (\w+) \{\n(.*?)\n\}", text, flags=re.S):
+    for name, body in re.findall(r"pub struct (\w+) \{(?:\}|\n(.*?)\n\})", text, flags=re.S):
         fields = re.findall(r'#\[prost\((.*?)\)\]\s*pub (?:r#)?(\w+):\s*(.*?),?\s*(?=#\[prost|\Z)', body, flags=re.S)
         found[name] = [(field, attribute, " ".join(kind.split())) for attribute, field, kind in fields]
     return found
@@ -96,10 +123,12 @@ def main():
     source = pathlib.Path(sys.argv[1])
     messages = {group: structs(source / path) for group, path in FILES.items()}
     schemas = {}
-    for path in OPENAPI.glob("*.json"):
+    for path in sorted(OPENAPI.glob("*.json")):
         for name, schema in json.loads(path.read_text()).items():
-            schemas.setdefault(name, {p.lower(): p for p in schema.get("properties", {})})
-    anywhere = {lower: name for schema in schemas.values() for lower, name in schema.items()}
+            # Unions such as JSONSchemaPropsOrBool have no properties in JSON.
+            if "properties" in schema:
+                schemas.setdefault(name, {re.sub(r"\W", "", p.lower()): p for p in schema["properties"]})
+    anywhere = {lower: name for schema in schemas.values() for lower, name in schema.items() if name.isalnum()}
 
     def schema_of(group, name):
         ending = {"": "core.v1.", "discovery": "discovery.v1.", "coordination": "coordination.v1.",
@@ -160,10 +189,10 @@ def main():
                 kind = "[]" + kind
             if json_name in OMITTED.get(full, "").split():
                 kind += "?"
-            elif kind == "string" and json_name in KEPT:
+            elif kind == "string" and (json_name in KEPT or json_name in KEPT_IN.get(full, "").split()):
                 kind += "!"
             parts.append(f"{tag}:{json_name}:{kind}")
-        lines.append(f"{full} {' '.join(parts)}")
+        lines.append(f"{full} {' '.join(parts)}".rstrip())
     print("\n".join(lines))
 
 

@@ -18,8 +18,9 @@ use table::{Field, Type};
 
 /// Start of every body.
 const MAGIC: &[u8] = b"k8s\0";
-/// Limit on nested messages. The deepest in Kubernetes has about ten levels.
-const DEPTH_MAX: usize = 40;
+/// Limit on nested messages. Only the schemas of custom resources are recursive, with one message for each
+/// level of objects and two for each level of lists.
+const DEPTH_MAX: usize = 100;
 
 /// Decodes a body into the object that its client would have sent as JSON. Fails with 400 for a malformed
 /// body, and with 415 for kinds that `messages.txt` lacks.
@@ -153,13 +154,18 @@ fn map_entry(type_: Type, content: Content<'_>, depth: usize) -> Result<(String,
         }
         Ok(())
     })?;
-    Ok((key, value.unwrap_or_else(|| Value::String(String::new()))))
+    let value = match (value, type_) {
+        (Some(value), _) => value,
+        (None, Type::Message(_) | Type::Texts) => value_to_json(type_, Content::Bytes(&[]), depth)?,
+        (None, _) => Value::String(String::new()),
+    };
+    Ok((key, value))
 }
 
 fn value_to_json(type_: Type, content: Content<'_>, depth: usize) -> Result<Value, ApiError> {
     Ok(match (type_, content) {
         (Type::Message(name), Content::Bytes(bytes)) => {
-            Value::Object(message_to_json(table::message(name), bytes, depth + 1)?)
+            json_form(name, message_to_json(table::message(name), bytes, depth + 1)?)
         }
         (Type::String, Content::Bytes(bytes)) => scalar::text(bytes)?.into(),
         (Type::Bytes, Content::Bytes(bytes)) => scalar::base64(bytes),
@@ -171,9 +177,21 @@ fn value_to_json(type_: Type, content: Content<'_>, depth: usize) -> Result<Valu
         (Type::Texts, Content::Bytes(bytes)) => scalar::texts(bytes)?,
         (Type::Int32 | Type::Int64, Content::Varint(bits)) => bits.cast_signed().into(),
         (Type::Bool, Content::Varint(bits)) => (bits != 0).into(),
-        (Type::Double, Content::Fixed64(bits)) => f64::from_bits(bits).into(),
+        (Type::Double, Content::Fixed64(bits)) => scalar::double(bits)?,
         _ => return Err(malformed("a field has the wrong wire type")),
     })
+}
+
+/// The unions in the schemas of custom resources are one of their members in JSON.
+fn json_form(message: &str, mut fields: Map<String, Value>) -> Value {
+    let (members, absent) = match message {
+        "apiextensions.JsonSchemaPropsOrArray" => (["jSonSchemas", "schema"], Value::Null),
+        "apiextensions.JsonSchemaPropsOrBool" => (["schema", "allows"], Value::Bool(false)),
+        "apiextensions.JsonSchemaPropsOrStringArray" => (["property", "schema"], Value::Null),
+        _ => return Value::Object(fields),
+    };
+    let member = members.into_iter().find_map(|name| fields.remove(name));
+    member.unwrap_or(absent)
 }
 
 fn is_empty(value: &Value) -> bool {

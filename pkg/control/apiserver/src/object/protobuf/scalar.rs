@@ -15,6 +15,13 @@ pub(super) fn base64(bytes: &[u8]) -> Value {
     base64::engine::general_purpose::STANDARD.encode(bytes).into()
 }
 
+pub(super) fn double(bits: u64) -> Result<Value, ApiError> {
+    let number = serde_json::Number::from_f64(f64::from_bits(bits));
+    number
+        .map(Value::Number)
+        .ok_or_else(|| malformed("a number is not finite"))
+}
+
 /// `Time` and `MicroTime`: seconds and nanoseconds since the epoch. Null if both are absent.
 pub(super) fn time(bytes: &[u8], micro: bool) -> Result<Value, ApiError> {
     let (mut seconds, mut nanos) = (0, 0);
@@ -62,7 +69,7 @@ pub(super) fn quantity(bytes: &[u8]) -> Result<Value, ApiError> {
     Ok(text(first_field(bytes)?)?.into())
 }
 
-/// `FieldsV1` and `RawExtension`: JSON in field 1.
+/// `FieldsV1`, `RawExtension` and `JSON`: JSON in field 1.
 pub(super) fn json(bytes: &[u8]) -> Result<Value, ApiError> {
     match first_field(bytes)? {
         [] => Ok(Value::Null),

@@ -30,7 +30,7 @@ pub(super) enum Type {
     MicroTime,
     IntOrString,
     Quantity,
-    /// JSON as bytes (`FieldsV1`, `RawExtension`).
+    /// JSON as bytes (`FieldsV1`, `RawExtension`, and a schema's `JSON`).
     Json,
     /// `ExtraValue`: a list of strings.
     Texts,
@@ -61,6 +61,10 @@ pub(super) fn root(api_version: &str, kind: &str) -> Option<&'static [Field]> {
         ("rbac.authorization.k8s.io/v1", kind) => format!("rbac.{kind}"),
         ("scheduling.k8s.io/v1", kind) => format!("scheduling.{kind}"),
         ("authorization.k8s.io/v1", kind) => format!("authorization.{kind}"),
+        ("admissionregistration.k8s.io/v1", kind) => format!("admissionregistration.{kind}"),
+        ("apiextensions.k8s.io/v1", kind) => format!("apiextensions.{kind}"),
+        ("apiregistration.k8s.io/v1", kind) => format!("apiregistration.{kind}"),
+        ("certificates.k8s.io/v1", kind) => format!("certificates.{kind}"),
         _ => return None,
     };
     table().get(name.as_str()).map(Vec::as_slice)
@@ -119,7 +123,7 @@ impl Type {
             "MicroTime" => Self::MicroTime,
             "IntOrString" => Self::IntOrString,
             "Quantity" => Self::Quantity,
-            "FieldsV1" | "RawExtension" => Self::Json,
+            "FieldsV1" | "RawExtension" | "Json" => Self::Json,
             "ExtraValue" => Self::Texts,
             name => Self::Message(name),
         }
@@ -135,7 +139,7 @@ mod tests {
         assert!(table().len() > 100);
         for (name, fields) in table() {
             assert!(
-                !fields.is_empty() || name.ends_with("GCEPersistent"),
+                !fields.is_empty() || name.ends_with("SubresourceStatus"),
                 "{name} has no fields"
             );
             for field in fields {

@@ -4,6 +4,8 @@ use serde_json::json;
 
 use super::*;
 
+mod extension;
+
 /// A message written by hand: the same wire form that Go writes.
 #[derive(Default)]
 struct Writer(Vec<u8>);
@@ -204,15 +206,6 @@ fn other_kinds_and_other_bodies_are_refused() {
     let error = decode(&body("apps/v2", "Deployment", Writer::default())).unwrap_err();
     assert_eq!(error.reason.code(), 415);
     assert_eq!(decode(b"{}").unwrap_err().reason.code(), 400);
-}
-
-/// Recursive messages cannot exhaust the stack.
-#[test]
-fn depth_has_a_limit() {
-    // No message here is recursive, so the limit is tested directly.
-    let fields = table::message("Service");
-    assert!(message_to_json(fields, &[], DEPTH_MAX).is_ok());
-    assert!(message_to_json(fields, &[], DEPTH_MAX + 1).is_err());
 }
 
 proptest! {

@@ -111,6 +111,10 @@ fn fields() -> BTreeSet<(String, String)> {
 fn walk(document: &Value, schema: &Value, at: &str, found: &mut Vec<String>) {
     let reference = schema.get("$ref").or_else(|| schema["allOf"][0].get("$ref"));
     if let Some(reference) = reference.and_then(Value::as_str) {
+        // A schema is recursive, and counts as one field.
+        if reference.ends_with(".JSONSchemaProps") {
+            return found.push(at.to_string());
+        }
         let target = document.pointer(reference.trim_start_matches('#')).unwrap();
         return walk(document, target, at, found);
     }
