@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::kind::Kind;
 use crate::rules::Fields;
-use crate::types::{Total, Usage};
+use crate::types::{ResizeStatus, Total, Usage};
 
 /// Resources that each container must specify if a quota limits them.
 const REQUIRED: [(&str, &str, &str); 6] = [
@@ -62,7 +62,7 @@ fn is_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bo
     let spec = &pod["spec"];
     let is_terminating = spec.has("activeDeadlineSeconds");
     let is_best_effort = || {
-        let parts = ["requests", "limits"].map(|part| amounts(spec, part));
+        let parts = ["requests", "limits"].map(|part| charged(pod, part));
         let mut names = parts.iter().flat_map(BTreeMap::keys);
         !names.any(|name| name == "cpu" || name == "memory")
     };
@@ -97,6 +97,9 @@ fn names_namespaces(affinity: &Value) -> bool {
 
 /// Reports the requests and limits that a quota requires and a Pod's containers do not specify.
 pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
+    if has_pod_level_resources(&pod["spec"]) {
+        return None;
+    }
     let containers = ["initContainers", "containers"].map(|list| pod["spec"].list(list));
     let hard = &quota["spec"]["hard"];
     let limited = REQUIRED.into_iter().filter(|(name, ..)| hard.has(name));
@@ -110,18 +113,55 @@ pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
     (!gaps.is_empty()).then(|| format!("must specify {}", gaps.join("; ")))
 }
 
-/// The peak requests or limits of a Pod's containers: init containers run sequentially, and sidecars keep
-/// running.
-pub(crate) fn amounts(spec: &Value, part: &str) -> Usage {
-    let of = |object: &Value| -> Usage {
-        let amounts = object.entries(part);
-        amounts
-            .map(|(name, amount)| (name.clone(), Total::of(amount)))
-            .collect()
-    };
+/// The amounts in one field of an object, such as `requests`.
+pub fn listed(owner: &Value, field: &str) -> Usage {
+    let amounts = owner.entries(field);
+    amounts
+        .map(|(name, amount)| (name.clone(), Total::of(amount)))
+        .collect()
+}
+
+/// The `requests` or `limits` that the spec of a Pod declares in total, without its overhead.
+pub fn declared(spec: &Value, part: &str) -> Usage {
+    total(spec, part, &|container| listed(&container["resources"], part))
+}
+
+/// The `requests` or `limits` that a Pod is charged for. During a resize, a container is charged for the
+/// larger of its desired and its actual resources.
+pub(crate) fn charged(pod: &Value, part: &str) -> Usage {
+    let resize = ResizeStatus::of(pod);
+    let total = total(&pod["spec"], part, &|container| {
+        let sources = resize.sources(container, part).into_iter();
+        sources.fold(Usage::new(), |most, (owner, field)| {
+            merged(most, listed(owner, field), Total::max)
+        })
+    });
+
+    // Overhead alone does not create a limit.
+    let mut overhead = listed(&pod["spec"], "overhead");
+    overhead.retain(|name, _| part == "requests" || total.contains_key(name));
+    merged(total, overhead, Total::plus)
+}
+
+pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
+    let mut parts = ["requests", "limits"].into_iter();
+    parts.any(|part| {
+        spec["resources"]
+            .entries(part)
+            .any(|(name, _)| is_pod_level(name))
+    })
+}
+
+fn is_pod_level(name: &str) -> bool {
+    name == "cpu" || name == "memory" || name.starts_with("hugepages-")
+}
+
+/// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running. Pod-level
+/// amounts replace it.
+fn total(spec: &Value, part: &str, of: &dyn Fn(&Value) -> Usage) -> Usage {
     let (mut sidecars, mut most) = (Usage::new(), Usage::new());
     for container in spec.list("initContainers") {
-        let mut running = of(&container["resources"]);
+        let mut running = of(container);
         for (name, amount) in &mut running {
             *amount = sidecars.get(name).copied().unwrap_or_default().plus(*amount);
         }
@@ -131,16 +171,15 @@ pub(crate) fn amounts(spec: &Value, part: &str) -> Usage {
         most = merged(most, running, Total::max);
     }
     let containers = spec.list("containers").iter();
-    let running = containers.fold(sidecars, |sum, container| {
-        merged(sum, of(&container["resources"]), Total::plus)
-    });
-    let most = merged(running, most, Total::max);
-    let overhead = spec.entries("overhead");
-    let overhead = overhead.map(|(name, amount)| (name.clone(), Total::of(amount)));
-    // Overhead alone does not create a limit.
-    let overhead = overhead.filter(|(name, _)| part == "requests" || most.contains_key(name));
-    let overhead = overhead.collect();
-    merged(most, overhead, Total::plus)
+    let running = containers.fold(sidecars, |sum, container| merged(sum, of(container), Total::plus));
+    let mut total = merged(running, most, Total::max);
+
+    // A pod-level limit is also the default of a request that no container has.
+    let mut pod_level = listed(&spec["resources"], "limits");
+    pod_level.retain(|name, _| !total.contains_key(name));
+    pod_level.extend(listed(&spec["resources"], part));
+    total.extend(pod_level.into_iter().filter(|(name, _)| is_pod_level(name)));
+    total
 }
 
 fn merged(mut all: Usage, more: Usage, merge: fn(Total, Total) -> Total) -> Usage {

@@ -5,11 +5,12 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 
+use super::pod::{may_overcommit, validate_container_resource_name};
 use crate::columns::{CREATED_AT, NAME};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
 use crate::names;
-use crate::rules::{Field, Fields, objects};
+use crate::rules::{Field, Fields, check_text, objects, without_known};
 use crate::types::nano_quantity;
 
 const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
@@ -58,10 +59,16 @@ fn fill(limit: &mut Map<String, Value>, field: &str, from: &str) {
     }
 }
 
-fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    without_known(validate_limits(new), || {
+        old.map(validate_limits).unwrap_or_default()
+    })
+}
+
+fn validate_limits(range: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut known = HashSet::new();
-    for limit in Field::of(new, "spec").get("limits").items() {
+    for limit in Field::of(range, "spec").get("limits").items() {
         let type_ = limit.get("type");
         let mut wrong = type_.check(names::qualified_name);
         if wrong.is_empty() && !type_.text().contains('/') && !TYPES.contains(&type_.text()) {
@@ -77,7 +84,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
-    let mut errors = Vec::new();
+    let mut errors = validate_names(limit);
     match limit.value.text("type") {
         "Pod" => {
             let defaults = ["default", "defaultRequest"].map(|name| limit.get(name));
@@ -98,6 +105,44 @@ fn validate_limit(limit: &Field<'_>) -> Vec<FieldError> {
         if nano_quantity(ratio).is_ok_and(|nano| nano < 1_000_000_000) {
             let detail = format!("ratio {ratio} is less than 1");
             errors.push(FieldError::invalid(ratios.path.key(name), ratio, detail));
+        }
+
+        let [min, max] = ["min", "max"].map(|bound| limit.value[bound].text(name));
+        let [given, least, most] =
+            [ratio, min, max].map(|text| nano_quantity(text).unwrap_or_default() as f64);
+        if !min.is_empty() && !max.is_empty() && given / 1e9 > most / least {
+            let detail = format!("ratio {ratio} is greater than max/min = {:.6}", most / least);
+            errors.push(FieldError::invalid(ratios.path.key(name), ratio, detail));
+        }
+    }
+
+    for (name, request) in limit.value.entries("defaultRequest") {
+        let default = limit.value["default"].text(name);
+        if !may_overcommit(name) && !default.is_empty() && nano_quantity(default) != nano_quantity(request) {
+            let detail =
+                format!("default value {default} must equal to defaultRequest value {request} in {name}");
+            errors.push(FieldError::invalid(
+                limit.path.child("defaultRequest").key(name),
+                request,
+                detail,
+            ));
+        }
+    }
+    errors
+}
+
+/// Validates the resource names. A default with an invalid name would make every new pod invalid.
+fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
+    let is_of_containers = matches!(limit.value.text("type"), "Container" | "Pod");
+    let mut errors = Vec::new();
+    for field in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
+        for (name, _) in limit.value.entries(field) {
+            let path = limit.path.child(field).key(name);
+            if is_of_containers {
+                errors.extend(validate_container_resource_name(&path, name));
+            } else {
+                errors.extend(check_text(&path, name, names::qualified_name));
+            }
         }
     }
     errors

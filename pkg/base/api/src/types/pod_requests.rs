@@ -8,7 +8,7 @@ use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::{Pod, nano_quantity};
+use super::{Pod, ResizeStatus, nano_quantity};
 
 /// A pod as the scheduler watches it. Other roles watch [`Pod`], which does not store these amounts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -85,19 +85,27 @@ impl ResourceAmounts {
         Self::of(texts.iter().map(|(name, text)| (*name, text.as_str())))
     }
 
-    /// A limit is the default of a missing request.
-    fn of_container(container: &Value) -> Self {
-        let resources = &container["resources"];
-        let mut amounts = Self::of_json(&resources["limits"]);
-        amounts.0.extend(Self::of_json(&resources["requests"]).0);
+    /// During a resize, a container needs the larger of its desired and its actual requests.
+    fn of_container(container: &Value, resize: &ResizeStatus<'_>) -> Self {
+        let mut amounts = Self::default();
+        for (owner, field) in resize.sources(container, "requests") {
+            // A limit is the default of a missing request.
+            let mut requests = Self::of_json(&owner["limits"]);
+            requests.0.extend(Self::of_json(&owner[field]).0);
+            for (name, amount) in requests.0 {
+                let most = amounts.0.entry(name).or_default();
+                *most = amount.max(*most);
+            }
+        }
         amounts
     }
 
     /// Init containers run one at a time, alongside the sidecars that started before them.
-    fn of_pod(spec: &Value) -> Self {
+    fn of_pod(pod: &Value) -> Self {
+        let (spec, resize) = (&pod["spec"], ResizeStatus::of(pod));
         let (mut running, mut peak) = (Self::default(), Self::default());
         for container in spec["initContainers"].as_array().into_iter().flatten() {
-            let mut own = Self::of_container(container);
+            let mut own = Self::of_container(container, &resize);
             if container["restartPolicy"] == "Always" {
                 running.add(&own);
                 continue;
@@ -109,7 +117,7 @@ impl ResourceAmounts {
         }
 
         for container in spec["containers"].as_array().into_iter().flatten() {
-            running.add(&Self::of_container(container));
+            running.add(&Self::of_container(container, &resize));
         }
         peak.combine(&running, u128::max);
 
@@ -131,7 +139,7 @@ impl<'de> Deserialize<'de> for PodWithRequests {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let object = Value::deserialize(deserializer)?;
         Ok(Self {
-            requests: ResourceAmounts::of_pod(&object["spec"]),
+            requests: ResourceAmounts::of_pod(&object),
             pod: serde_json::from_value(object).map_err(serde::de::Error::custom)?,
         })
     }
@@ -177,7 +185,7 @@ mod tests {
                 let containers = json!([container(name, "1"), container(name, "2")]);
                 let spec =
                     json!({"containers": containers, "initContainers": init, "overhead": {name: "100"}});
-                ResourceAmounts::of_pod(&spec).get(name).unwrap() / unit
+                ResourceAmounts::of_pod(&json!({"spec": spec})).get(name).unwrap() / unit
             };
 
             assert_eq!(total(json!([])), 103);
@@ -195,7 +203,27 @@ mod tests {
         let card = json!({"resources": {"limits": {"example.com/card": 1}}});
         let spec = json!({"containers": [container("cpu", "1"), card], "resources": resources});
         let expected = [("cpu", "2"), ("memory", "1Ki"), ("example.com/card", "1")];
-        assert_eq!(ResourceAmounts::of_pod(&spec), ResourceAmounts::of(expected));
+        assert_eq!(
+            ResourceAmounts::of_pod(&json!({"spec": spec})),
+            ResourceAmounts::of(expected)
+        );
+    }
+
+    #[test]
+    fn a_resized_pod_needs_the_larger_of_its_desired_and_actual_requests() {
+        let needed = |desired: &str, allocated: &str, actual: &str, pending: &str| {
+            let status = json!({
+                "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": actual}}}],
+                "conditions": [{"type": "PodResizePending", "status": "True", "reason": pending}],
+            });
+            let pod = json!({"spec": {"containers": [container("cpu", desired)]}, "status": status});
+            ResourceAmounts::of_pod(&pod).get("cpu").unwrap()
+        };
+
+        assert_eq!(needed("3", "1", "1", "Deferred"), 3000);
+        assert_eq!(needed("1", "3", "2", "Deferred"), 3000);
+        assert_eq!(needed("1", "1", "2", "Deferred"), 2000);
+        assert_eq!(needed("900", "1", "1", "Infeasible"), 1000);
     }
 
     #[test]

@@ -150,6 +150,11 @@ impl Total {
         if other.exceeds(self) { other } else { self }
     }
 
+    /// The amount in thousandths, rounded up.
+    pub fn millis(self) -> u128 {
+        self.nano.div_ceil(PER_UNIT / 1000)
+    }
+
     pub fn exceeds(self, limit: Self) -> bool {
         self.nano > limit.nano
     }

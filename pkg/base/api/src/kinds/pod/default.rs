@@ -32,7 +32,8 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     let status = object_in(new, "status");
     set_default(status, "phase", "Pending");
     if old.is_none() {
-        set_default(status, "qosClass", class);
+        // Admission may change the resources, and then applies the defaults again.
+        status.insert("qosClass".to_string(), class.into());
     }
 }
 

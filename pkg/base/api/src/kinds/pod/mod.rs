@@ -8,7 +8,11 @@ mod usage;
 mod validate;
 mod volumes;
 
+use serde_json::Value;
+
+pub(super) use self::validate::{may_overcommit, validate_container_resource_name};
 use crate::columns;
+use crate::field::FieldError;
 use crate::kind::Kind;
 
 pub(crate) const KIND: Kind = Kind {
@@ -41,3 +45,10 @@ pub(crate) const KIND: Kind = Kind {
     generation: true,
     ..Kind::BASE
 };
+
+impl Kind {
+    /// Validates an update of a Pod through the `resize` subresource, in place of [`Kind::validate`].
+    pub fn validate_resize(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        validate::validate_resize(new, old)
+    }
+}

@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value};
 
+use crate::quota::{declared, has_pod_level_resources, listed};
 use crate::rules::Fields;
+use crate::types::{Total, Usage};
 
 /// The resources that determine the QoS class.
 const COUNTED: [&str; 2] = ["cpu", "memory"];
@@ -25,30 +27,32 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
 }
 
 /// `Guaranteed` if the limits of all containers equal their requests, `BestEffort` if no container has
-/// either.
+/// either. Pod-level resources take the place of the containers'.
 pub(super) fn qos_class(spec: &Value) -> &'static str {
-    let containers = || spec.list("containers").iter().chain(spec.list("initContainers"));
-    let amount = |container: &Value, list: &str, of: &str| {
-        let amount = container["resources"][list].get(of).cloned();
-        amount.filter(|amount| *amount != "0" && *amount != 0)
-    };
-    let has_any = |container: &Value| {
-        let both = ["requests", "limits"];
-        both.iter()
-            .any(|list| COUNTED.iter().any(|of| amount(container, list, of).is_some()))
-    };
-    let is_limited = |container: &Value| {
-        COUNTED.iter().all(|of| {
-            let limit = amount(container, "limits", of);
-            limit.is_some() && limit == amount(container, "requests", of)
-        })
-    };
-    if !containers().any(has_any) {
-        "BestEffort"
-    } else if containers().all(is_limited) {
-        "Guaranteed"
+    let owners: Vec<[Usage; 2]> = if has_pod_level_resources(spec) {
+        vec![[declared(spec, "requests"), listed(&spec["resources"], "limits")]]
     } else {
-        "Burstable"
+        let containers = spec.list("containers").iter().chain(spec.list("initContainers"));
+        containers
+            .map(|container| ["requests", "limits"].map(|part| listed(&container["resources"], part)))
+            .collect()
+    };
+
+    let (mut has_any, mut is_guaranteed) = (false, true);
+    for parts in &owners {
+        for name in COUNTED {
+            let [request, limit] = parts
+                .each_ref()
+                .map(|part| part.get(name).copied().unwrap_or_default());
+            let is_limited = limit.exceeds(Total::default());
+            has_any |= is_limited || request.exceeds(Total::default());
+            is_guaranteed &= is_limited && !limit.exceeds(request) && !request.exceeds(limit);
+        }
+    }
+    match (has_any, is_guaranteed) {
+        (false, _) => "BestEffort",
+        (true, true) => "Guaranteed",
+        (true, false) => "Burstable",
     }
 }
 
@@ -83,6 +87,16 @@ mod tests {
         assert_eq!(class(&[full.clone(), less]), "Burstable");
         assert_eq!(class(&[full, json!({})]), "Burstable");
         assert_eq!(class(&[json!({"limits": {"cpu": "1"}})]), "Burstable");
+
+        let limits = json!({"cpu": "1", "memory": "1Ki"});
+        assert_eq!(
+            class(&[json!({"limits": limits, "requests": {"memory": "1024"}})]),
+            "Guaranteed"
+        );
+        assert_eq!(
+            qos_class(&json!({"containers": [{}], "resources": {"limits": limits}})),
+            "Guaranteed"
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::quota::amounts;
+use crate::quota::charged;
 use crate::rules::Fields;
 use crate::types::{Total, Usage};
 
@@ -16,7 +16,7 @@ pub(super) fn usage(pod: &Value) -> Usage {
     }
     usage.insert("pods".to_string(), Total::count(1));
     for part in ["requests", "limits"] {
-        for (name, amount) in amounts(&pod["spec"], part) {
+        for (name, amount) in charged(pod, part) {
             if part == "requests" && (PLAIN.contains(&name.as_str()) || name.starts_with("hugepages-")) {
                 usage.insert(name.clone(), amount);
             }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::{environment, probes, security, volumes};
+use super::{environment, probes, resize, security, volumes};
 use crate::field::{FieldError, FieldPath};
 use crate::names;
 use crate::rules::{Field, Fields, PROTOCOLS, check_text};
@@ -28,6 +28,10 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
             errors.push(name.duplicate());
         }
         errors.extend(validate_container(&container, &volumes));
+        errors.extend(resize::validate_policy(
+            &container,
+            spec.value.text("restartPolicy"),
+        ));
     }
     errors.extend(
         init.items()
@@ -165,17 +169,7 @@ fn validate_amounts(list: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, amount) in list.value.as_object().into_iter().flatten() {
         let path: FieldPath = list.path.key(name);
-        errors.extend(check_text(&path, name, names::qualified_name));
-        let is_standard =
-            matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || is_huge_pages(name);
-        if !name.contains('/') && !is_standard {
-            for detail in [
-                "must be a standard resource type or fully qualified",
-                "must be a standard resource for containers",
-            ] {
-                errors.push(FieldError::invalid(path.clone(), name.as_str(), detail));
-            }
-        }
+        errors.extend(validate_container_resource_name(&path, name));
         let nano = nano_quantity(amount.as_str().unwrap_or_default()).unwrap_or_default();
         let detail = match nano {
             ..0 => "must be greater than or equal to 0",
@@ -183,6 +177,20 @@ fn validate_amounts(list: &Field<'_>) -> Vec<FieldError> {
             _ => continue,
         };
         errors.push(FieldError::invalid(path, amount.clone(), detail));
+    }
+    errors
+}
+
+pub(crate) fn validate_container_resource_name(path: &FieldPath, name: &str) -> Vec<FieldError> {
+    let mut errors = check_text(path, name, names::qualified_name);
+    let is_standard = matches!(name, "cpu" | "memory" | "ephemeral-storage") || is_huge_pages(name);
+    if !name.contains('/') && !is_standard {
+        for detail in [
+            "must be a standard resource type or fully qualified",
+            "must be a standard resource for containers",
+        ] {
+            errors.push(FieldError::invalid(path.clone(), name, detail));
+        }
     }
     errors
 }
@@ -196,6 +204,6 @@ fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/")
 }
 
-fn may_overcommit(name: &str) -> bool {
+pub(crate) fn may_overcommit(name: &str) -> bool {
     !is_extended(name) && !is_huge_pages(name)
 }

@@ -10,11 +10,12 @@ mod ephemeral;
 mod network;
 mod os;
 mod probes;
+mod resize;
 mod scheduling;
 mod security;
 mod volumes;
 
-pub(crate) use self::containers::validate_overhead;
+pub(crate) use self::containers::{may_overcommit, validate_container_resource_name, validate_overhead};
 pub(crate) use self::scheduling::{validate_node_selector, validate_toleration};
 pub(crate) use self::volumes::validate_host_path;
 
@@ -51,6 +52,23 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let status = Field::of(new, "status");
     errors.extend(validate_addresses(&status));
     errors.extend(validate_conditions(&status.get("conditions")));
+    errors
+}
+
+/// Validates an update through `pods/resize`.
+pub(super) fn validate_resize(new: &Value, old: &Value) -> Vec<FieldError> {
+    if let Some(error) = resize::validate_pod(old) {
+        return vec![error];
+    }
+
+    // Earlier versions set fewer defaults.
+    let mut filled = old.clone();
+    default(&mut filled, Some(old));
+    let spec = Field::of(new, "spec");
+    let mut errors = without_known(validate_spec(&spec), || {
+        validate_spec(&Field::of(&filled, "spec"))
+    });
+    errors.extend(resize::validate_change(&spec, &filled));
     errors
 }
 

@@ -1,0 +1,176 @@
+//! In-place resizing: `resizePolicy`, and updates through `pods/resize` (pkg/apis/core/validation,
+//! ValidatePodResize).
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use super::super::resources::qos_class;
+use crate::field::{FieldError, FieldPath};
+use crate::rules::{Field, Fields};
+use crate::types::nano_quantity;
+use crate::wellknown::ANNOTATION_MIRROR;
+
+const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+const POLICIES: [&str; 2] = ["NotRequired", "RestartContainer"];
+const PARTS: [&str; 2] = ["requests", "limits"];
+
+/// Validates the `resizePolicy` of a container.
+pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Vec<FieldError> {
+    let policies = container.get("resizePolicy");
+    let mut errors = Vec::new();
+    let mut known = HashSet::new();
+    for policy in policies.items() {
+        let (resource, restart) = (
+            policy.get("resourceName").text(),
+            policy.get("restartPolicy").text(),
+        );
+        if !known.insert(resource) {
+            errors.push(FieldError::duplicate(policy.path.clone(), resource));
+        }
+
+        // kube-apiserver reports these errors at the list, not at the item.
+        for (value, supported) in [(resource, &RESIZABLE), (restart, &POLICIES)] {
+            if value.is_empty() {
+                errors.push(policies.required(""));
+            } else if !supported.contains(&value) {
+                errors.push(FieldError::not_supported(policies.path.clone(), value, supported));
+            }
+        }
+        if restart_policy == "Never" && restart != "NotRequired" {
+            let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            errors.push(FieldError::invalid(policies.path.clone(), restart, detail));
+        }
+    }
+
+    let mut reported = HashSet::new();
+    errors.retain(|error| reported.insert(error.to_string()));
+    errors
+}
+
+/// Rejects a pod that cannot be resized at all.
+pub(super) fn validate_pod(old: &Value) -> Option<FieldError> {
+    let has_pod_level = PARTS
+        .iter()
+        .any(|part| old["spec"]["resources"].entries(part).next().is_some());
+    let detail = if has_pod_level {
+        "pods with pod-level resources cannot be resized"
+    } else if old["metadata"]["annotations"].has(ANNOTATION_MIRROR) {
+        "static pods cannot be resized"
+    } else if old["spec"]["os"]["name"] == "windows" {
+        "windows pods cannot be resized"
+    } else {
+        return None;
+    };
+    // This is how kube-apiserver prints an empty path.
+    Some(FieldError::forbidden(FieldPath::new("[]"), detail))
+}
+
+/// Validates the difference between two specs.
+pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let class = match old["status"].text("qosClass") {
+        "" => qos_class(&old["spec"]),
+        class => class,
+    };
+    if qos_class(spec.value) != class {
+        let detail = "Pod QOS Class may not change as a result of resizing";
+        errors.push(FieldError::invalid(spec.path.clone(), class, detail));
+    }
+
+    // A kubelet that can resize reports the resources of its running containers.
+    let mut statuses = old["status"].list("containerStatuses").iter();
+    let running = statuses.find(|status| status["state"].has("running"));
+    if running.is_some_and(|status| !status.has("resources")) {
+        errors.push(spec.forbidden("Pod running on node without support for resize"));
+    }
+
+    let lists = ["containers", "initContainers"];
+    let reordered = lists
+        .map(|list| validate_order(spec, &old["spec"], list))
+        .concat();
+    if !reordered.is_empty() {
+        errors.extend(reordered);
+        return errors;
+    }
+
+    let pairs = |list: &'static str| {
+        let new: Vec<Field<'_>> = spec.get(list).items().collect();
+        new.into_iter().zip(old["spec"].list(list))
+    };
+    let sidecars = pairs("initContainers").filter(|(_, old)| is_sidecar(old));
+    for (new, old) in sidecars.chain(pairs("containers")) {
+        errors.extend(validate_kept(&new.get("resources"), &old["resources"]));
+    }
+
+    // A mutating webhook may have changed any field.
+    let is_rest_changed = without_resources(spec.value) != without_resources(&old["spec"]);
+    if is_rest_changed || pairs("containers").any(|(new, old)| differs(new.value, old, &RESIZABLE)) {
+        errors.push(spec.forbidden("only cpu and memory resources are mutable"));
+    }
+    if pairs("initContainers").any(|(new, old)| is_sidecar(old) && differs(new.value, old, &RESIZABLE)) {
+        errors.push(spec.forbidden("only cpu and memory resources for sidecar containers are mutable"));
+    }
+    if pairs("initContainers").any(|(new, old)| !is_sidecar(old) && differs(new.value, old, &[])) {
+        errors.push(spec.forbidden("resources for non-sidecar init containers are immutable"));
+    }
+    errors
+}
+
+fn without_resources(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    for list in ["containers", "initContainers"] {
+        for container in spec.objects_mut(list) {
+            container.remove("resources");
+            container.remove("resizePolicy");
+        }
+    }
+    spec
+}
+
+fn is_sidecar(container: &Value) -> bool {
+    container["restartPolicy"] == "Always"
+}
+
+fn validate_order(spec: &Field<'_>, old: &Value, list: &str) -> Vec<FieldError> {
+    let containers = spec.get(list);
+    if spec.value.list(list).len() != old.list(list).len() {
+        return vec![containers.forbidden(&format!("{list} may not be added or removed on resize"))];
+    }
+
+    let detail = format!("{list} may not be renamed or reordered on resize");
+    let pairs = containers.items().zip(old.list(list));
+    pairs
+        .filter(|(new, old)| new.value["name"] != old["name"])
+        .map(|(new, _)| new.get("name").forbidden(&detail))
+        .collect()
+}
+
+/// Rejects the removal of a request or a limit.
+fn validate_kept(resources: &Field<'_>, old: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for part in PARTS {
+        if old
+            .entries(part)
+            .any(|(name, _)| !resources.value[part].has(name))
+        {
+            let detail = format!("resource {part} cannot be removed");
+            errors.push(resources.get(part).forbidden(&detail));
+        }
+    }
+    errors
+}
+
+/// Whether the resize policy or the resources of a container differ, apart from the `mutable` ones.
+fn differs(new: &Value, old: &Value, mutable: &[&str]) -> bool {
+    let amounts = |container: &Value, part: &str| -> Vec<(String, Option<i128>)> {
+        let entries = container["resources"].entries(part);
+        entries
+            .filter(|(name, _)| !mutable.contains(&name.as_str()))
+            .map(|(name, amount)| (name.clone(), nano_quantity(amount).ok()))
+            .collect()
+    };
+    new.list("resizePolicy") != old.list("resizePolicy")
+        || new["resources"].list("claims") != old["resources"].list("claims")
+        || PARTS.iter().any(|part| amounts(new, part) != amounts(old, part))
+}
