@@ -6,6 +6,7 @@ use crate::budget::Budget;
 use crate::error::{CompileError, EvalError};
 use crate::eval::{self, Activation};
 use crate::library::TimeZones;
+use crate::pattern::Pattern;
 use crate::syntax::{self, Expr, Kind};
 use crate::types::Type;
 use crate::value::Value;
@@ -83,6 +84,19 @@ impl Program {
             pending.extend(&expr.operands);
         }
         false
+    }
+
+    /// The sum of [`Pattern::compiled_bytes`] over the constant regular expressions, which the program retains.
+    pub fn pattern_bytes(&self) -> usize {
+        let mut bytes = 0;
+        let mut pending = vec![&self.root];
+        while let Some(expr) = pending.pop() {
+            if let Kind::Call(call) = &expr.kind {
+                bytes += call.pattern.as_ref().map_or(0, Pattern::compiled_bytes);
+            }
+            pending.extend(&expr.operands);
+        }
+        bytes
     }
 
     /// The worst-case cost of one evaluation, given the bounds of the variables' types. It saturates.

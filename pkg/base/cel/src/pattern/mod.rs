@@ -18,6 +18,7 @@ pub struct Pattern {
     regex: Regex,
     /// The number of characters and classes, with repetitions expanded.
     weight: usize,
+    compiled_bytes: usize,
 }
 
 impl Pattern {
@@ -33,6 +34,11 @@ impl Pattern {
 
     pub fn as_str(&self) -> &str {
         &self.source
+    }
+
+    /// A rough measure of the memory and the time that compiling took.
+    pub fn compiled_bytes(&self) -> usize {
+        self.compiled_bytes
     }
 
     /// Also returns roughly how many bytes compiling took, whether or not it succeeded.
@@ -59,6 +65,7 @@ impl Pattern {
                             source: source.into(),
                             regex,
                             weight: translation.weight,
+                            compiled_bytes: bytes,
                         }),
                         bytes,
                     );
