@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use serde_json::{Map, Value};
 
 use super::pod::{may_overcommit, validate_container_resource_name};
+use super::resource_quota::is_standard;
 use crate::columns::{CREATED_AT, NAME};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind};
@@ -142,6 +143,10 @@ fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
                 errors.extend(validate_container_resource_name(&path, name));
             } else {
                 errors.extend(check_text(&path, name, names::qualified_name));
+                if !name.contains('/') && !is_standard(name) {
+                    let detail = "must be a standard resource type or fully qualified";
+                    errors.push(FieldError::invalid(path, name.as_str(), detail));
+                }
             }
         }
     }

@@ -114,14 +114,18 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError> {
-    let path = hard.path.key(name);
-    let mut errors = check_text(&path, name, names::qualified_name);
+/// Whether a resource name needs no domain.
+pub(super) fn is_standard(name: &str) -> bool {
     let resource = ["requests.", "limits."]
         .iter()
         .find_map(|part| name.strip_prefix(part));
-    let is_sum = SUMMED.contains(&resource.unwrap_or(name)) || name.contains("hugepages-");
-    if !(name.contains('/') || is_sum || COUNTED.contains(&name)) {
+    SUMMED.contains(&resource.unwrap_or(name)) || name.contains("hugepages-") || COUNTED.contains(&name)
+}
+
+fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError> {
+    let path = hard.path.key(name);
+    let mut errors = check_text(&path, name, names::qualified_name);
+    if !name.contains('/') && !is_standard(name) {
         for detail in [
             "must be a standard resource type or fully qualified",
             "must be a standard resource for quota",

@@ -291,6 +291,7 @@ fn qualified(kind: &Kind, name: &str) -> String {
         "apiextensions.k8s.io" => "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions",
         "admissionregistration.k8s.io" => "io.k8s.api.admissionregistration",
         "apiregistration.k8s.io" => "io.k8s.kube-aggregator.pkg.apis.apiregistration",
+        "certificates.k8s.io" => "io.k8s.api.certificates",
         "metrics.k8s.io" => "io.k8s.metrics.pkg.apis.metrics",
         _ => reversed.as_str(),
     };
