@@ -1,11 +1,13 @@
-//! Webhook configurations and admission policies. Their defaults and validation need a CEL compiler, and are in
-//! `svcnet-admission`.
+//! Webhook configurations and admission policies. Only the types that they share with other kinds are
+//! validated here: the rest needs a CEL compiler, and is in `svcnet-admission`.
 
 use serde_json::{Value, json};
 
 use crate::columns::{AGE, NAME, column};
+use crate::field::FieldError;
 use crate::kind::{Column, Kind};
-use crate::rules::Fields;
+use crate::kinds::conditions;
+use crate::rules::{Field, Fields};
 
 const UNSET: &str = "<unset>";
 
@@ -15,6 +17,7 @@ const BASE: Kind = Kind {
     namespaced: false,
     revision_required: true,
     generation: true,
+    validate,
     ..Kind::BASE
 };
 
@@ -90,3 +93,17 @@ const PARAM_REF: Column = column("ParamRef", "The object with the parameters.", 
         (namespace, name) => json!(format!("{namespace}/{name}")),
     }
 });
+
+/// Validates the label selectors and conditions of any of the four kinds.
+fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+    let (webhooks, spec) = (Field::of(new, "webhooks"), Field::of(new, "spec"));
+    let mut errors = spec.get("paramRef").get("selector").check_label_selector();
+
+    let criteria = [spec.get("matchConstraints"), spec.get("matchResources")];
+    for criteria in webhooks.items().chain(criteria) {
+        errors.extend(criteria.get("namespaceSelector").check_label_selector());
+        errors.extend(criteria.get("objectSelector").check_label_selector());
+    }
+    errors.extend(conditions::validate(&Field::of(new, "status").get("conditions")));
+    errors
+}

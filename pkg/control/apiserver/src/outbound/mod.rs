@@ -1,36 +1,258 @@
-//! SKELETON
+//! HTTPS calls to servers that extend the API: admission webhooks, conversion webhooks and APIServices.
+//!
+//! A Service is resolved from the store for every call, and its endpoints are dialed from this host. Calls
+//! therefore depend on neither cluster DNS nor the service proxy.
 
+pub(crate) mod dial;
+pub(crate) mod endpoints;
+mod failures;
+mod pool;
+mod target;
+mod trust;
+
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
-use serde_json::Value;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::ServerName;
 use svcnet_store::Store;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
+use self::endpoints::Route;
+pub(crate) use self::failures::Failure;
+use self::failures::Failures;
+use self::pool::{Connection, Pool};
+pub(crate) use self::target::Target;
 use crate::config::Config;
 
-#[derive(Debug, Clone)]
-pub(crate) struct Target;
+/// A response may have this many bytes plus twice those of its request. A patch in Base64 can replace an
+/// object of 3 MiB, and a conversion returns about as much as it is sent.
+const RESPONSE_BYTES_BASE: usize = 8 << 20;
+/// Maximum bytes of an error response that a message quotes (as in client-go).
+const QUOTED_BYTES_MAX: usize = 2048;
+/// Timeout of [`Outbound::connect`].
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Debug, thiserror::Error)]
-#[error("unavailable")]
-pub(crate) struct Error;
+/// Why a call has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Error(String);
 
 #[derive(Debug)]
-pub(crate) struct Outbound;
-
-impl Target {
-    pub(crate) fn parse(_client_config: &Value) -> Result<Self, String> {
-        Ok(Self)
-    }
+pub(crate) struct Outbound {
+    store: Store,
+    config: Arc<Config>,
+    pool: Arc<Pool>,
+    failures: Failures,
 }
 
 impl Outbound {
-    pub(crate) fn new(_store: &Store, _config: Arc<Config>) -> Self {
-        Self
+    pub(crate) fn new(store: &Store, config: Arc<Config>) -> Self {
+        Self {
+            store: store.clone(),
+            config,
+            pool: Arc::default(),
+            failures: Failures::default(),
+        }
     }
 
-    pub(crate) async fn post(&self, _: &Target, _: &str, _: Vec<u8>, _: Duration) -> Result<Bytes, Error> {
-        Err(Error)
+    /// Posts JSON, and records the outcome under the name `caller`. The timeout covers the whole call.
+    pub(crate) async fn post(
+        &self,
+        target: &Target,
+        caller: &str,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Bytes, Error> {
+        let result = self.exchange(target, body, timeout).await;
+        self.record(caller, result.as_ref().err().map(|error| error.0.as_str()));
+        result
     }
+
+    /// Like [`Self::post`], for a caller that decodes the response before it calls [`Self::record`].
+    pub(crate) async fn exchange(
+        &self,
+        target: &Target,
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Bytes, Error> {
+        let path = format!("{}?timeout={}s", target.path, limit.as_millis().div_ceil(1000));
+        let mut is_connected = false;
+        let sent = self.send(target, &path, body.into(), &mut is_connected);
+        let why = match timeout(limit, sent).await {
+            Ok(Ok((status, body))) if status.is_success() => return Ok(body),
+            Ok(Ok((status, body))) => return Err(refusal(status, &body)),
+            Ok(Err(why)) => why,
+            Err(_) if is_connected => "context deadline exceeded".to_string(),
+            Err(_) => self.with_hint(target, "context deadline exceeded".to_string()),
+        };
+        Err(Error(format!(
+            "Post \"https://{}{path}\": {why}",
+            target.authority
+        )))
+    }
+
+    /// Opens a connection that is not pooled. `identity` is the client certificate.
+    pub(crate) async fn connect(
+        &self,
+        target: &Target,
+        identity: Option<Arc<CertifiedKey>>,
+    ) -> Result<TlsStream<TcpStream>, Error> {
+        let route = endpoints::route(&self.store, target).map_err(Error)?;
+        let opened = timeout(CONNECT_TIMEOUT, self.open(target, &route, identity)).await;
+        let opened = opened.unwrap_or_else(|_| Err("timed out while connecting".to_string()));
+        opened.map(|(_, stream)| stream).map_err(Error)
+    }
+
+    /// Records the outcome of a call: its error message, if it failed. Only changes are logged.
+    pub(crate) fn record(&self, caller: &str, error: Option<&str>) {
+        self.failures.record(caller, error);
+    }
+
+    /// The callers whose last call failed, by name.
+    pub(crate) fn failures(&self) -> Vec<Failure> {
+        self.failures.list()
+    }
+
+    /// Forgets the failures of callers whose configuration is gone.
+    pub(crate) fn forget(&self, is_gone: &dyn Fn(&str) -> bool) {
+        self.failures.forget(is_gone);
+    }
+
+    async fn send(
+        &self,
+        target: &Target,
+        path: &str,
+        body: Bytes,
+        is_connected: &mut bool,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let request = || {
+            let request = Request::post(path)
+                .header(HOST, &target.authority)
+                .header(USER_AGENT, "kube-apiserver-admission")
+                .header(ACCEPT, "application/json, */*")
+                .header(CONTENT_TYPE, "application/json");
+            request
+                .body(Body::from(body.clone()))
+                .map_err(|error| error.to_string())
+        };
+        let bytes_max = RESPONSE_BYTES_BASE.saturating_add(body.len().saturating_mul(2));
+        let route = endpoints::route(&self.store, target)?;
+
+        // The server may have closed an idle connection. Repeating is safe: webhooks must be idempotent.
+        if let Some(mut idle) = self.pool.take(target, &route) {
+            *is_connected = true;
+            if idle.sender.ready().await.is_ok()
+                && let Ok(response) = idle.sender.send_request(request()?).await
+            {
+                return self.read(idle, response, bytes_max).await;
+            }
+            *is_connected = false;
+        }
+
+        let (peer, stream) = self.open(target, &route, None).await?;
+        *is_connected = true;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, driver) = handshake.map_err(|error| describe(&error))?;
+        // The task exits when the sender is dropped, or when the server disconnects.
+        svcnet_runtime::task::spawn(driver);
+
+        let response = sender.send_request(request()?).await;
+        let response = response.map_err(|error| describe(&error))?;
+        self.read(Connection::new(target, &route, peer, sender), response, bytes_max)
+            .await
+    }
+
+    /// Reads a response, and returns its connection to the pool.
+    async fn read(
+        &self,
+        connection: Connection,
+        response: Response<Incoming>,
+        bytes_max: usize,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let (head, mut body) = response.into_parts();
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let data = frame.map_err(|error| describe(&error))?.into_data();
+            let data = data.unwrap_or_default();
+            if bytes.len() + data.len() > bytes_max {
+                return Err(format!("the response is larger than {bytes_max} bytes"));
+            }
+            bytes.extend_from_slice(&data);
+        }
+
+        self.pool.put(connection);
+        Ok((head.status, bytes.into()))
+    }
+
+    async fn open(
+        &self,
+        target: &Target,
+        route: &Route,
+        identity: Option<Arc<CertifiedKey>>,
+    ) -> Result<(SocketAddr, TlsStream<TcpStream>), String> {
+        let config = target.trust.client_config(identity)?;
+        let name = ServerName::try_from(target.server_name.clone());
+        let name = name.map_err(|_| format!("{:?} is not a valid server name", target.server_name))?;
+
+        let addresses = match route {
+            Route::Endpoints(addresses) => addresses.clone(),
+            Route::Host(host, port) => {
+                let found = lookup_host((host.as_str(), *port)).await;
+                found
+                    .map_err(|error| format!("dial tcp: lookup {host}: {error}"))?
+                    .collect()
+            }
+        };
+        let (peer, stream) = dial::first(&addresses).await.map_err(|failure| match failure {
+            Some((address, why)) => self.with_hint(target, format!("dial tcp {address}: {why}")),
+            None => "dial tcp: the host has no address".to_string(),
+        })?;
+
+        let secured = TlsConnector::from(config).connect(name, stream).await;
+        Ok((peer, secured.map_err(|error| trust::describe(&error))?))
+    }
+
+    fn with_hint(&self, target: &Target, mut message: String) -> String {
+        if target.service.is_some() {
+            message += endpoints::hint(&self.store, &self.config.node_name);
+        }
+        message
+    }
+}
+
+fn describe(error: &hyper::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
+/// The error for a status other than 2xx, in the words of client-go. Redirects are not followed.
+fn refusal(status: StatusCode, body: &[u8]) -> Error {
+    let text = String::from_utf8_lossy(body.get(..QUOTED_BYTES_MAX).unwrap_or(body));
+    Error(match status.as_u16() {
+        400 => "the server rejected our request for an unknown reason".to_string(),
+        404 => "the server could not find the requested resource".to_string(),
+        503 => "the server is currently unable to handle the request".to_string(),
+        500.. => format!(
+            "an error on the server ({:?}) has prevented the request from succeeding",
+            text.trim()
+        ),
+        code => {
+            format!("the server responded with the status code {code} but did not return more information")
+        }
+    })
 }

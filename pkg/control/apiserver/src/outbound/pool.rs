@@ -1,0 +1,103 @@
+//! Idle connections. A task closes those that have been unused for long, and runs only while there are any.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use axum::body::Body;
+use hyper::client::conn::http1::SendRequest;
+use tokio::time::{Instant, sleep};
+
+use super::endpoints::Route;
+use super::target::Target;
+use super::trust::Trust;
+
+/// Connections are closed after one to two times this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Maximum idle connections, for all targets together.
+const IDLE_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) sender: SendRequest<Body>,
+    authority: String,
+    /// What the server's certificate was verified against.
+    trust: Trust,
+    /// The name that was resolved to `peer`. `None` for an endpoint.
+    host: Option<String>,
+    peer: SocketAddr,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pool(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// With the time of their last use, oldest first.
+    idle: Vec<(Instant, Connection)>,
+    is_swept: bool,
+}
+
+impl Connection {
+    pub(super) fn new(target: &Target, route: &Route, peer: SocketAddr, sender: SendRequest<Body>) -> Self {
+        Self {
+            sender,
+            authority: target.authority.clone(),
+            trust: target.trust.clone(),
+            host: match route {
+                Route::Endpoints(_) => None,
+                Route::Host(host, _) => Some(host.clone()),
+            },
+            peer,
+        }
+    }
+
+    fn serves(&self, target: &Target, route: &Route) -> bool {
+        let is_current = match route {
+            Route::Endpoints(ready) => ready.contains(&self.peer),
+            Route::Host(host, _) => self.host.as_ref() == Some(host),
+        };
+        is_current && self.authority == target.authority && self.trust == target.trust
+    }
+}
+
+impl Pool {
+    /// Takes the most recently used connection whose peer still belongs to the target.
+    pub(super) fn take(&self, target: &Target, route: &Route) -> Option<Connection> {
+        let idle = &mut self.lock().idle;
+        idle.retain(|(_, connection)| !connection.sender.is_closed());
+        let index = idle
+            .iter()
+            .rposition(|(_, connection)| connection.serves(target, route))?;
+        Some(idle.remove(index).1)
+    }
+
+    pub(super) fn put(self: &Arc<Self>, connection: Connection) {
+        let mut state = self.lock();
+        if state.idle.len() == IDLE_MAX {
+            state.idle.remove(0);
+        }
+        state.idle.push((Instant::now(), connection));
+
+        if !std::mem::replace(&mut state.is_swept, true) {
+            svcnet_runtime::task::spawn(sweep(Arc::downgrade(self)));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn sweep(pool: Weak<Pool>) {
+    loop {
+        sleep(IDLE_TIMEOUT).await;
+        let Some(pool) = pool.upgrade() else { return };
+        let mut state = pool.lock();
+        state.idle.retain(|(used, _)| used.elapsed() < IDLE_TIMEOUT);
+        if state.idle.is_empty() {
+            state.is_swept = false;
+            return;
+        }
+    }
+}
