@@ -1,10 +1,31 @@
-//! Admission webhooks and policies. No I/O, no clock.
+//! Admission webhooks and ValidatingAdmissionPolicies, as in Kubernetes 1.34. No I/O, no clock.
+//!
+//! [`default`] and [`validate`] apply to writes of the four kinds of `admissionregistration.k8s.io`. Stored
+//! objects are parsed into [`Webhook`], [`Policy`] and [`Binding`], whose expressions compile on first use.
+//! The API server matches them against a request with [`Criteria`], converts its objects, and makes the calls.
 
-use serde_json::Value;
-use svcnet_api::{FieldError, Kind};
+mod criteria;
+mod defaults;
+mod evaluation;
+mod expression;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+mod policy;
+mod request;
+mod type_check;
+mod validation;
+mod verdict;
+mod webhook;
 
-pub fn default(_kind: &Kind, _new: &mut Value) {}
+pub use criteria::{Criteria, MissingNamespace};
+pub use defaults::default;
+pub use evaluation::Inputs;
+pub use policy::{Binding, Evaluation, ParamRef, Policy};
+pub use request::{Attributes, Objects, Operation, Request};
+pub use type_check::{Schemas, type_check};
+pub use validation::validate;
+pub use verdict::Verdict;
+pub use webhook::{Response, Webhook};
 
-pub fn validate(_kind: &Kind, _new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
-    Vec::new()
-}
+/// The API group of webhook configurations, policies and bindings.
+pub const GROUP: &str = "admissionregistration.k8s.io";

@@ -1,1 +1,407 @@
-//! SKELETON
+//! ValidatingAdmissionPolicies and their bindings.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::actor::{Actor, RBAC, binding, create, grant, rule};
+use crate::harness::{Running, SOON};
+use crate::webhooks::{CONFIG_MAPS, REGISTRATION, audited_server, config_map, message, notes, rules, with};
+
+const POLICIES: &str = "validatingadmissionpolicies";
+const BINDINGS: &str = "validatingadmissionpolicybindings";
+const DENIED: &str =
+    "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'p' denied request: ";
+
+/// The policy `p` for ConfigMaps, with a merge patch of its spec.
+fn policy(patch: &Value) -> Value {
+    let spec = json!({
+        "matchConstraints": {"resourceRules": rules("", "v1", "configmaps")},
+        "validations": [{"expression": "false"}],
+    });
+    json!({"metadata": {"name": "p"}, "spec": with(spec, patch)})
+}
+
+fn policy_binding(patch: &Value) -> Value {
+    let spec = json!({"policyName": "p", "validationActions": ["Deny"]});
+    json!({"metadata": {"name": "p"}, "spec": with(spec, patch)})
+}
+
+/// Replaces the policy `p` and its binding.
+async fn install(server: &Running, of_policy: &Value, of_binding: &Value) {
+    for (resource, object) in [
+        (POLICIES, policy(of_policy)),
+        (BINDINGS, policy_binding(of_binding)),
+    ] {
+        server.delete(&format!("{REGISTRATION}/{resource}/p")).await;
+        create(server, &format!("{REGISTRATION}/{resource}"), object).await;
+    }
+}
+
+/// The code and the end of the message for a dry run of creating the ConfigMap `a`.
+async fn attempt(server: &Running) -> (u16, String) {
+    let (code, status) = server
+        .post(&format!("{CONFIG_MAPS}?dryRun=All"), &config_map("a"))
+        .await;
+    (code, message(&status).trim_start_matches(DENIED).to_string())
+}
+
+async fn type_warnings(server: &Running, generation: i64) -> Value {
+    let checked = async {
+        loop {
+            let (_, mut policy) = server.get(&format!("{REGISTRATION}/{POLICIES}/p")).await;
+            if policy["status"]["observedGeneration"] == generation {
+                assert!(policy["status"]["typeChecking"].is_object(), "{policy}");
+                return policy["status"]["typeChecking"]["expressionWarnings"].take();
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(SOON, checked).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_validation_decides_the_code_and_the_message() {
+    let server = Running::start().await;
+    let variables = json!([
+        {"name": "a", "expression": "object.data.a"},
+        {"name": "twice", "expression": "variables.a + variables.a"},
+        {"name": "unused", "expression": "object.missing"},
+        {"name": "cycle", "expression": "dyn(variables).cycle"},
+    ]);
+    let sees_all = "variables.twice == '11' && oldObject == null && request.dryRun && request.operation == 'CREATE' \
+                    && namespaceObject.metadata.name == request.namespace \
+                    && !authorizer.serviceAccount('default', 'default').group('').resource('pods').check('get').allowed()";
+
+    for (validation, code, expected) in [
+        (json!({"expression": sees_all}), 201, ""),
+        (json!({"expression": " 1 > 2 "}), 422, "failed expression: 1 > 2"),
+        (json!({"message": "no", "reason": "Forbidden"}), 403, "no"),
+        (
+            json!({"message": "no", "messageExpression": "'a is ' + variables.a"}),
+            422,
+            "a is 1",
+        ),
+        (
+            json!({"message": "no", "messageExpression": "'' + variables.unused"}),
+            422,
+            "no",
+        ),
+        (
+            json!({"message": "no", "messageExpression": "'a\\nb'"}),
+            422,
+            "no",
+        ),
+        (
+            json!({"expression": "object.x == 1"}),
+            422,
+            "expression 'object.x == 1' resulted in error: no such key: x",
+        ),
+        (
+            json!({"expression": "variables.cycle == 1"}),
+            422,
+            "depends on itself",
+        ),
+    ] {
+        let validation = with(json!({"expression": "false"}), &validation);
+        install(
+            &server,
+            &json!({"variables": variables, "validations": [validation]}),
+            &json!({}),
+        )
+        .await;
+        let (got, why) = attempt(&server).await;
+        assert!(
+            got == code && why.ends_with(expected),
+            "{validation}: {got} {why}"
+        );
+    }
+
+    let failing = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.x == 1"}]});
+    install(&server, &failing, &json!({})).await;
+    assert_eq!(attempt(&server).await.0, 201);
+}
+
+#[tokio::test]
+async fn both_the_policy_and_the_binding_must_match() {
+    let server = Running::start().await;
+    let named = |name: &str| {
+        json!([with(
+            rules("*", "*", "*")[0].take(),
+            &json!({"resourceNames": [name]})
+        )])
+    };
+    let selector = json!({"matchLabels": {"a": "a"}});
+    let condition = |text: &str| json!({"matchConditions": [{"name": "a", "expression": text}]});
+
+    for (of_policy, resources, code) in [
+        (json!({}), json!(null), 422),
+        (json!({}), json!({"resourceRules": named("a")}), 422),
+        (json!({}), json!({"resourceRules": named("b")}), 201),
+        (json!({}), json!({"namespaceSelector": selector}), 201),
+        (
+            json!({"matchConstraints": {"objectSelector": selector}}),
+            json!(null),
+            201,
+        ),
+        (
+            json!({"matchConstraints": {"excludeResourceRules": named("a")}}),
+            json!(null),
+            201,
+        ),
+        (
+            json!({"matchConstraints": {"excludeResourceRules": named("b")}}),
+            json!(null),
+            422,
+        ),
+        (condition("request.name == 'a'"), json!(null), 422),
+        (condition("request.name == 'b'"), json!(null), 201),
+    ] {
+        install(&server, &of_policy, &json!({"matchResources": resources})).await;
+        assert_eq!(attempt(&server).await.0, code, "{of_policy} {resources}");
+    }
+
+    install(&server, &json!({}), &json!({"policyName": "other"})).await;
+    assert_eq!(attempt(&server).await.0, 201);
+}
+
+#[tokio::test]
+async fn every_selected_parameter_object_is_evaluated() {
+    let server = Running::start().await;
+    for (name, allowed) in [("one", "1"), ("two", "2")] {
+        let params =
+            json!({"metadata": {"name": name, "labels": {"params": ""}}, "data": {"allowed": allowed}});
+        create(&server, CONFIG_MAPS, params).await;
+    }
+    let spec = json!({
+        "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+        "validations": [{"expression": "object.data.a == params.data.allowed", "messageExpression": "'' + params.metadata.name"}],
+    });
+    let missing =
+        "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
+
+    for (reference, code, expected) in [
+        (json!({"name": "one"}), 201, ""),
+        (json!({"name": "two"}), 422, "two"),
+        (json!({"selector": {"matchLabels": {"params": ""}}}), 422, "two"),
+        (json!({"name": "one", "namespace": "kube-system"}), 422, missing),
+        (
+            json!({"name": "three", "parameterNotFoundAction": "Allow"}),
+            201,
+            "",
+        ),
+    ] {
+        let reference = with(json!({"parameterNotFoundAction": "Deny"}), &reference);
+        install(&server, &spec, &json!({"paramRef": reference})).await;
+        assert_eq!(attempt(&server).await, (code, expected.to_string()));
+    }
+
+    install(
+        &server,
+        &json!({"paramKind": {"apiVersion": "example.com/v1", "kind": "No"}}),
+        &json!({}),
+    )
+    .await;
+    let (_, why) = attempt(&server).await;
+    assert!(
+        why.ends_with("failed to find resource referenced by paramKind: 'example.com/v1, Kind=No'"),
+        "{why}"
+    );
+}
+
+#[tokio::test]
+async fn the_author_must_be_able_to_read_the_parameters() {
+    let server = Running::start().await;
+    let role = json!({"metadata": {"name": "author"}, "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])]});
+    create(&server, &format!("{RBAC}/clusterroles"), role).await;
+    create(
+        &server,
+        &format!("{RBAC}/clusterrolebindings"),
+        binding("author", "alice", "ClusterRole", "author"),
+    )
+    .await;
+    let alice = Actor::user(&server, "alice");
+    let (policies, bindings) = (
+        format!("{REGISTRATION}/{POLICIES}"),
+        format!("{REGISTRATION}/{BINDINGS}"),
+    );
+
+    let policy = policy(&json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}}));
+    let (code, status) = alice.post(&policies, &policy).await;
+    assert!(
+        code == 422 && message(&status).contains("spec.paramKind: Forbidden"),
+        "{status}"
+    );
+    create(&server, &policies, policy).await;
+
+    let reference = json!({"namespace": "default", "name": "a", "parameterNotFoundAction": "Allow"});
+    let bound = policy_binding(&json!({"paramRef": reference}));
+    let (code, status) = alice.post(&bindings, &bound).await;
+    assert!(
+        code == 422 && message(&status).contains("spec.paramRef: Forbidden"),
+        "{status}"
+    );
+    grant(
+        &server,
+        "reader",
+        "alice",
+        json!([rule(&["get"], "", &["secrets"])]),
+    )
+    .await;
+    assert_eq!(alice.post(&bindings, &bound).await.0, 201);
+}
+
+#[tokio::test]
+async fn failures_can_warn_and_be_audited() {
+    let server = audited_server().await;
+    let spec = json!({
+        "validations": [{"expression": "true"}, {"expression": "false", "message": "no"}],
+        "auditAnnotations": [{"key": "a", "valueExpression": "string(object.data.a)"}, {"key": "b", "valueExpression": "null"}],
+    });
+    install(&server, &spec, &json!({"validationActions": ["Warn", "Audit"]})).await;
+
+    let (warnings, annotations) = notes(&server, CONFIG_MAPS, &config_map("a"), "test").await;
+    assert_eq!(
+        warnings,
+        ["299 - \"Validation failed for ValidatingAdmissionPolicy 'p' with binding 'p': no\""]
+    );
+    assert_eq!(
+        [&annotations["p/a"], &annotations["p/b"]],
+        [&json!("1"), &Value::Null]
+    );
+    let failure = annotations["validation.policy.admission.k8s.io/validation_failure"]
+        .as_str()
+        .unwrap();
+    assert_eq!(
+        serde_json::from_str::<Value>(failure).unwrap(),
+        json!([{"message": "no", "policy": "p", "binding": "p", "expressionIndex": 1, "validationActions": ["Warn", "Audit"]}])
+    );
+}
+
+#[tokio::test]
+async fn variables_count_against_the_budget() {
+    let server = Running::start().await;
+    // A search costs the product of a tenth of each length: 640,000 here.
+    let variable = |index| json!({"name": format!("v{index}"), "expression": "string(object.data.a).contains(string(object.data.a))"});
+    let object = json!({"metadata": {"name": "a"}, "data": {"a": "a".repeat(8000)}});
+
+    for (count, code) in [(10, 201), (20, 422)] {
+        let variables: Vec<_> = (0..count).map(variable).collect();
+        let validations: Vec<_> = (0..count)
+            .map(|index| json!({"expression": format!("variables.v{index}")}))
+            .collect();
+        install(
+            &server,
+            &json!({"variables": variables, "validations": validations}),
+            &json!({}),
+        )
+        .await;
+        let (got, status) = server.post(&format!("{CONFIG_MAPS}?dryRun=All"), &object).await;
+        assert_eq!(got, code, "{}", message(&status));
+        assert!(
+            code == 201 || message(&status).contains("running out of cost budget"),
+            "{status}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn only_a_policy_that_names_nodes_applies_to_their_own_writes() {
+    let server = Running::start().await;
+    let (node, object) = (Actor::node(&server, "n2"), json!({"metadata": {"name": "n2"}}));
+    for (resource, code) in [("nodes", 422), ("*/*", 201)] {
+        install(
+            &server,
+            &json!({"matchConstraints": {"resourceRules": rules("*", "*", resource)}}),
+            &json!({}),
+        )
+        .await;
+        assert_eq!(node.post("/api/v1/nodes", &object).await.0, code);
+    }
+    assert_eq!(attempt(&server).await.0, 422);
+    assert_eq!(
+        server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await.0,
+        200
+    );
+}
+
+#[tokio::test]
+async fn expressions_are_type_checked_against_built_in_kinds() {
+    let server = Running::start().await;
+    let constraints = json!({"resourceRules": rules("apps", "v1", "deployments")});
+    let correct = json!([{"expression": "object.spec.replicas > 1 && object.metadata.namespace != ''"}]);
+    install(
+        &server,
+        &json!({"matchConstraints": constraints, "validations": correct}),
+        &json!({}),
+    )
+    .await;
+    assert_eq!(type_warnings(&server, 1).await, Value::Null);
+
+    let confused =
+        json!([{"expression": "object.spec.replicas > '1'", "messageExpression": "'' + object.spec.x"}]);
+    let admin = Actor::user(&server, "admin").in_group("system:masters");
+    let path = format!("{REGISTRATION}/{POLICIES}/p");
+    assert_eq!(
+        admin
+            .patch(&path, &json!({"spec": {"validations": confused}}))
+            .await
+            .0,
+        200
+    );
+
+    let warnings = type_warnings(&server, 2).await;
+    let expected = "apps/v1, Kind=Deployment: ERROR: <input>:1:22: found no matching overload for '_>_' applied to \
+                    '(int, string)'\n | object.spec.replicas > '1'\n | .....................^\n";
+    assert_eq!(
+        warnings[0],
+        json!({"fieldRef": "spec.validations[0].expression", "warning": expected})
+    );
+    assert_eq!(warnings[1]["fieldRef"], "spec.validations[0].messageExpression");
+}
+
+#[tokio::test]
+async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
+    let server = Running::start().await;
+    let schema = json!({"type": "object", "properties": {"max": {"type": "integer"}}});
+    let definition = json!({"metadata": {"name": "limits.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "limits", "kind": "Limit"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+    }});
+    create(
+        &server,
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+        definition,
+    )
+    .await;
+    server
+        .kubectl(&["wait", "--for=condition=Established", "crd/limits.example.com"])
+        .await;
+    let limits = "/apis/example.com/v1/limits";
+    let limit = |name: &str, max: i64| json!({"apiVersion": "example.com/v1", "kind": "Limit", "metadata": {"name": name}, "max": max});
+    create(&server, limits, limit("top", 5)).await;
+
+    let spec = json!({
+        "paramKind": {"apiVersion": "example.com/v1", "kind": "Limit"},
+        "matchConstraints": {"resourceRules": rules("example.com", "v1", "limits")},
+        "validations": [{"expression": "object.max <= params.max && object.metadata.name != ''"}, {"expression": "!has(params.min)"}],
+    });
+    install(
+        &server,
+        &spec,
+        &json!({"paramRef": {"name": "top", "parameterNotFoundAction": "Deny"}}),
+    )
+    .await;
+    assert_eq!(server.post(limits, &limit("a", 6)).await.0, 422);
+    assert_eq!(server.post(limits, &limit("a", 5)).await.0, 201);
+
+    let warnings = type_warnings(&server, 1).await;
+    assert_eq!(warnings[0]["fieldRef"], "spec.validations[1].expression");
+    assert!(
+        warnings[0]["warning"]
+            .as_str()
+            .unwrap()
+            .contains("undefined field 'min'"),
+        "{warnings}"
+    );
+}

@@ -1,58 +1,109 @@
-//! SKELETON
+//! Admission webhooks and ValidatingAdmissionPolicies. The write path asks for a [`Chain`], and calls it
+//! without holding the object's lock. `svcnet_admission` has everything that needs no I/O.
+
+mod configuration;
+mod context;
+mod exemptions;
+mod policies;
+mod registration;
+mod status;
+mod webhooks;
 
 use std::sync::Arc;
 
 use serde_json::Value;
+use svcnet_admission::GROUP;
+pub(crate) use svcnet_admission::Operation;
 use svcnet_api::ApiError;
-use svcnet_store::Store;
-use tokio_util::sync::CancellationToken;
 
+use self::configuration::Configuration;
+pub(crate) use self::configuration::Interceptors;
+use self::context::Context;
+use self::exemptions::Exemption;
+pub(crate) use self::status::run;
 use super::{Registry, WriteRequest};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
-    Create,
-    Update,
-    Delete,
-    Connect,
-}
-
-/// The compiled configurations: `registry.interceptors`.
+/// The webhooks and policies for one request, as they were configured when it arrived.
 #[derive(Debug)]
-pub(crate) struct Interceptors;
-
-impl Interceptors {
-    pub(crate) fn new(_store: &Store) -> Self {
-        Self
-    }
+pub(crate) struct Chain {
+    configuration: Arc<Configuration>,
+    operation: Operation,
+    exemption: Exemption,
 }
-
-pub(crate) struct Chain;
 
 impl Chain {
-    pub(crate) fn of(_: &Registry, _: &WriteRequest, _: Operation) -> Option<Self> {
-        None
+    /// `None` if no rule matches the request.
+    pub(crate) fn of(registry: &Registry, request: &WriteRequest, operation: Operation) -> Option<Self> {
+        // Nothing intercepts these kinds, but they have checks of their own.
+        if request.kind.group == GROUP {
+            let is_checked = operation != Operation::Delete && request.subresource.is_empty();
+            return is_checked.then(|| Self {
+                configuration: Arc::default(),
+                operation,
+                exemption: Exemption::Full,
+            });
+        }
+
+        let configuration = registry.interceptors.current();
+        if configuration.is_empty() {
+            return None;
+        }
+
+        let exemption = Exemption::of(request, operation);
+        let attributes = context::attributes(registry, request, operation);
+        let mut hooks = configuration.mutating.iter().chain(&configuration.validating);
+        let calls = exemption == Exemption::None
+            && hooks.any(|hook| hook.webhook.criteria.version(&attributes).is_some());
+        let evaluates = configuration.policies.iter().any(|(policy, _)| {
+            !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
+        });
+        (calls || evaluates).then_some(Self {
+            configuration,
+            operation,
+            exemption,
+        })
     }
 
+    /// Calls the mutating webhooks, in order.
     pub(crate) async fn mutate(
         &self,
-        _: &Registry,
-        _: &WriteRequest,
-        _old: Option<&Value>,
-        _new: Option<&mut Value>,
+        registry: &Registry,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: Option<&mut Value>,
     ) -> Result<(), ApiError> {
-        Ok(())
+        let hooks = &self.configuration.mutating;
+        if self.exemption != Exemption::None || hooks.is_empty() {
+            return Ok(());
+        }
+
+        let name = context::name(request, new.as_deref());
+        let context = Context::new(registry, request, self.operation, &name);
+        // Boxed, so that the futures of writes without webhooks stay small.
+        Box::pin(webhooks::mutate(&context, hooks, old, new)).await
     }
 
+    /// Evaluates the policies, then calls the validating webhooks concurrently.
     pub(crate) async fn validate(
         &self,
-        _: &Registry,
-        _: &WriteRequest,
-        _old: Option<&Value>,
-        _new: Option<&Value>,
+        registry: &Registry,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: Option<&Value>,
     ) -> Result<(), ApiError> {
+        if let Some(new) = new.filter(|_| request.kind.group == GROUP) {
+            return registration::check(registry, request, old, new);
+        }
+
+        let name = context::name(request, new);
+        let context = Context::new(registry, request, self.operation, &name);
+        let Configuration {
+            policies, validating, ..
+        } = &*self.configuration;
+        Box::pin(policies::validate(&context, policies, self.exemption, old, new)).await?;
+        if self.exemption == Exemption::None {
+            Box::pin(webhooks::validate(&context, validating, old, new)).await?;
+        }
         Ok(())
     }
 }
-
-pub(crate) async fn run(_registry: Arc<Registry>, _shutdown: CancellationToken) {}

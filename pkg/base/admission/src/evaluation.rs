@@ -1,0 +1,192 @@
+//! Evaluates expressions against a request, within a cost budget.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+
+use serde_json::Value as Json;
+use svcnet_cel::{AccessRequest, Activation, Authorizer, Budget, EvalError, Fields, Program, Value};
+
+use crate::expression::Expression;
+use crate::request::{Objects, Request};
+
+/// The values of an expression's variables.
+#[derive(Clone, Copy)]
+pub struct Inputs<'a> {
+    pub request: &'a Request<'a>,
+    pub objects: Objects<'a>,
+    pub params: Option<&'a Json>,
+    pub namespace: Option<&'a Json>,
+    pub authorizer: &'a dyn Authorizer,
+}
+
+/// Why an expression has no result.
+pub(crate) enum Fault {
+    /// The other expressions must not be evaluated.
+    OutOfBudget,
+    Failed(String),
+}
+
+/// Evaluates expressions that share a budget and the values of `variables`.
+pub(crate) struct Evaluator<'a>(Rc<Scope<'a>>);
+
+struct Scope<'a> {
+    inputs: Inputs<'a>,
+    request: &'a Json,
+    variables: &'a [(String, Expression)],
+    values: RefCell<Vec<Option<Result<Value<'a>, EvalError>>>>,
+    remaining: Cell<u64>,
+    this: Weak<Self>,
+}
+
+impl<'a> Evaluator<'a> {
+    /// `request` is [`Request::to_json`] of the inputs.
+    pub(crate) fn new(inputs: Inputs<'a>, request: &'a Json, variables: &'a [(String, Expression)]) -> Self {
+        Self(Rc::new_cyclic(|this| Scope {
+            inputs,
+            request,
+            variables,
+            values: RefCell::new(vec![None; variables.len()]),
+            remaining: Cell::new(Budget::PER_REQUEST),
+            this: this.clone(),
+        }))
+    }
+
+    pub(crate) fn set_budget(&self, cost: u64) {
+        self.0.remaining.set(cost);
+    }
+
+    pub(crate) fn evaluate(&self, expression: &Expression) -> Result<Value<'a>, Fault> {
+        let program = expression.program.as_ref();
+        let program = program.map_err(|why| Fault::Failed(format!("compilation error: {why}")))?;
+        self.0.run(program).map_err(|error| match error {
+            EvalError::OutOfBudget => Fault::OutOfBudget,
+            error => Fault::Failed(format!(
+                "expression '{}' resulted in error: {error}",
+                expression.source
+            )),
+        })
+    }
+}
+
+impl Drop for Evaluator<'_> {
+    /// The value of a variable may contain `variables` itself, which would keep the scope alive.
+    fn drop(&mut self) {
+        self.0.values.take();
+    }
+}
+
+impl Fault {
+    pub(crate) fn into_message(self) -> String {
+        match self {
+            Self::OutOfBudget => EvalError::OutOfBudget.to_string(),
+            Self::Failed(message) => message,
+        }
+    }
+}
+
+impl<'a> Scope<'a> {
+    fn run(&self, program: &Program) -> Result<Value<'a>, EvalError> {
+        let before = self.remaining.get();
+        let mut budget = Budget::new(before);
+        let result = program.eval(self, &mut budget);
+
+        // Variables that were evaluated meanwhile have been charged too.
+        let remaining = self.remaining.get().checked_sub(before - budget.remaining());
+        self.remaining.set(remaining.unwrap_or(0));
+        remaining.ok_or(EvalError::OutOfBudget).and(result)
+    }
+
+    fn compute(&self, name: &str, expression: &Expression) -> Result<Value<'a>, EvalError> {
+        let failed = |why: String| EvalError::new(format!("composited variable {name:?} fails to {why}"));
+        let program = expression.program.as_ref();
+        let program = program.map_err(|why| failed(format!("compile: {why}")))?;
+        self.run(program).map_err(|error| match error {
+            EvalError::OutOfBudget => error,
+            error => failed(format!("evaluate: {error}")),
+        })
+    }
+
+    fn own_resource(&self) -> AccessRequest {
+        let attributes = &self.inputs.request.attributes;
+        AccessRequest {
+            group: attributes.resource.group.to_string(),
+            resource: attributes.resource.plural.to_string(),
+            subresource: attributes.subresource.to_string(),
+            namespace: attributes.namespace.to_string(),
+            name: attributes.name.unwrap_or_default().to_string(),
+            ..AccessRequest::default()
+        }
+    }
+}
+
+impl<'a> Activation<'a> for Scope<'a> {
+    fn variable(&self, name: &str) -> Option<Value<'a>> {
+        let inputs = &self.inputs;
+        let json = match name {
+            "object" => inputs.objects.new,
+            "oldObject" => inputs.objects.old,
+            "params" => inputs.params,
+            "request" => Some(self.request),
+            "namespaceObject" => inputs.namespace,
+            "authorizer" => return Some(Value::authorizer(inputs.authorizer)),
+            "authorizer.requestResource" => {
+                return Some(Value::resource_check(inputs.authorizer, self.own_resource()));
+            }
+            "variables" => return Some(Value::lazy(self.this.upgrade()?)),
+            _ => return None,
+        };
+        Some(json.map_or(Value::Null, Value::json))
+    }
+}
+
+impl<'a> Fields<'a> for Scope<'a> {
+    fn names(&self) -> Vec<&'a str> {
+        self.variables.iter().map(|(name, _)| name.as_str()).collect()
+    }
+
+    fn field(&self, name: &str) -> Result<Option<Value<'a>>, EvalError> {
+        let Some(index) = self.variables.iter().rposition(|(known, _)| known == name) else {
+            return Ok(None);
+        };
+        if let Some(known) = &self.values.borrow()[index] {
+            return known.clone().map(Some);
+        }
+
+        // `dyn(variables)` lets a variable reach itself.
+        let cycle = EvalError::new(format!("composited variable {name:?} depends on itself"));
+        self.values.borrow_mut()[index] = Some(Err(cycle));
+        let value = self.compute(name, &self.variables[index].1);
+        self.values.borrow_mut()[index] = Some(value.clone());
+        value.map(Some)
+    }
+}
+
+/// Whether all match conditions hold. A condition that is false overrides the errors of the others.
+pub(crate) fn match_conditions(
+    conditions: &[Expression],
+    inputs: Inputs<'_>,
+    request: &Json,
+) -> Result<bool, String> {
+    // As in Kubernetes, `namespaceObject` is null here.
+    let inputs = Inputs {
+        namespace: None,
+        ..inputs
+    };
+    let evaluator = Evaluator::new(inputs, request, &[]);
+    evaluator.set_budget(Budget::MATCH_CONDITIONS);
+
+    let mut errors = Vec::new();
+    for condition in conditions {
+        match evaluator.evaluate(condition) {
+            Ok(value) if value.as_bool() == Some(false) => return Ok(false),
+            Ok(_) => {}
+            Err(Fault::Failed(message)) => errors.push(message),
+            Err(fault) => return Err(fault.into_message()),
+        }
+    }
+    match &errors[..] {
+        [] => Ok(true),
+        [only] => Err(only.clone()),
+        _ => Err(format!("[{}]", errors.join(", "))),
+    }
+}

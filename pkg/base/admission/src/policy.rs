@@ -1,0 +1,242 @@
+//! ValidatingAdmissionPolicies and their bindings (k8s.io/apiserver, pkg/admission/plugin/policy/validating).
+
+use std::sync::OnceLock;
+
+use serde_json::Value;
+use svcnet_api::selector::LabelSelector;
+use svcnet_api::{Fields as _, Kind, Reason};
+use svcnet_cel::Budget;
+
+use crate::criteria::{Criteria, strings};
+use crate::evaluation::{Evaluator, Fault, Inputs, match_conditions};
+use crate::expression::{Compiler, Expression, Purpose};
+
+/// A longer result of a `messageExpression` is not used.
+const MESSAGE_BYTES_MAX: usize = 5 << 10;
+/// Longer values of audit annotations are truncated.
+const ANNOTATION_BYTES_MAX: usize = 10 << 10;
+
+#[derive(Debug)]
+pub struct Policy {
+    pub name: String,
+    pub criteria: Criteria,
+    /// The `apiVersion` and `kind` of the parameters.
+    pub param_kind: Option<(String, String)>,
+    pub(crate) fails_open: bool,
+    spec: Value,
+    compiled: OnceLock<Compiled>,
+}
+
+#[derive(Debug)]
+pub struct Binding {
+    pub name: String,
+    pub policy: String,
+    pub criteria: Criteria,
+    pub params: Option<ParamRef>,
+    /// `Deny`, `Warn` or `Audit`.
+    pub(crate) actions: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct ParamRef {
+    /// Empty if the selector applies.
+    pub name: String,
+    pub selector: LabelSelector,
+    /// `parameterNotFoundAction: Deny`
+    pub is_required: bool,
+    namespace: String,
+}
+
+/// The result of a policy for one request and one parameter object. Ignored errors are left out.
+#[derive(Debug, Default)]
+pub struct Evaluation {
+    pub(crate) violations: Vec<Violation>,
+    /// Keys and values.
+    pub(crate) annotations: Vec<(String, String)>,
+    /// The error of an audit annotation, which denies the request whatever the binding's actions are.
+    pub(crate) annotation_error: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Violation {
+    /// The index in `spec.validations`.
+    pub(crate) index: usize,
+    pub(crate) reason: Reason,
+    pub(crate) message: String,
+}
+
+#[derive(Debug)]
+struct Compiled {
+    conditions: Vec<Expression>,
+    variables: Vec<(String, Expression)>,
+    /// Each with its `messageExpression`.
+    validations: Vec<(Expression, Option<Expression>)>,
+    annotations: Vec<Expression>,
+}
+
+impl Policy {
+    pub fn parse(policy: &Value) -> Self {
+        let spec = &policy["spec"];
+        let kind = &spec["paramKind"];
+        Self {
+            name: policy["metadata"].text("name").to_string(),
+            criteria: Criteria::of_resources(&spec["matchConstraints"]),
+            param_kind: kind
+                .is_object()
+                .then(|| (kind.text("apiVersion").to_string(), kind.text("kind").to_string())),
+            fails_open: spec["failurePolicy"] == "Ignore",
+            spec: spec.clone(),
+            compiled: OnceLock::new(),
+        }
+    }
+
+    pub fn evaluate(&self, inputs: Inputs<'_>) -> Evaluation {
+        self.try_evaluate(inputs).unwrap_or_else(|message| Evaluation {
+            violations: self.error(0, message).into_iter().collect(),
+            ..Evaluation::default()
+        })
+    }
+
+    /// Fails if the match conditions fail, or if the budget is exhausted.
+    fn try_evaluate(&self, inputs: Inputs<'_>) -> Result<Evaluation, String> {
+        let compiled = self.compiled.get_or_init(|| Compiled::of(&self.spec));
+        let request = inputs.request.to_json(inputs.objects);
+        let mut evaluation = Evaluation::default();
+        if !match_conditions(&compiled.conditions, inputs, &request)? {
+            return Ok(evaluation);
+        }
+
+        let evaluator = Evaluator::new(inputs, &request, &compiled.variables);
+        let validations = compiled.validations.iter().zip(self.spec.list("validations"));
+        for (index, ((expression, message), source)) in validations.enumerate() {
+            match evaluator.evaluate(expression) {
+                Ok(value) if value.as_bool() == Some(true) => {}
+                Ok(_) => evaluation.violations.push(Violation {
+                    index,
+                    reason: match source.text("reason") {
+                        "Forbidden" => Reason::Forbidden,
+                        "RequestEntityTooLarge" => Reason::RequestEntityTooLarge,
+                        _ => Reason::Invalid,
+                    },
+                    message: describe(&evaluator, message.as_ref(), source)?,
+                }),
+                Err(Fault::Failed(message)) => evaluation.violations.extend(self.error(index, message)),
+                Err(fault) => return Err(fault.into_message()),
+            }
+        }
+
+        evaluator.set_budget(Budget::PER_REQUEST);
+        for (expression, source) in compiled
+            .annotations
+            .iter()
+            .zip(self.spec.list("auditAnnotations"))
+        {
+            match evaluator.evaluate(expression) {
+                Ok(value) => {
+                    let text = value.as_str().unwrap_or_default().trim();
+                    let end = (0..=ANNOTATION_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
+                    if let Some(text) = text.get(..end.unwrap_or(0)).filter(|text| !text.is_empty()) {
+                        evaluation
+                            .annotations
+                            .push((source.text("key").to_string(), text.to_string()));
+                    }
+                }
+                Err(Fault::Failed(_)) if self.fails_open => {}
+                Err(Fault::Failed(message)) => _ = evaluation.annotation_error.get_or_insert(message),
+                Err(fault) => return Err(fault.into_message()),
+            }
+        }
+        Ok(evaluation)
+    }
+
+    fn error(&self, index: usize, message: String) -> Option<Violation> {
+        (!self.fails_open).then_some(Violation {
+            index,
+            reason: Reason::Invalid,
+            message,
+        })
+    }
+}
+
+/// The message of a failed validation: its `messageExpression`, else its `message`, else its expression.
+fn describe(
+    evaluator: &Evaluator<'_>,
+    computed: Option<&Expression>,
+    source: &Value,
+) -> Result<String, String> {
+    match computed.map(|expression| evaluator.evaluate(expression)) {
+        Some(Ok(value)) => {
+            let text = value.as_str().unwrap_or_default().trim();
+            if !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n') {
+                return Ok(text.to_string());
+            }
+        }
+        Some(Err(fault @ Fault::OutOfBudget)) => {
+            return Err(format!("failed messageExpression: {}", fault.into_message()));
+        }
+        Some(Err(Fault::Failed(_))) | None => {}
+    }
+
+    Ok(match source.text("message").trim() {
+        "" => format!("failed expression: {}", source.text("expression").trim()),
+        message => message.to_string(),
+    })
+}
+
+impl Compiled {
+    fn of(spec: &Value) -> Self {
+        let mut compiler = Compiler::untyped(spec);
+        let conditions = compiler.conditions(spec);
+        let variables = compiler.declare(spec);
+
+        let validation = |source: &Value| {
+            let message = Some(source.text("messageExpression")).filter(|message| !message.is_empty());
+            (
+                compiler.compile(source.text("expression"), Purpose::Condition),
+                message.map(|message| compiler.compile(message, Purpose::Message)),
+            )
+        };
+        let annotation =
+            |source: &Value| compiler.compile(source.text("valueExpression"), Purpose::Annotation);
+        Self {
+            conditions,
+            variables,
+            validations: spec.list("validations").iter().map(validation).collect(),
+            annotations: spec.list("auditAnnotations").iter().map(annotation).collect(),
+        }
+    }
+}
+
+impl Binding {
+    pub fn parse(binding: &Value) -> Self {
+        let spec = &binding["spec"];
+        let params = |source: &Value| ParamRef {
+            name: source.text("name").to_string(),
+            selector: LabelSelector::from_json(&source["selector"])
+                .unwrap_or_else(|_| LabelSelector::everything()),
+            is_required: source["parameterNotFoundAction"] == "Deny",
+            namespace: source.text("namespace").to_string(),
+        };
+        Self {
+            name: binding["metadata"].text("name").to_string(),
+            policy: spec.text("policyName").to_string(),
+            criteria: Criteria::of_resources(&spec["matchResources"]),
+            params: spec.has("paramRef").then(|| params(&spec["paramRef"])),
+            actions: strings(spec, "validationActions"),
+        }
+    }
+}
+
+impl ParamRef {
+    /// The namespace of the parameters, given that of the request. Empty for a cluster-scoped kind.
+    pub fn namespace<'a>(&'a self, kind: &Kind, of_request: &'a str) -> Result<&'a str, &'static str> {
+        match (kind.namespaced, self.namespace.as_str(), of_request) {
+            (false, "", _) => Ok(""),
+            (false, ..) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`"),
+            (true, "", "") => {
+                Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources")
+            }
+            (true, "", namespace) | (true, namespace, _) => Ok(namespace),
+        }
+    }
+}

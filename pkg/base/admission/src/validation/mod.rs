@@ -1,0 +1,73 @@
+//! Validation with the messages of kube-apiserver (pkg/apis/admissionregistration/validation). Label selectors
+//! and conditions are validated by [`Kind::validate`].
+
+mod field;
+mod policy;
+mod rules;
+mod webhook;
+
+use serde_json::Value;
+use svcnet_api::{FieldError, Kind};
+
+use self::field::Field;
+
+/// Validates a webhook configuration, policy or binding that has its defaults. Other kinds have no errors.
+///
+/// Only the parts that an update changes are validated, so that an object that a later release would refuse
+/// can still lose its finalizers.
+pub fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    if kind.group != crate::GROUP {
+        return Vec::new();
+    }
+
+    let errors = std::cell::RefCell::default();
+    let changed = |name: &str| {
+        old.is_none_or(|old| old[name] != new[name])
+            .then(|| Field::root(new, name, &errors))
+    };
+    if let Some(webhooks) = changed("webhooks") {
+        webhook::validate(&webhooks);
+    }
+    match (kind.kind, changed("spec")) {
+        ("ValidatingAdmissionPolicy", Some(spec)) => policy::validate(&new["metadata"], &spec),
+        ("ValidatingAdmissionPolicyBinding", Some(spec)) => policy::validate_binding(&spec),
+        _ => {}
+    }
+    if let Some(status) = changed("status") {
+        policy::validate_status(&status);
+    }
+    errors.into_inner()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use svcnet_api::Fields as _;
+    use svcnet_api::registry::by_kind;
+
+    use super::*;
+
+    /// The answers are those of kube-apiserver 1.34.3, but with the right path for a Service's missing name or
+    /// namespace.
+    #[test]
+    fn defaults_and_errors_are_those_of_kubernetes() {
+        let answers: Vec<Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
+        for answer in answers {
+            let mut object = answer["object"].clone();
+            object["metadata"] = json!({"name": "x"});
+            let kind = by_kind("admissionregistration.k8s.io/v1", object.text("kind")).unwrap();
+            crate::default(kind, &mut object);
+
+            let errors = [kind.validate(&object, None), validate(kind, &object, None)].concat();
+            let errors: Vec<_> = errors.iter().map(|error| json!(error.to_string())).collect();
+            assert_eq!(errors, answer.list("errors"), "{object}");
+            assert_eq!(validate(kind, &object, Some(&object)), []);
+            if errors.is_empty() {
+                assert_eq!(
+                    object.get("spec").unwrap_or(&object["webhooks"]),
+                    &answer["defaulted"]
+                );
+            }
+        }
+    }
+}

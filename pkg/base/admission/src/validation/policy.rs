@@ -1,0 +1,226 @@
+//! Validates policies and their bindings.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+use svcnet_api::{FieldError, Fields as _, names};
+
+use super::field::Field;
+use super::rules::{validate_conditions, validate_rule};
+use crate::expression::{Compiler, Purpose, VARIABLES_MAX};
+
+const ANNOTATIONS_MAX: usize = 20;
+const ANNOTATION_EXPRESSION_BYTES_MAX: usize = 5 << 10;
+const NO_EXPRESSION: &str = "expression is not specified";
+const RESERVED: &str = "true false null in as break const continue else for function if import let loop package namespace return var void while";
+
+pub(super) fn validate(metadata: &Value, spec: &Field<'_>) {
+    spec.get("failurePolicy").check_supported(&["Fail", "Ignore"]);
+    if spec.value.has("paramKind") {
+        validate_param_kind(&spec.get("paramKind"));
+    }
+
+    let constraints = spec.get("matchConstraints");
+    validate_resources(&constraints);
+    if !constraints.is_set() {
+        constraints.required("");
+    } else if constraints.value.list("resourceRules").is_empty() {
+        constraints.get("resourceRules").required("");
+    }
+
+    let mut compiler = Compiler::untyped(spec.value);
+    validate_conditions(&spec.get("matchConditions"), &compiler);
+    let variables = spec.get("variables");
+    let count = variables.list().len();
+    if count > VARIABLES_MAX {
+        return variables.report(FieldError::too_many(variables.path.clone(), count, VARIABLES_MAX));
+    }
+    for (variable, (_, compiled)) in variables.items().zip(compiler.declare(spec.value)) {
+        validate_variable_name(&variable.get("name"));
+        variable
+            .get("expression")
+            .check_expression(&compiled, NO_EXPRESSION);
+    }
+
+    let (validations, annotations) = (spec.get("validations"), spec.get("auditAnnotations"));
+    if validations.list().is_empty() && annotations.list().is_empty() {
+        for list in [&validations, &annotations] {
+            list.required("validations or auditAnnotations must contain at least one item");
+        }
+    }
+    for validation in validations.items() {
+        validate_validation(&validation, &compiler);
+    }
+    validate_annotations(&annotations, metadata.text("name"), &compiler);
+}
+
+pub(super) fn validate_binding(spec: &Field<'_>) {
+    spec.get("policyName").check_required(names::dns_subdomain);
+    if spec.value.has("paramRef") {
+        validate_param_ref(&spec.get("paramRef"));
+    }
+    validate_resources(&spec.get("matchResources"));
+
+    let actions = spec.get("validationActions");
+    let mut seen = HashSet::new();
+    for action in actions.items() {
+        action.check_supported(&["Audit", "Deny", "Warn"]);
+        if !seen.insert(action.text()) {
+            action.duplicate();
+        }
+    }
+    if seen.contains("Deny") && seen.contains("Warn") {
+        actions.invalid(
+            "must not contain both Deny and Warn (repeating the same validation failure information in the API \
+             response and headers serves no purpose)",
+        );
+    }
+    if seen.is_empty() {
+        actions.required("at least one validation action is required");
+    }
+}
+
+pub(super) fn validate_status(status: &Field<'_>) {
+    for warning in status.get("typeChecking").get("expressionWarnings").items() {
+        for field in [warning.get("warning"), warning.get("fieldRef")] {
+            if field.text().trim().is_empty() {
+                field.required("");
+            }
+        }
+    }
+}
+
+fn validate_resources(resources: &Field<'_>) {
+    resources
+        .get("matchPolicy")
+        .check_supported(&["Equivalent", "Exact"]);
+    for list in ["resourceRules", "excludeResourceRules"] {
+        resources.get(list).items().for_each(|rule| validate_rule(&rule));
+    }
+}
+
+fn validate_param_kind(param_kind: &Field<'_>) {
+    let (api_version, kind) = (param_kind.get("apiVersion"), param_kind.get("kind"));
+    let check_part = |part: &str, errors: Vec<String>| {
+        if !errors.is_empty() {
+            api_version.invalid_part(part, &errors.join(","));
+        }
+    };
+    let text = api_version.text();
+    match text.split_once('/').unwrap_or(("", text)) {
+        _ if text.is_empty() => api_version.required(""),
+        (_, version) if version.contains('/') => {
+            api_version.invalid(&format!("unexpected GroupVersion string: {text}"));
+        }
+        (group, version) => {
+            if !group.is_empty() {
+                check_part(group, names::dns_subdomain(group));
+            }
+            match version {
+                "" => api_version.invalid("version must be specified"),
+                _ => check_part(version, names::dns_label_1035(version)),
+            }
+        }
+    }
+
+    kind.check_required(|kind| match names::dns_label_1035(&kind.to_lowercase()) {
+        errors if errors.is_empty() => errors,
+        errors => vec![format!(
+            "may have mixed case, but should otherwise match: {}",
+            errors.join(",")
+        )],
+    });
+}
+
+fn validate_variable_name(name: &Field<'_>) {
+    let text = name.text();
+    let is_identifier = text
+        .bytes()
+        .all(|byte| byte == b'_' || byte.is_ascii_alphanumeric())
+        && !text.starts_with(|c: char| c.is_ascii_digit())
+        && !RESERVED.split(' ').any(|word| word == text);
+    if text.trim().is_empty() {
+        name.required("name is not specified");
+    } else if !is_identifier {
+        name.invalid("must be a valid CEL identifier");
+    }
+}
+
+fn validate_validation(validation: &Field<'_>, compiler: &Compiler) {
+    let expression = validation.get("expression");
+    expression.check_expression(
+        &compiler.compile(expression.text(), Purpose::Condition),
+        NO_EXPRESSION,
+    );
+
+    let is_blank = |field: &Field<'_>| !field.text().is_empty() && field.text().trim().is_empty();
+    let computed = validation.get("messageExpression");
+    if is_blank(&computed) {
+        computed.invalid("must be non-empty if specified");
+    } else if !computed.text().is_empty() {
+        computed.check_expression(&compiler.compile(computed.text(), Purpose::Message), "");
+    }
+
+    let message = validation.get("message");
+    if is_blank(&message) {
+        message.invalid("must be non-empty if specified");
+    } else if message.text().trim().contains(['\n', '\r']) {
+        message.invalid("must not contain line breaks");
+    }
+    validation
+        .get("reason")
+        .check_supported(&["Forbidden", "Invalid", "RequestEntityTooLarge"]);
+}
+
+fn validate_annotations(annotations: &Field<'_>, policy: &str, compiler: &Compiler) {
+    if annotations.list().len() > ANNOTATIONS_MAX {
+        annotations.invalid(&format!(
+            "must not have more than {ANNOTATIONS_MAX} auditAnnotations"
+        ));
+    }
+
+    let mut seen = HashSet::new();
+    for annotation in annotations.items() {
+        let (key, expression) = (annotation.get("key"), annotation.get("valueExpression"));
+        let qualified = format!("{policy}/{}", key.text());
+        for why in names::qualified_name(&qualified) {
+            key.invalid_part(&qualified, &why);
+        }
+
+        let source = expression.text().trim();
+        if source.len() > ANNOTATION_EXPRESSION_BYTES_MAX {
+            expression.required(&format!(
+                "must not exceed {ANNOTATION_EXPRESSION_BYTES_MAX} bytes in length"
+            ));
+        } else {
+            let compiled = compiler.compile(source, Purpose::Annotation);
+            expression.check_expression(&compiled, "valueExpression is not specified");
+        }
+        if !seen.insert(key.text()) {
+            key.duplicate();
+        }
+    }
+}
+
+fn validate_param_ref(reference: &Field<'_>) {
+    let (name, selector) = (reference.get("name"), reference.get("selector"));
+    name.check(names::path_segment);
+    match (name.text().is_empty(), selector.is_set()) {
+        (true, false) => reference.required("one of name or selector must be specified"),
+        (false, true) => {
+            for field in [name, selector] {
+                reference.report(FieldError::forbidden(
+                    field.path,
+                    "name and selector are mutually exclusive",
+                ));
+            }
+        }
+        _ => {}
+    }
+
+    let action = reference.get("parameterNotFoundAction");
+    match action.text() {
+        "" => action.required(""),
+        _ => action.check_supported(&["Deny", "Allow"]),
+    }
+}

@@ -1,0 +1,109 @@
+//! Combines the evaluations of all policies and bindings for one request.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use svcnet_api::{ApiError, Reason};
+
+use crate::policy::{Binding, Evaluation, Policy};
+use crate::request::Attributes;
+
+const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// Maximum warnings, and maximum values of one audit annotation.
+const NOTES_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub struct Verdict {
+    /// The first denial.
+    denial: Option<(Reason, String)>,
+    warnings: Vec<String>,
+    /// The distinct values of each key.
+    annotations: BTreeMap<String, Vec<String>>,
+}
+
+impl Verdict {
+    pub fn add(&mut self, policy: &Policy, binding: &Binding, evaluation: Evaluation) {
+        let acts = |action: &str| binding.actions.iter().any(|own| own == action);
+        for violation in evaluation.violations {
+            if acts("Deny") {
+                self.deny(policy, Some(binding), violation.reason, &violation.message);
+            }
+            if acts("Warn") && self.warnings.len() < NOTES_MAX {
+                self.warnings.push(format!(
+                    "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
+                    policy.name, binding.name, violation.message
+                ));
+            }
+            // As in Kubernetes, only the first failure is recorded.
+            if acts("Audit") && !self.annotations.contains_key(FAILURE_ANNOTATION) {
+                let failure = json!([{
+                    "message": violation.message,
+                    "policy": policy.name,
+                    "binding": binding.name,
+                    "expressionIndex": violation.index,
+                    "validationActions": binding.actions,
+                }]);
+                self.annotate(FAILURE_ANNOTATION.to_string(), failure.to_string());
+            }
+        }
+
+        for (key, value) in evaluation.annotations {
+            self.annotate(format!("{}/{key}", policy.name), value);
+        }
+        if let Some(message) = evaluation.annotation_error {
+            self.deny(policy, Some(binding), Reason::Invalid, &message);
+        }
+    }
+
+    /// Records that a policy, or one of its bindings, cannot be evaluated.
+    pub fn misconfigured(&mut self, policy: &Policy, binding: Option<&Binding>, why: &str) {
+        if !policy.fails_open {
+            let what = if binding.is_some() { "binding" } else { "policy" };
+            let message = format!("failed to configure {what}: {why}");
+            self.deny(policy, binding, Reason::Invalid, &message);
+        }
+    }
+
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// The keys and values of the audit annotations.
+    pub fn annotations(&self) -> Vec<(String, String)> {
+        let annotations = self.annotations.iter();
+        annotations
+            .map(|(key, values)| (key.clone(), values.join(", ")))
+            .collect()
+    }
+
+    /// The error for the client, if the request is denied.
+    pub fn denial(&self, request: &Attributes<'_>) -> Option<ApiError> {
+        let (reason, message) = self.denial.as_ref()?;
+        let mut error = ApiError::forbidden(request.resource, request.name.unwrap_or_default(), message);
+        error.reason = *reason;
+        if let Some(details) = &mut error.details {
+            details["causes"] = json!([{"message": message}]);
+        }
+        Some(error)
+    }
+
+    fn deny(&mut self, policy: &Policy, binding: Option<&Binding>, reason: Reason, why: &str) {
+        self.denial.get_or_insert_with(|| {
+            let binding = binding.map_or(String::new(), |binding| {
+                format!(" with binding '{}'", binding.name)
+            });
+            let policy = &policy.name;
+            (
+                reason,
+                format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {why}"),
+            )
+        });
+    }
+
+    fn annotate(&mut self, key: String, value: String) {
+        let values = self.annotations.entry(key).or_default();
+        if values.len() < NOTES_MAX && !values.contains(&value) {
+            values.push(value);
+        }
+    }
+}

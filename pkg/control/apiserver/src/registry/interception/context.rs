@@ -1,0 +1,215 @@
+//! What webhooks and policies need from the server: the namespace, other versions of the objects, and the
+//! authorizer.
+
+use std::borrow::Cow;
+use std::sync::OnceLock;
+
+use serde_json::{Map, Value, json};
+use svcnet_admission::{Attributes, Criteria, Inputs, Objects, Operation, Request};
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_cel::{AccessRequest, Authorizer, Decision};
+
+use crate::auth::{self, Account, User};
+use crate::object;
+use crate::registry::{Registry, WriteRequest};
+
+pub(super) struct Context<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) write: &'a WriteRequest,
+    pub(super) request: Request<'a>,
+    namespace: OnceLock<Option<Value>>,
+}
+
+/// The objects of a request in the version that a rule has matched.
+#[derive(Clone)]
+pub(super) struct Versioned<'a> {
+    pub(super) version: &'static Kind,
+    old: Option<Cow<'a, Value>>,
+    new: Option<Cow<'a, Value>>,
+}
+
+/// The attributes of a request, without its name.
+pub(super) fn attributes<'a>(
+    registry: &Registry,
+    write: &'a WriteRequest,
+    operation: Operation,
+) -> Attributes<'a> {
+    let mut equivalents = registry.catalog.versions(write.served);
+    equivalents.retain(|version| match write.subresource.as_str() {
+        "status" => version.status,
+        "scale" => version.scales,
+        _ => true,
+    });
+    Attributes {
+        operation,
+        resource: write.served,
+        equivalents,
+        subresource: &write.subresource,
+        namespace: &write.namespace,
+        name: None,
+    }
+}
+
+/// Empty for an object whose name has not been generated yet.
+pub(super) fn name(write: &WriteRequest, new: Option<&Value>) -> String {
+    match new {
+        Some(new) if write.name.is_empty() => object::meta_text(new, "name").to_string(),
+        _ => write.name.clone(),
+    }
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(
+        registry: &'a Registry,
+        write: &'a WriteRequest,
+        operation: Operation,
+        name: &'a str,
+    ) -> Self {
+        let mut attributes = attributes(registry, write, operation);
+        attributes.name = Some(name);
+        if attributes.is_for_namespace() {
+            attributes.namespace = name;
+        }
+        Self {
+            registry,
+            write,
+            request: Request {
+                attributes,
+                user: user_info(&write.user),
+                options: &write.options,
+                dry_run: write.dry_run,
+            },
+            namespace: OnceLock::new(),
+        }
+    }
+
+    /// The version in which the rules match the request, if the selectors match too.
+    pub(super) fn matches(
+        &self,
+        criteria: &Criteria,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> Result<Option<&'static Kind>, ApiError> {
+        let attributes = &self.request.attributes;
+        let Some(version) = criteria.version(attributes) else {
+            return Ok(None);
+        };
+        let is_selected = criteria.selects(attributes, new, old, &|| self.namespace());
+        let missing = || {
+            ApiError::new(
+                Reason::NotFound,
+                format!("namespaces {:?} not found", attributes.namespace),
+            )
+        };
+        Ok(is_selected.map_err(|_| missing())?.then_some(version))
+    }
+
+    pub(super) async fn versioned<'b>(
+        &self,
+        version: &'static Kind,
+        old: Option<&'b Value>,
+        new: Option<&'b Value>,
+    ) -> Result<Versioned<'b>, ApiError> {
+        let mut objects = [old, new].map(|object| object.map(Cow::Borrowed));
+        for object in objects.iter_mut().flatten() {
+            if self.needs_conversion(object, version) {
+                *object = Cow::Owned(self.registry.convert(Value::clone(object), version).await?);
+            }
+        }
+        let [old, new] = objects;
+        Ok(Versioned { version, old, new })
+    }
+
+    /// The objects of subresources, such as a Scale, are the same for all versions.
+    pub(super) fn needs_conversion(&self, object: &Value, version: &Kind) -> bool {
+        let is_own =
+            matches!(self.write.subresource.as_str(), "" | "status") || object["kind"] == version.kind;
+        is_own && object["apiVersion"] != version.api_version()
+    }
+
+    pub(super) fn inputs<'b>(&'b self, versioned: &'b Versioned<'_>) -> Inputs<'b> {
+        Inputs {
+            request: &self.request,
+            objects: versioned.objects(),
+            params: None,
+            namespace: None,
+            authorizer: self,
+        }
+    }
+
+    /// The stored Namespace of the request, without its managed fields.
+    pub(super) fn namespace(&self) -> Option<&Value> {
+        let read = || {
+            let kind = by_resource("", "v1", "namespaces")?;
+            let entry = self.registry.get(kind, "", self.request.attributes.namespace)?;
+            let mut namespace = object::parse(&entry).ok()?;
+            object::metadata(&mut namespace).remove("managedFields");
+            Some(namespace)
+        };
+        self.namespace.get_or_init(read).as_ref()
+    }
+}
+
+impl Versioned<'_> {
+    pub(super) fn objects(&self) -> Objects<'_> {
+        Objects {
+            version: self.version,
+            new: self.new.as_deref(),
+            old: self.old.as_deref(),
+        }
+    }
+}
+
+impl Authorizer for Context<'_> {
+    fn check(&self, request: &AccessRequest) -> Decision {
+        let account = request.service_account.as_ref();
+        let account = account.map(|(namespace, name)| User::account(namespace, name, Account::default()));
+        let user = account.as_ref().unwrap_or(&self.write.user);
+
+        let authorizer = &self.registry.authorizer;
+        let wanted = auth::Attributes {
+            verb: &request.verb,
+            group: &request.group,
+            resource: &request.resource,
+            subresource: &request.subresource,
+            namespace: &request.namespace,
+            name: &request.name,
+        };
+        let decided = match &request.path {
+            Some(path) if authorizer.allows_path(user, path, &request.verb) => Ok(()),
+            Some(_) => Err(String::new()),
+            None => authorizer.decide(user, &wanted),
+        };
+        Decision {
+            allowed: decided.is_ok(),
+            reason: decided.err().unwrap_or_default(),
+            error: None,
+        }
+    }
+}
+
+fn user_info(user: &User) -> Value {
+    let mut info = json!({"username": user.name, "groups": user.groups});
+    let mut extra = Map::new();
+    let mut add = |name: &str, value: &str| {
+        extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
+    };
+    if let Some(held) = &user.token {
+        let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
+        add("credential-id", &format!("{kind}={}", held.id));
+    }
+    if let Some(account) = &user.account {
+        info["uid"] = account.uid.as_str().into();
+        for (kind, object) in [("node", &account.node), ("pod", &account.pod)] {
+            if let Some((name, uid)) = object {
+                add(&format!("{kind}-name"), name);
+                add(&format!("{kind}-uid"), uid);
+            }
+        }
+    }
+    if !extra.is_empty() {
+        info["extra"] = extra.into();
+    }
+    info
+}

@@ -1,0 +1,117 @@
+//! The writes that no webhook can stop, so that heartbeats, joining and the data plane outlive any webhook.
+//! docs/admission.md lists them.
+
+use svcnet_admission::{Operation, Policy};
+use svcnet_api::metallb;
+
+use crate::auth::{Role, User};
+use crate::registry::WriteRequest;
+
+/// The resources that keep nodes and Services working, by group, including their subresources.
+pub(super) const INFRASTRUCTURE: [(&str, &str); 8] = [
+    ("", "nodes"),
+    ("", "endpoints"),
+    ("coordination.k8s.io", "leases"),
+    ("discovery.k8s.io", "endpointslices"),
+    ("networking.k8s.io", "ipaddresses"),
+    ("networking.k8s.io", "servicecidrs"),
+    ("storage.k8s.io", "csinodes"),
+    (metallb::GROUP, "servicel2statuses"),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Exemption {
+    None,
+    /// From webhooks, and from policies that match the resource only by a wildcard. A policy cannot be down, so
+    /// one that is meant for the resource still applies.
+    Infrastructure,
+    Full,
+}
+
+impl Exemption {
+    pub(super) fn of(request: &WriteRequest, operation: Operation) -> Self {
+        let (kind, user) = (request.kind, &request.user);
+        let resource = (kind.group, kind.plural);
+        let is_infrastructure = INFRASTRUCTURE.contains(&resource);
+
+        // The server deletes on behalf of users when it collects garbage or empties a namespace.
+        if *user == User::apiserver() {
+            let is_for_user = operation == Operation::Delete && !is_infrastructure && kind.lifetime.is_none();
+            return if is_for_user { Self::None } else { Self::Full };
+        }
+
+        let is_node = user.node().is_some();
+        let is_exempt = match (resource, request.subresource.as_str()) {
+            _ if operation == Operation::Connect => false,
+            _ if !is_node && user.role != Role::Controller => false,
+            (("", "pods" | "services"), "status") => true,
+            // Nodes register the Pods that already run on them, such as that of the ingress.
+            (("", "pods"), "") => is_node && operation != Operation::Delete,
+            _ => is_infrastructure,
+        };
+        if is_exempt {
+            Self::Infrastructure
+        } else {
+            Self::None
+        }
+    }
+
+    pub(super) fn covers(self, policy: &Policy, request: &WriteRequest) -> bool {
+        match self {
+            Self::None => false,
+            Self::Infrastructure => !policy.criteria.names(request.kind.plural),
+            Self::Full => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_api::registry::kinds;
+
+    use super::*;
+
+    #[test]
+    fn only_the_infrastructure_writes_of_svcnet_are_exempt() {
+        use Exemption::{Full, Infrastructure, None};
+        use Operation::{Create, Delete, Update};
+
+        let user = |name: &str, group: &str| User::new(name, [group.to_string()]);
+        let node = user("system:node:n1", "system:nodes");
+        let controller = user("controller", "system:controller");
+        let (server, admin) = (User::apiserver(), user("admin", "system:masters"));
+        let impostor = user("system:apiserver", "developers");
+
+        for (user, operation, resource, expected) in [
+            (&node, Update, "leases", Infrastructure),
+            (&node, Create, "nodes", Infrastructure),
+            (&node, Update, "pods/status", Infrastructure),
+            (&node, Create, "pods", Infrastructure),
+            (&node, Delete, "pods", None),
+            (&controller, Update, "services/status", Infrastructure),
+            (&controller, Delete, "endpointslices", Infrastructure),
+            (&controller, Create, "pods", None),
+            (&controller, Update, "services", None),
+            (&server, Create, "configmaps", Full),
+            (&server, Delete, "events", Full),
+            (&server, Delete, "endpointslices", Full),
+            (&server, Delete, "configmaps", None),
+            (&admin, Update, "nodes", None),
+            (&impostor, Create, "configmaps", None),
+        ] {
+            let (plural, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+            let kind = kinds().iter().find(|kind| kind.plural == plural).unwrap();
+            let request = WriteRequest {
+                user: user.clone(),
+                subresource: subresource.to_string(),
+                ..WriteRequest::internal("update", kind, "", "a")
+            };
+            assert_eq!(
+                Exemption::of(&request, operation),
+                expected,
+                "{} {resource}",
+                user.name
+            );
+        }
+    }
+}

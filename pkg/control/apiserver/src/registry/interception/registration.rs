@@ -1,0 +1,119 @@
+//! The checks of webhook configurations, policies and bindings that depend on the user or on the server.
+
+use serde_json::Value;
+use svcnet_admission::{GROUP, Webhook};
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
+
+use super::exemptions::INFRASTRUCTURE;
+use crate::auth::Attributes;
+use crate::object;
+use crate::registry::{Registry, WriteRequest};
+
+pub(super) fn check(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    for webhook in new.list("webhooks") {
+        warn_of_exemptions(request, &Webhook::parse(webhook, false));
+    }
+
+    // A policy's messages can disclose its parameters, so its author must be able to read them.
+    let spec = &new["spec"];
+    let is_changed = |field: &str| old.is_none_or(|old| old["spec"][field] != spec[field]);
+    let refusal = if spec.has("paramKind") && is_changed("paramKind") {
+        authorize_kind(registry, request, &spec["paramKind"]).map(|why| ("spec.paramKind", why))
+    } else if spec.has("paramRef") && (is_changed("paramRef") || is_changed("policyName")) {
+        authorize_reference(registry, request, spec).map(|why| ("spec.paramRef", why))
+    } else {
+        None
+    };
+
+    refusal.map_or(Ok(()), |(path, why)| {
+        let errors = [FieldError::forbidden(FieldPath::new(path), why)];
+        Err(ApiError::invalid(
+            request.kind,
+            object::meta_text(new, "name"),
+            &errors,
+        ))
+    })
+}
+
+fn warn_of_exemptions(request: &WriteRequest, webhook: &Webhook) {
+    let resources = INFRASTRUCTURE.iter().map(|(_, resource)| *resource);
+    let resources = resources.chain(["pods/status", "services/status"]);
+    let named: Vec<_> = resources
+        .filter(|resource| webhook.criteria.names(resource))
+        .collect();
+    if !named.is_empty() {
+        request.notes.warn(format!(
+            "webhook {:?} is not called when nodes or svcnet's controllers write {}",
+            webhook.name,
+            named.join(", ")
+        ));
+    }
+}
+
+/// Why the user may not refer to this `paramKind`, if so.
+fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Value) -> Option<String> {
+    let wanted = Attributes {
+        namespace: "*",
+        name: "*",
+        ..access(registry, "get", param_kind)
+    };
+    registry.authorizer.decide(&request.user, &wanted).err()?;
+    Some(format!(
+        "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
+        request.user.name,
+        param_kind.text("kind"),
+        param_kind.text("apiVersion")
+    ))
+}
+
+/// Why the user may not refer to the parameters of this binding, if so.
+fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value) -> Option<String> {
+    let (name, reference) = (spec.text("policyName"), &spec["paramRef"]);
+    let policies = by_resource(GROUP, "v1", "validatingadmissionpolicies");
+    let policy = policies.and_then(|kind| object::parse(&registry.get(kind, "", name)?).ok());
+    let policy = policy.unwrap_or_default();
+
+    let verb = if reference.text("name").is_empty() {
+        "list"
+    } else {
+        "get"
+    };
+    let wanted = Attributes {
+        namespace: reference.text("namespace"),
+        name: reference.text("name"),
+        ..access(registry, verb, &policy["spec"]["paramKind"])
+    };
+    registry.authorizer.decide(&request.user, &wanted).err()?;
+
+    let lacks = format!("user {} does not have \"{verb}\" permission", request.user.name);
+    let unknown = match wanted.resource {
+        "*" if policy.is_null() => format!("get policy {name}"),
+        "*" => "resolve paramKind".to_string(),
+        _ => return Some(format!("{lacks} on the object referenced by paramRef")),
+    };
+    Some(format!(
+        "unable to {unknown} to determine minimum required permissions and {lacks} for all groups, versions and resources"
+    ))
+}
+
+/// Access to a `paramKind`. What cannot be resolved yet needs permission for everything that it could become.
+fn access<'a>(registry: &Registry, verb: &'a str, param_kind: &'a Value) -> Attributes<'a> {
+    let api_version = param_kind.text("apiVersion");
+    let kind = registry.catalog.by_kind(api_version, param_kind.text("kind"));
+    Attributes {
+        verb,
+        group: match api_version.split_once('/') {
+            Some((group, _)) => group,
+            None if api_version.is_empty() => "*",
+            None => "",
+        },
+        resource: kind.map_or("*", |kind| kind.plural),
+        ..Attributes::default()
+    }
+}

@@ -1,0 +1,205 @@
+//! Calls admission webhooks (k8s.io/apiserver, pkg/admission/plugin/webhook).
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use svcnet_admission::Response;
+use svcnet_api::{ApiError, Kind};
+
+use super::configuration::Hook;
+use super::context::{Context, Versioned};
+use crate::object::patch::{self, PatchKind};
+
+/// The state of a mutating webhook with `reinvocationPolicy: IfNeeded`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reinvocation {
+    No,
+    /// It has been called, and the object has not changed since.
+    IfChanged,
+    Due,
+}
+
+/// Calls each matching webhook. A second round calls those that ask to see the changes of later ones.
+pub(super) async fn mutate(
+    context: &Context<'_>,
+    hooks: &[Arc<Hook>],
+    old: Option<&Value>,
+    mut new: Option<&mut Value>,
+) -> Result<(), ApiError> {
+    let mut states = vec![Reinvocation::No; hooks.len()];
+    for round in 0..2 {
+        for (index, hook) in hooks.iter().enumerate() {
+            if round > 0 && states[index] != Reinvocation::Due {
+                continue;
+            }
+            let Some(versioned) = select(context, hook, old, new.as_deref(), &[]).await? else {
+                continue;
+            };
+
+            let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{index}");
+            let patched = match call(context, hook, &versioned, &key).await {
+                Ok(operations) if operations.is_empty() => Ok(None),
+                Ok(operations) => apply(context, hook, &versioned, operations).await.map(Some),
+                Err(error) => Err(error),
+            };
+            let is_changed = matches!(&patched, Ok(Some(patched)) if Some(patched) != new.as_deref());
+            let record = json!({"configuration": hook.configuration, "webhook": hook.webhook.name, "mutated": is_changed});
+            context.write.notes.annotate(key, record.to_string());
+
+            if let (Some(patched), Some(new)) = (patched?, new.as_deref_mut()) {
+                *new = patched;
+            }
+            for state in &mut states {
+                if is_changed && *state == Reinvocation::IfChanged {
+                    *state = Reinvocation::Due;
+                }
+            }
+            if hook.webhook.is_reinvoked {
+                states[index] = Reinvocation::IfChanged;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Calls all matching webhooks at once. Fails with the error of the first, in the order of the configurations.
+pub(super) async fn validate(
+    context: &Context<'_>,
+    hooks: &[Arc<Hook>],
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> Result<(), ApiError> {
+    let mut selected = Vec::new();
+    for hook in hooks {
+        if let Some(versioned) = select(context, hook, old, new, &selected).await? {
+            selected.push((&**hook, versioned));
+        }
+    }
+
+    let mut calls = Vec::new();
+    for (index, (hook, versioned)) in selected.iter().enumerate() {
+        calls.push(async move {
+            let key = format!("validating.webhook.admission.k8s.io/round_0_index_{index}");
+            call(context, hook, versioned, &key).await
+        });
+    }
+    join_all(calls)
+        .await
+        .into_iter()
+        .try_for_each(|result| result.map(drop))
+}
+
+/// The objects to send to a webhook, if it matches the request. `earlier` may have them converted already.
+async fn select<'a>(
+    context: &Context<'_>,
+    hook: &Hook,
+    old: Option<&'a Value>,
+    new: Option<&'a Value>,
+    earlier: &[(&Hook, Versioned<'a>)],
+) -> Result<Option<Versioned<'a>>, ApiError> {
+    let Some(version) = context.matches(&hook.webhook.criteria, old, new)? else {
+        return Ok(None);
+    };
+    let known = earlier
+        .iter()
+        .find(|(_, known)| std::ptr::eq(known.version, version));
+    let versioned = match known {
+        Some((_, known)) => known.clone(),
+        None => context.versioned(version, old, new).await?,
+    };
+
+    let attributes = &context.request.attributes;
+    let forbidden =
+        |why: String| ApiError::forbidden(attributes.resource, attributes.name.unwrap_or_default(), &why);
+    let holds = hook
+        .webhook
+        .conditions_hold(context.inputs(&versioned))
+        .map_err(forbidden)?;
+    Ok(holds.then_some(versioned))
+}
+
+/// Returns the operations of the webhook's patch. `key` identifies the call in the audit log.
+async fn call(
+    context: &Context<'_>,
+    hook: &Hook,
+    versioned: &Versioned<'_>,
+    key: &str,
+) -> Result<Vec<Value>, ApiError> {
+    let (registry, notes, name) = (context.registry, &context.write.notes, &hook.webhook.name);
+    let response = exchange(context, hook, versioned).await;
+    registry
+        .outbound
+        .record(&hook.caller, response.as_ref().err().map(String::as_str));
+
+    match response {
+        Ok(response) => {
+            notes.set(response.warnings, response.annotations);
+            response.denial.map_or(Ok(response.patch), Err)
+        }
+        Err(why) => {
+            // The configuration may have been deleted during the call.
+            registry.interceptors.forget_failures(&registry.outbound);
+            if !hook.webhook.fails_open {
+                return Err(internal(&format!("failed calling webhook {name:?}: {why}")));
+            }
+            notes.annotate(format!("failed-open.{key}"), name.clone());
+            Ok(Vec::new())
+        }
+    }
+}
+
+async fn exchange(context: &Context<'_>, hook: &Hook, versioned: &Versioned<'_>) -> Result<Response, String> {
+    let target = hook.target.as_ref();
+    let target = target.map_err(|why| format!("could not get REST client: {why}"))?;
+    let uid = uuid::Uuid::new_v4().to_string();
+    let review = hook.webhook.review(&uid, &context.request, versioned.objects());
+
+    let body = context
+        .registry
+        .outbound
+        .exchange(target, review, hook.webhook.timeout)
+        .await;
+    let body = body.map_err(|error| format!("failed to call webhook: {error}"))?;
+    hook.webhook.response(&uid, &body)
+}
+
+/// Patches the object that the webhook has seen, and returns it decoded and defaulted, in the request's
+/// version. The failure policy does not cover these errors.
+async fn apply(
+    context: &Context<'_>,
+    hook: &Hook,
+    versioned: &Versioned<'_>,
+    operations: Vec<Value>,
+) -> Result<Value, ApiError> {
+    let failed = |why: &str| internal(&format!("admission webhook {:?} {why}", hook.webhook.name));
+    let unsupported = || failed("attempted to modify the object, which is not supported for this operation");
+    let seen = versioned.objects().new.ok_or_else(unsupported)?;
+
+    let patched = patch::apply(versioned.version, PatchKind::Json, &operations.into(), seen);
+    let mut patched = patched.map_err(|_| failed("returned a patch that does not apply to the object"))?;
+    for field in ["apiVersion", "kind"] {
+        match &patched[field] {
+            Value::Null => patched[field] = seen[field].clone(),
+            other if *other != seen[field] => {
+                return Err(failed(&format!("attempted to change the object's {field}")));
+            }
+            _ => {}
+        }
+    }
+
+    let own: &'static Kind = context.write.kind;
+    if context.needs_conversion(&patched, own) {
+        patched = context.registry.convert(patched, own).await?;
+    }
+    let normalized = context.registry.normalize(context.write, &mut patched);
+    normalized.map_err(|error| failed(&format!("returned a patch with an invalid result: {error}")))?;
+    Ok(patched)
+}
+
+/// `errors.NewInternalError`
+fn internal(why: &str) -> ApiError {
+    let mut error = ApiError::internal(why);
+    error.details = Some(json!({"causes": [{"message": why}]}));
+    error
+}

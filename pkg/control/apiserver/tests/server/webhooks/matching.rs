@@ -1,0 +1,171 @@
+//! Which requests reach a webhook.
+
+use serde_json::json;
+
+use super::mock::Mock;
+use super::{CONFIG_MAPS, MUTATING, VALIDATING, attempt, config_map, configure, message, rules, with};
+use crate::actor::{Actor, DEFAULT, create, grant, rule};
+use crate::harness::Running;
+
+#[tokio::test]
+async fn rules_and_selectors_choose_the_requests() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    let webhook = |name: &str, patch| with(mock.webhook(name, &format!("/allow/{name}")), &patch);
+    let scoped = |scope: &str| json!([with(rules("*", "*", "*")[0].take(), &json!({"scope": scope}))]);
+    let selector = json!({"matchLabels": {"chosen": "yes"}});
+    let webhooks = [
+        webhook("cluster", json!({"rules": scoped("Cluster")})),
+        webhook("namespaced", json!({"rules": scoped("Namespaced")})),
+        webhook("status", json!({"rules": rules("*", "*", "*/status")})),
+        webhook(
+            "namespace",
+            json!({"rules": scoped("*"), "namespaceSelector": selector}),
+        ),
+        webhook("object", json!({"objectSelector": selector})),
+    ];
+    configure(&server, MUTATING, &webhooks).await;
+    let labeled = json!({"metadata": {"name": "a", "labels": {"chosen": "yes"}}});
+
+    // A Namespace is selected by its own labels.
+    create(&server, "/api/v1/namespaces", labeled.clone()).await;
+    assert_eq!(mock.paths(), ["/allow/cluster", "/allow/namespace"]);
+    create(&server, "/api/v1/namespaces/a/configmaps", config_map("a")).await;
+    assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/namespace"]);
+    create(&server, CONFIG_MAPS, labeled).await;
+    assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/object"]);
+
+    // The old object counts too.
+    assert_eq!(
+        server.put(&format!("{CONFIG_MAPS}/a"), &config_map("a")).await.0,
+        200
+    );
+    assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/object"]);
+
+    // Other cluster-scoped objects match every namespace selector.
+    let node = create(&server, "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
+    assert_eq!(mock.paths(), ["/allow/cluster", "/allow/namespace"]);
+    assert_eq!(server.put("/api/v1/nodes/a/status", &node).await.0, 200);
+    assert_eq!(mock.paths(), ["/allow/status"]);
+}
+
+#[tokio::test]
+async fn an_equivalent_request_is_converted_both_ways() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    let for_v1 = json!({"rules": rules("autoscaling", "v1", "horizontalpodautoscalers")});
+    let exact = with(mock.webhook("exact", "/allow"), &json!({"matchPolicy": "Exact"}));
+    let webhooks = [mock.webhook("a", "/reply"), exact].map(|webhook| with(webhook, &for_v1));
+    configure(&server, MUTATING, &webhooks).await;
+    mock.reply_with_patch(
+        &json!([{"op": "add", "path": "/spec/targetCPUUtilizationPercentage", "value": 42}]),
+    );
+
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
+    let autoscaler = json!({"metadata": {"name": "a"}, "spec": {"scaleTargetRef": target, "maxReplicas": 2}});
+    let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
+    let created = create(&server, path, autoscaler).await;
+    assert_eq!(
+        created["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"],
+        42
+    );
+
+    let calls = mock.calls();
+    let request = &calls[0].1["request"];
+    assert_eq!(calls.len(), 1);
+    assert_eq!(request["object"]["apiVersion"], "autoscaling/v1");
+    assert_eq!(
+        [&request["kind"]["version"], &request["requestKind"]["version"]],
+        ["v1", "v2"]
+    );
+}
+
+#[tokio::test]
+async fn a_subresource_has_its_own_kind() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    let pod =
+        json!({"metadata": {"labels": {"a": "a"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    let path = format!("{DEFAULT}/replicationcontrollers");
+    create(
+        &server,
+        &path,
+        json!({"metadata": {"name": "a"}, "spec": {"template": pod}}),
+    )
+    .await;
+    create(
+        &server,
+        &format!("{DEFAULT}/pods"),
+        with(pod, &json!({"metadata": {"name": "a"}})),
+    )
+    .await;
+    let webhook = with(
+        mock.webhook("a", "/reply"),
+        &json!({"rules": rules("", "v1", "*/*")}),
+    );
+    configure(&server, MUTATING, &[webhook]).await;
+
+    mock.reply_with_patch(&json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]));
+    let scale = json!({"metadata": {"name": "a"}, "spec": {"replicas": 9}});
+    assert_eq!(server.put(&format!("{path}/a/scale"), &scale).await.0, 200);
+    assert_eq!(server.get(&format!("{path}/a")).await.1["spec"]["replicas"], 3);
+    let request = mock.calls()[0].1["request"].take();
+    assert_eq!(
+        request["kind"],
+        json!({"group": "autoscaling", "version": "v1", "kind": "Scale"})
+    );
+    assert_eq!(request["subResource"], "scale");
+
+    mock.reply(json!({"allowed": false}));
+    let (_, status) = server
+        .post(&format!("{DEFAULT}/pods/a/attach?stdin=true"), &json!({}))
+        .await;
+    assert!(message(&status).contains("denied the request"), "{status}");
+    let request = mock.calls()[0].1["request"].take();
+    assert_eq!(
+        [&request["operation"], &request["kind"]["kind"]],
+        ["CONNECT", "PodAttachOptions"]
+    );
+    assert_eq!(request["object"]["stdin"], true);
+}
+
+#[tokio::test]
+async fn match_conditions_see_the_request_and_the_authorizer() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    grant(
+        &server,
+        "writer",
+        "alice",
+        json!([rule(&["create"], "", &["configmaps"])]),
+    )
+    .await;
+    let webhook = |expressions: &[&str], failure_policy: &str| {
+        let conditions = expressions.iter().enumerate();
+        let conditions =
+            conditions.map(|(index, text)| json!({"name": format!("c{index}"), "expression": text}));
+        let patch =
+            json!({"matchConditions": conditions.collect::<Vec<_>>(), "failurePolicy": failure_policy});
+        [with(mock.webhook("a", "/allow"), &patch)]
+    };
+
+    let unprivileged = [
+        "request.namespace == 'default'",
+        "!authorizer.requestResource.check('delete').allowed()",
+    ];
+    configure(&server, VALIDATING, &webhook(&unprivileged, "Fail")).await;
+    assert_eq!((attempt(&server).await.0, mock.paths().len()), (201, 0));
+    let (code, _) = Actor::user(&server, "alice")
+        .post(CONFIG_MAPS, &config_map("a"))
+        .await;
+    assert_eq!((code, mock.paths().len()), (201, 1));
+
+    let broken = "object.spec.x == 1";
+    for (expressions, policy, code) in [
+        ([broken, "false"], "Fail", 201),
+        ([broken, "true"], "Ignore", 201),
+        ([broken, "true"], "Fail", 403),
+    ] {
+        configure(&server, VALIDATING, &webhook(&expressions, policy)).await;
+        let (got, status) = attempt(&server).await;
+        assert_eq!((got, mock.paths().len()), (code, 0));
+        let expected = "is forbidden: expression 'object.spec.x == 1' resulted in error: no such key: spec";
+        assert!(code == 201 || message(&status).ends_with(expected), "{status}");
+    }
+}

@@ -1,0 +1,170 @@
+//! A webhook server on loopback. The first segment of a request's path selects its behavior.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rustls::ServerConfig;
+use rustls_pki_types::PrivateKeyDer;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::Barrier;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_rustls::TlsAcceptor;
+
+pub struct Mock {
+    pub port: u16,
+    /// In Base64.
+    pub ca_bundle: String,
+    state: Arc<State>,
+    task: JoinHandle<()>,
+}
+
+struct State {
+    /// The path and query, and the AdmissionReview.
+    calls: Mutex<Vec<(String, Value)>>,
+    connections: AtomicUsize,
+    /// The `response` of `/reply`, without its uid.
+    reply: Mutex<Value>,
+    pair: Barrier,
+}
+
+impl Mock {
+    /// Has a certificate from a CA, for 127.0.0.1 and the Service `hook` in `default`.
+    pub async fn start() -> Self {
+        Self::start_as(false).await
+    }
+
+    /// With `serves_ca`, the CA's own certificate is served, as with one from `openssl req -x509`.
+    pub async fn start_as(serves_ca: bool) -> Self {
+        let params = || CertificateParams::new(["127.0.0.1", "hook.default.svc"].map(String::from)).unwrap();
+        let (mut ca, key) = (params(), KeyPair::generate().unwrap());
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let root = ca.self_signed(&key).unwrap();
+        let leaf = params().signed_by(&key, &Issuer::from_params(&ca, &key)).unwrap();
+        let chain = vec![if serves_ca { root.der() } else { leaf.der() }.clone()];
+
+        let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, PrivateKeyDer::try_from(key.serialize_der()).unwrap())
+            .unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let state = Arc::new(State {
+            calls: Mutex::default(),
+            connections: AtomicUsize::new(0),
+            reply: Mutex::default(),
+            pair: Barrier::new(2),
+        });
+        Self {
+            port: listener.local_addr().unwrap().port(),
+            ca_bundle: STANDARD.encode(root.pem()),
+            task: tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), state.clone())),
+            state,
+        }
+    }
+
+    /// A webhook for all writes of ConfigMaps, named `NAME.example.com`.
+    pub fn webhook(&self, name: &str, path: &str) -> Value {
+        json!({
+            "name": format!("{name}.example.com"),
+            "clientConfig": {"url": format!("https://127.0.0.1:{}{path}", self.port), "caBundle": self.ca_bundle},
+            "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+            "sideEffects": "None",
+            "admissionReviewVersions": ["v1"],
+            "timeoutSeconds": 30,
+        })
+    }
+
+    pub fn reply(&self, response: Value) {
+        *self.state.reply.lock().unwrap() = response;
+    }
+
+    pub fn reply_with_patch(&self, operations: &Value) {
+        self.reply(patched(operations));
+    }
+
+    /// The calls since the last use of this or [`Self::paths`].
+    pub fn calls(&self) -> Vec<(String, Value)> {
+        std::mem::take(&mut self.state.calls.lock().unwrap())
+    }
+
+    pub fn paths(&self) -> Vec<String> {
+        let paths = self.calls().into_iter();
+        paths
+            .map(|(path, _)| path.split('?').next().unwrap().to_string())
+            .collect()
+    }
+
+    pub fn connections(&self) -> usize {
+        self.state.connections.load(Ordering::SeqCst)
+    }
+}
+
+impl Drop for Mock {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn serve(listener: TcpListener, acceptor: TlsAcceptor, state: Arc<State>) {
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        state.connections.fetch_add(1, Ordering::SeqCst);
+        let (acceptor, state) = (acceptor.clone(), state.clone());
+        connections.spawn(async move {
+            let Ok(stream) = acceptor.accept(stream).await else {
+                return;
+            };
+            let service = service_fn(|request| respond(request, state.clone()));
+            _ = http1::Builder::new()
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
+        });
+    }
+}
+
+async fn respond(request: Request<Incoming>, state: Arc<State>) -> Result<Response<Full<Bytes>>, Infallible> {
+    let uri = request.uri().clone();
+    let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
+    state
+        .calls
+        .lock()
+        .unwrap()
+        .push((uri.to_string(), review.clone()));
+
+    let raw = |code: u16, body: String| Ok(Response::builder().status(code).body(Full::from(body)).unwrap());
+    let path = &uri.path()[1..];
+    let mut response = match path.split_once('/').unwrap_or((path, "")) {
+        ("allow", _) => json!({"allowed": true}),
+        ("reply", _) => state.reply.lock().unwrap().clone(),
+        ("set", key) => patched(&json!([{"op": "add", "path": format!("/data/{key}"), "value": "set"}])),
+        ("pair", _) => {
+            state.pair.wait().await;
+            json!({"allowed": true})
+        }
+        ("hang", _) => std::future::pending().await,
+        ("huge", _) => return raw(200, " ".repeat(9 << 20)),
+        ("garbage", _) => return raw(200, "<html>".to_string()),
+        _ => return raw(500, "broken".to_string()),
+    };
+    if response.get("uid").is_none() {
+        response["uid"] = review["request"]["uid"].clone();
+    }
+    let review = json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response});
+    raw(200, review.to_string())
+}
+
+fn patched(operations: &Value) -> Value {
+    json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(operations.to_string())})
+}

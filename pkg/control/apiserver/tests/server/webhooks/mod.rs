@@ -1,0 +1,281 @@
+//! Admission webhooks: what they are sent, and what their responses do.
+
+mod failures;
+mod matching;
+mod mock;
+
+use std::sync::Arc;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use self::mock::Mock;
+use crate::actor::{Actor, create};
+use crate::harness::{Running, auditing};
+
+pub const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
+pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const MUTATING: &str = "mutatingwebhookconfigurations";
+const VALIDATING: &str = "validatingwebhookconfigurations";
+
+/// Replaces the configuration `test`.
+async fn configure(server: &Running, resource: &str, webhooks: &[Value]) {
+    let path = format!("{REGISTRATION}/{resource}");
+    server.delete(&format!("{path}/test")).await;
+    create(
+        server,
+        &path,
+        json!({"metadata": {"name": "test"}, "webhooks": webhooks}),
+    )
+    .await;
+}
+
+/// Merges a patch into a value.
+pub fn with(mut value: Value, patch: &Value) -> Value {
+    json_patch::merge(&mut value, patch);
+    value
+}
+
+pub fn rules(group: &str, version: &str, resource: &str) -> Value {
+    json!([{"operations": ["*"], "apiGroups": [group], "apiVersions": [version], "resources": [resource]}])
+}
+
+pub fn config_map(name: &str) -> Value {
+    json!({"metadata": {"name": name}, "data": {"a": "1"}})
+}
+
+pub fn message(status: &Value) -> &str {
+    status["message"].as_str().unwrap_or_default()
+}
+
+/// Creates a ConfigMap with a generated name, and returns the code and the object or Status.
+async fn attempt(server: &Running) -> (u16, Value) {
+    let object = json!({"metadata": {"generateName": "a-"}, "data": {"a": "1"}});
+    server.post(CONFIG_MAPS, &object).await
+}
+
+/// Creates an object, and returns the warnings and the audit annotations. The user agent must be unique.
+pub async fn notes(server: &Running, path: &str, object: &Value, user_agent: &str) -> (Vec<String>, Value) {
+    let headers = [("content-type", "application/json"), ("user-agent", user_agent)];
+    let (code, headers, body) = server
+        .http_full(Method::POST, path, &headers, object.to_string())
+        .await;
+    assert_eq!(code, 201, "{body:?}");
+
+    let warnings = headers.get_all("warning").iter();
+    let warnings = warnings
+        .map(|value| value.to_str().unwrap().to_string())
+        .collect();
+    (
+        warnings,
+        server.audited_request(user_agent).await["annotations"].take(),
+    )
+}
+
+pub async fn audited_server() -> Running {
+    Running::start_as(Arc::new(tempfile::tempdir().unwrap()), auditing).await
+}
+
+#[tokio::test]
+async fn a_review_describes_the_request() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    configure(&server, VALIDATING, &[mock.webhook("a", "/allow")]).await;
+
+    let (alice, path) = (
+        Actor::user(&server, "alice").in_group("system:masters"),
+        format!("{CONFIG_MAPS}/a"),
+    );
+    assert_eq!(alice.post(CONFIG_MAPS, &config_map("a")).await.0, 201);
+    let change = json!({"data": {"a": "2"}});
+    assert_eq!(alice.patch(&format!("{path}?dryRun=All"), &change).await.0, 200);
+    assert_eq!(alice.delete(&path).await, 200);
+
+    let calls = mock.calls();
+    let summary = |(_, review): &(String, Value)| {
+        let request = &review["request"];
+        let data = ["oldObject", "object"].map(|name| &request[name]["data"]["a"]);
+        json!([
+            request["operation"],
+            data,
+            request["dryRun"],
+            request["options"]["kind"]
+        ])
+    };
+    assert_eq!(
+        calls.iter().map(summary).collect::<Value>(),
+        json!([
+            ["CREATE", [null, "1"], false, "CreateOptions"],
+            ["UPDATE", ["1", "2"], true, "UpdateOptions"],
+            ["DELETE", ["1", null], false, "DeleteOptions"],
+        ])
+    );
+
+    let (uri, review) = &calls[0];
+    let request = &review["request"];
+    assert_eq!(uri, "/allow?timeout=30s");
+    assert_eq!(review["apiVersion"], "admission.k8s.io/v1");
+    assert_eq!(
+        request["kind"],
+        json!({"group": "", "version": "v1", "kind": "ConfigMap"})
+    );
+    assert_eq!(request["resource"]["resource"], "configmaps");
+    assert_eq!([&request["namespace"], &request["name"]], ["default", "a"]);
+    assert_eq!(request["userInfo"]["username"], "alice");
+    assert_eq!(mock.connections(), 1);
+}
+
+#[tokio::test]
+async fn a_denial_has_the_code_and_message_of_the_webhook() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    // The failure policy does not cover denials.
+    let webhook = with(mock.webhook("a", "/reply"), &json!({"failurePolicy": "Ignore"}));
+
+    for resource in [VALIDATING, MUTATING] {
+        configure(&server, resource, std::slice::from_ref(&webhook)).await;
+        for (status, code, suffix) in [
+            (json!(null), 400, " without explanation"),
+            (json!({"code": 200, "reason": "no"}), 400, ": no"),
+            (
+                json!({"code": 403, "reason": "Forbidden", "message": "not today"}),
+                403,
+                ": not today",
+            ),
+            (json!({"code": 1_i64 << 31, "message": "?"}), 500, ": ?"),
+        ] {
+            mock.reply(json!({"allowed": false, "status": status}));
+            let (got, status) = attempt(&server).await;
+            let expected = format!("admission webhook \"a.example.com\" denied the request{suffix}");
+            assert_eq!((got, message(&status)), (code, expected.as_str()));
+        }
+        configure(&server, resource, &[]).await;
+        assert_eq!(attempt(&server).await.0, 201);
+    }
+}
+
+#[tokio::test]
+async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    let again = |name: &str| {
+        let webhook = mock.webhook(name, &format!("/set/{name}"));
+        with(webhook, &json!({"reinvocationPolicy": "IfNeeded"}))
+    };
+    configure(
+        &server,
+        MUTATING,
+        &[again("b"), mock.webhook("c", "/set/c"), again("d")],
+    )
+    .await;
+    configure(&server, VALIDATING, &[mock.webhook("v", "/allow")]).await;
+    let first = json!({"metadata": {"name": "first"}, "webhooks": [mock.webhook("z", "/set/z")]});
+    create(&server, &format!("{REGISTRATION}/{MUTATING}"), first).await;
+
+    let mut created = create(&server, CONFIG_MAPS, config_map("a")).await;
+    assert_eq!(
+        created["data"],
+        json!({"a": "1", "b": "set", "c": "set", "d": "set", "z": "set"})
+    );
+    assert_eq!(
+        mock.paths(),
+        ["/set/z", "/set/b", "/set/c", "/set/d", "/set/b", "/allow"]
+    );
+
+    // Patches that change nothing cause no second round.
+    created["data"]["a"] = "2".into();
+    assert_eq!(server.put(&format!("{CONFIG_MAPS}/a"), &created).await.0, 200);
+    assert_eq!(mock.paths(), ["/set/z", "/set/b", "/set/c", "/set/d", "/allow"]);
+}
+
+#[tokio::test]
+async fn a_patched_object_is_decoded_defaulted_and_validated() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    let for_pods = |path: &str| {
+        with(
+            mock.webhook(&path[1..], path),
+            &json!({"rules": rules("", "v1", "pods")}),
+        )
+    };
+    configure(&server, MUTATING, &["/reply", "/allow"].map(for_pods)).await;
+    let pods = "/api/v1/namespaces/default/pods?dryRun=All";
+    let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+
+    mock.reply_with_patch(&json!([
+        {"op": "add", "path": "/spec/initContainers", "value": [{"name": "i", "image": "i", "unknown": 1}]},
+        {"op": "replace", "path": "/spec/hostname", "value": "absent-before"},
+    ]));
+    let created = create(&server, pods, pod.clone()).await;
+    for object in [&created, &mock.calls()[1].1["request"]["object"]] {
+        let container = &object["spec"]["initContainers"][0];
+        assert_eq!(container["terminationMessagePolicy"], "File");
+        assert_eq!(container.get("unknown"), None);
+        assert_eq!(object["spec"]["hostname"], "absent-before");
+    }
+
+    for (path, value, code, expected) in [
+        ("/spec/hostname", json!("_"), 422, "spec.hostname: Invalid value"),
+        (
+            "/spec/containers",
+            json!(1),
+            500,
+            "a patch with an invalid result",
+        ),
+        ("/metadata", json!("a"), 500, "a patch with an invalid result"),
+        ("/no/parent", json!(1), 500, "a patch that does not apply"),
+        ("", json!([]), 500, "a patch that does not apply"),
+        (
+            "/kind",
+            json!("Secret"),
+            500,
+            "attempted to change the object's kind",
+        ),
+        ("/metadata/namespace", json!("kube-system"), 400, "namespace"),
+    ] {
+        mock.reply_with_patch(&json!([{"op": "add", "path": path, "value": value}]));
+        let (got, status) = server.post(pods, &pod).await;
+        assert!(
+            got == code && message(&status).contains(expected),
+            "{path}: {status}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn validating_webhooks_are_called_concurrently() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    // Neither responds before the other has been called.
+    configure(
+        &server,
+        VALIDATING,
+        &["a", "b"].map(|name| mock.webhook(name, "/pair")),
+    )
+    .await;
+    assert_eq!(attempt(&server).await.0, 201);
+    assert_eq!(mock.paths(), ["/pair", "/pair"]);
+}
+
+#[tokio::test]
+async fn warnings_reach_the_client_and_annotations_the_audit_log() {
+    let (server, mock) = (audited_server().await, Mock::start().await);
+    let old = with(
+        mock.webhook("a", "/reply"),
+        &json!({"admissionReviewVersions": ["v2", "v1beta1", "v1"]}),
+    );
+    let broken = with(mock.webhook("b", "/broken"), &json!({"failurePolicy": "Ignore"}));
+    configure(&server, MUTATING, &[old, broken, mock.webhook("c", "/set/c")]).await;
+    // v1beta1 does not require the uid.
+    let annotations = json!({"key": "value", "not a key": "value"});
+    mock.reply(json!({"uid": "", "allowed": true, "warnings": ["careful"], "auditAnnotations": annotations}));
+
+    let (warnings, annotations) = notes(&server, CONFIG_MAPS, &config_map("a"), "test").await;
+    assert_eq!(mock.calls()[0].1["apiVersion"], "admission.k8s.io/v1beta1");
+    assert_eq!(warnings, ["299 - \"careful\""]);
+    assert_eq!(annotations["a.example.com/key"], "value");
+    assert_eq!(annotations.get("a.example.com/not a key"), None);
+
+    let key = "mutation.webhook.admission.k8s.io/round_0_index_";
+    assert_eq!(annotations[format!("failed-open.{key}1")], "b.example.com");
+    let record: Value = serde_json::from_str(annotations[format!("{key}2")].as_str().unwrap()).unwrap();
+    assert_eq!(
+        record,
+        json!({"configuration": "test", "webhook": "c.example.com", "mutated": true})
+    );
+}
