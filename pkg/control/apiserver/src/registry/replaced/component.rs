@@ -1,0 +1,181 @@
+//! Recognizes the objects of the components that svcnet replaces.
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+use svcnet_api::wellknown::NAMESPACE_METALLB;
+
+use crate::object::meta_text;
+use crate::registry::Registry;
+
+/// The namespace and the Helm release of the installation that the built-in ingress stands in for.
+const INGRESS_NGINX: &str = "ingress-nginx";
+/// The controller classes whose Ingresses the built-in ingress serves.
+const CONTROLLER_CLASSES: [&str; 2] = ["k8s.io/ingress-nginx", "k8s.io/internal-ingress-nginx"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Component {
+    Ingress,
+    LoadBalancer,
+    LocalStorage,
+}
+
+impl Component {
+    pub(super) const ALL: [Self; 3] = [Self::Ingress, Self::LoadBalancer, Self::LocalStorage];
+
+    /// The name in `--disable`.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress",
+            Self::LoadBalancer => "loadbalancer",
+            Self::LocalStorage => "local-storage",
+        }
+    }
+
+    pub(super) fn upstream(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress-nginx",
+            Self::LoadBalancer => "MetalLB",
+            Self::LocalStorage => "local-path-provisioner",
+        }
+    }
+
+    pub(super) fn built_in(self) -> &'static str {
+        match self {
+            Self::Ingress => "svcnet's built-in ingress",
+            Self::LoadBalancer => "svcnet's built-in load balancer",
+            Self::LocalStorage => "svcnet's built-in volume provisioner",
+        }
+    }
+
+    /// A sentence that says how to choose the upstream implementation.
+    pub(super) fn alternative(self) -> String {
+        let processes = match self {
+            Self::Ingress | Self::LoadBalancer => "all servers and agents",
+            Self::LocalStorage => "all servers",
+        };
+        format!(
+            "To use {} instead, restart {processes} with --disable {}, and apply its manifest again",
+            self.upstream(),
+            self.name()
+        )
+    }
+
+    /// Whether svcnet's implementation is the active one.
+    pub(super) fn is_built_in(self, registry: &Registry) -> bool {
+        let mut disabled = registry.disabled.get().into_iter().flatten();
+        !disabled.any(|name| name == self.name())
+    }
+
+    pub(super) fn of_workload(workload: &Value) -> Option<Self> {
+        let containers = workload["spec"]["template"]["spec"].list("containers");
+        containers.iter().find_map(|container| {
+            // The registry is ignored, because it may be a mirror.
+            let image = repository(container.text("image"));
+            let is = |name: &str| {
+                image
+                    .strip_suffix(name)
+                    .is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
+            };
+
+            if is("ingress-nginx/controller") || is("ingress-nginx/controller-chroot") {
+                (is_default_ingress(workload) || has_served_class(container)).then_some(Self::Ingress)
+            } else if is("ingress-nginx/kube-webhook-certgen") {
+                // Other charts use this image for their own webhooks.
+                is_default_ingress(workload).then_some(Self::Ingress)
+            } else if is("metallb/controller") || is("metallb/speaker") {
+                Some(Self::LoadBalancer)
+            } else if is("metallb/frr-k8s") {
+                // Elsewhere, it is installed without MetalLB.
+                (meta_text(workload, "namespace") == NAMESPACE_METALLB).then_some(Self::LoadBalancer)
+            } else {
+                is("rancher/local-path-provisioner").then_some(Self::LocalStorage)
+            }
+        })
+    }
+
+    /// The component of a Service for webhooks or metrics.
+    pub(super) fn of_service(service: &Value) -> Option<Self> {
+        match (meta_text(service, "namespace"), meta_text(service, "name")) {
+            (INGRESS_NGINX, "ingress-nginx-controller-admission" | "ingress-nginx-controller-metrics") => {
+                Some(Self::Ingress)
+            }
+            (_, "metallb-webhook-service")
+            | (NAMESPACE_METALLB, "webhook-service" | "frr-k8s-webhook-service") => Some(Self::LoadBalancer),
+            _ => None,
+        }
+    }
+
+    pub(super) fn of_webhook(name: &str) -> Option<Self> {
+        if name == "validate.nginx.ingress.kubernetes.io" {
+            Some(Self::Ingress)
+        } else {
+            name.ends_with("validationwebhook.metallb.io")
+                .then_some(Self::LoadBalancer)
+        }
+    }
+}
+
+/// An image without its tag and digest.
+fn repository(image: &str) -> &str {
+    let named = image.split_once('@').map_or(image, |(named, _)| named);
+    match named.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        _ => named,
+    }
+}
+
+/// Whether an object belongs to the installation whose Service selects the built-in ingress.
+fn is_default_ingress(object: &Value) -> bool {
+    let labels = &object["metadata"]["labels"];
+    meta_text(object, "namespace") == INGRESS_NGINX
+        && labels["app.kubernetes.io/name"] == INGRESS_NGINX
+        && labels["app.kubernetes.io/instance"] == INGRESS_NGINX
+}
+
+/// A controller with a class of its own does not compete with the built-in ingress.
+fn has_served_class(container: &Value) -> bool {
+    let mut arguments = container.list("args").iter().filter_map(Value::as_str);
+    let class = match arguments.find_map(|argument| argument.strip_prefix("--controller-class")) {
+        Some("") => arguments.next(),
+        Some(rest) => rest.strip_prefix('='),
+        None => None,
+    };
+    class.is_none_or(|class| CONTROLLER_CLASSES.contains(&class))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn workloads_are_recognized_by_image_and_class() {
+        let nginx = "registry.k8s.io/ingress-nginx/controller:v1.15.1@sha256:59";
+        let (ingress, balancer) = (Some(Component::Ingress), Some(Component::LoadBalancer));
+        for (image, args, expected) in [
+            (nginx, json!([]), ingress),
+            (nginx, json!(["--controller-class=k8s.io/ingress-nginx"]), ingress),
+            (nginx, json!(["--controller-class=example.org/second"]), None),
+            (nginx, json!(["--controller-class", "example.org/second"]), None),
+            (
+                "registry.k8s.io/ingress-nginx/kube-webhook-certgen:v1",
+                json!([]),
+                None,
+            ),
+            ("mirror.test:5000/metallb/speaker", json!([]), balancer),
+            ("quay.io/not-metallb/speaker:v1", json!([]), None),
+            ("quay.io/metallb/frr-k8s:v1", json!([]), None),
+            (
+                "rancher/local-path-provisioner:v1",
+                json!([]),
+                Some(Component::LocalStorage),
+            ),
+            ("nginx", json!([]), None),
+        ] {
+            let workload =
+                json!({"spec": {"template": {"spec": {"containers": [{"image": image, "args": args}]}}}});
+            assert_eq!(Component::of_workload(&workload), expected, "{image} {args}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The CustomResourceDefinitions of built-in kinds, for clients that check whether a kind is installed.
+//!
+//! They only describe names and versions. Upstream's schemas would take megabytes, and the server would not
+//! use them. Clients can change their labels and annotations, which Helm needs.
+
+use serde_json::{Value, json};
+use svcnet_api::metallb::GROUP as GROUP_METALLB;
+use svcnet_api::registry::{by_resource, kinds, stored_kinds};
+use svcnet_api::wellknown::{GROUP_GATEWAY, NAMESPACE_METALLB};
+use svcnet_api::{ApiError, Kind};
+use svcnet_store::{Change, CommitError, Write};
+
+use super::{annotate, disown, offer_to_helm, offer_to_kubectl};
+use crate::object::{self, meta_text};
+use crate::registry::Registry;
+
+pub(super) const GROUP: &str = "apiextensions.k8s.io";
+pub(super) const PLURAL: &str = "customresourcedefinitions";
+
+const GATEWAY_ANNOTATIONS: [(&str, &str); 3] = [
+    (
+        "api-approved.kubernetes.io",
+        "https://github.com/kubernetes-sigs/gateway-api/pull/4530",
+    ),
+    ("gateway.networking.k8s.io/bundle-version", "v1.6.1"),
+    // The built-in kinds have fields of this channel, such as `retry`.
+    ("gateway.networking.k8s.io/channel", "experimental"),
+];
+
+/// The kind CustomResourceDefinition.
+pub(crate) fn kind() -> Option<&'static Kind> {
+    by_resource(GROUP, "v1", PLURAL)
+}
+
+/// The built-in kinds that Kubernetes would serve as custom resources.
+pub(crate) fn defined_kinds() -> impl Iterator<Item = &'static Kind> {
+    stored_kinds().filter(|kind| [GROUP_GATEWAY, GROUP_METALLB].contains(&kind.group))
+}
+
+pub(super) fn built_in(group: &str, plural: &str) -> Option<&'static Kind> {
+    defined_kinds().find(|kind| (kind.group, kind.plural) == (group, plural))
+}
+
+/// Replaces the content of a definition of a built-in kind. Returns the warning for the client.
+pub(super) fn admit(old: Option<&Value>, new: &mut Value) -> Option<String> {
+    let (plural, group) = meta_text(new, "name").split_once('.')?;
+    let defined = built_in(group, plural)?;
+
+    let is_changed = old.is_none_or(|old| old["spec"] != new["spec"]);
+    describe(defined, new);
+    is_changed.then(|| {
+        format!(
+            "the kinds of {} that svcnet has built in are served with its own schemas and versions: their \
+             CustomResourceDefinitions have no effect",
+            defined.group
+        )
+    })
+}
+
+pub(crate) fn exists(registry: &Registry, defined: &Kind) -> bool {
+    kind().is_some_and(|kind| registry.get(kind, "", &defined.resource()).is_some())
+}
+
+/// Creates the definition of a built-in kind, or updates that of another release. This bypasses admission:
+/// no webhook or policy can hide a kind that is served.
+pub(crate) async fn publish(registry: &Registry, defined: &'static Kind) -> Result<(), ApiError> {
+    let Some(kind) = kind() else {
+        return Ok(());
+    };
+    let name = defined.resource();
+    let entry = registry.get(kind, "", &name);
+    let stored = entry.as_ref().map(object::parse).transpose()?;
+
+    let mut desired = stored.clone().unwrap_or_else(|| {
+        let uid = uuid::Uuid::new_v4().to_string();
+        let metadata = json!({"name": name, "uid": uid, "creationTimestamp": object::now()});
+        json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata})
+    });
+    describe(defined, &mut desired);
+    if stored.as_ref() == Some(&desired) {
+        return Ok(());
+    }
+
+    let write = Write {
+        key: registry.key(kind, "", &name),
+        change: Change::Put(object::template(&desired)),
+        expect: entry.map(|entry| entry.revision),
+        guards: Vec::new(),
+    };
+    match registry.store.commit_all(vec![write]).await {
+        // A client or another server has written it meanwhile.
+        Ok(_) | Err(CommitError::Conflict { .. }) => Ok(()),
+        Err(error) => Err(ApiError::internal(error)),
+    }
+}
+
+/// Sets everything in a definition that svcnet determines.
+fn describe(defined: &Kind, definition: &mut Value) {
+    let names = names(defined);
+    let versions = kinds()
+        .iter()
+        .filter(|kind| (kind.group, kind.plural) == (defined.group, defined.plural));
+    definition["spec"] = json!({
+        "group": defined.group,
+        "names": names,
+        "scope": if defined.namespaced { "Namespaced" } else { "Cluster" },
+        "versions": versions.map(version).collect::<Vec<_>>(),
+        "conversion": {"strategy": "None"},
+    });
+
+    let created = meta_text(definition, "creationTimestamp");
+    let condition = |type_: &str, reason: &str, message: &str| json!({"type": type_, "status": "True", "reason": reason, "message": message, "lastTransitionTime": created});
+    let conditions = [
+        condition("NamesAccepted", "NoConflicts", "no conflicts found"),
+        condition("Established", "BuiltIn", "the kind is built into svcnet"),
+    ];
+    definition["status"] =
+        json!({"acceptedNames": names, "conditions": conditions, "storedVersions": [defined.version]});
+
+    object::metadata(definition).insert("generation".to_string(), 1.into());
+    if defined.group == GROUP_GATEWAY {
+        for (name, value) in GATEWAY_ANNOTATIONS {
+            annotate(definition, name, value);
+        }
+    } else {
+        offer_to_helm(definition, "metallb", NAMESPACE_METALLB);
+    }
+    // kubectl's own annotation would contain the schema.
+    offer_to_kubectl(definition);
+    disown(definition);
+}
+
+fn names(defined: &Kind) -> Value {
+    let mut names = json!({
+        "kind": defined.kind, "listKind": format!("{}List", defined.kind),
+        "plural": defined.plural, "singular": defined.singular,
+    });
+    for (field, values) in [
+        ("shortNames", defined.short_names),
+        ("categories", defined.categories),
+    ] {
+        if !values.is_empty() {
+            names[field] = json!(values);
+        }
+    }
+    names
+}
+
+fn version(kind: &Kind) -> Value {
+    let mut version = json!({
+        "name": kind.version, "served": true, "storage": !kind.is_view(),
+        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
+    });
+    if kind.status {
+        version["subresources"] = json!({"status": {}});
+    }
+    version
+}

@@ -1,0 +1,218 @@
+//! Admits the upstream manifests of components that svcnet replaces, so that they apply cleanly and only one
+//! implementation is active.
+//!
+//! | module | what happens to the manifest's objects |
+//! |---|---|
+//! | `workloads` | new workloads are suspended: they are stored with a spec that runs no pods |
+//! | `storage_class` | classes of local-path-provisioner get the built-in provisioner |
+//! | `definitions` | CustomResourceDefinitions of built-in kinds keep the built-in content |
+//!
+//! Each change is recorded in an annotation, from which [`resume`] reverts it when the server starts with
+//! the built-in component disabled. Pods that already run are never stopped.
+
+mod component;
+pub(crate) mod definitions;
+pub(crate) mod storage_class;
+mod workloads;
+
+use std::sync::OnceLock;
+
+use serde_json::{Value, json};
+use svcnet_api::metallb::GROUP as GROUP_METALLB;
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+
+use self::component::Component;
+use super::{Registry, WriteRequest};
+use crate::object::{self, meta_text};
+
+/// Marks an object whose function svcnet provides. The value is the name of the component in `--disable`.
+const ANNOTATION_REPLACED: &str = "svcnet.io/replaced-by";
+/// The value that the manifest specified for the field that svcnet has changed.
+const ANNOTATION_ORIGINAL: &str = "svcnet.io/replaced-value";
+/// The group of the Gateway API's experimental kinds, none of which is built in.
+const GROUP_GATEWAY_EXPERIMENTAL: &str = "gateway.networking.x-k8s.io";
+
+/// The values of the server's `--disable`. Unset means none.
+pub(crate) type Disabled = OnceLock<Vec<String>>;
+
+/// Changes an object of a replaced component, and adds a warning. Call this after field ownership is tracked,
+/// so that no client owns the changes, and before validation.
+pub(super) fn admit(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), ApiError> {
+    let warning = match (request.kind.group, request.kind.plural) {
+        (definitions::GROUP, definitions::PLURAL) => definitions::admit(old, new),
+        _ if request.subresource == "status" => None,
+        ("apps", "deployments" | "daemonsets") | ("batch", "jobs") => {
+            workloads::admit(registry, request.kind, old, new)
+        }
+        ("", "services") => {
+            mark_service(registry, new);
+            None
+        }
+        (storage_class::GROUP, storage_class::PLURAL) => storage_class::admit(registry, request, old, new)?,
+        _ => unread_kind(registry, request.kind),
+    };
+
+    if let Some(warning) = warning {
+        request.notes.warn(warning);
+    }
+    Ok(())
+}
+
+/// Whether a webhook belongs to a replaced component that does not run, and would reject every request.
+pub(crate) fn skips_webhook(registry: &Registry, _configuration_name: &str, webhook: &Value) -> bool {
+    let namespace = webhook["clientConfig"]["service"].text("namespace");
+    Component::of_webhook(webhook.text("name")).is_some_and(|component| {
+        !namespace.is_empty()
+            && component.is_built_in(registry)
+            && !workloads::is_running(registry, component, Some(namespace))
+    })
+}
+
+/// Reverts the changes to the objects of disabled components. Attempts every write, and returns the first
+/// error.
+pub(crate) async fn resume(registry: &Registry) -> Result<(), ApiError> {
+    if Component::ALL
+        .iter()
+        .all(|component| component.is_built_in(registry))
+    {
+        return Ok(());
+    }
+
+    let mut result = Ok(());
+    for (group, plural) in [
+        ("apps", "deployments"),
+        ("apps", "daemonsets"),
+        ("batch", "jobs"),
+        ("", "services"),
+    ] {
+        let Some(kind) = by_resource(group, "v1", plural) else {
+            continue;
+        };
+        for stored in registry.objects(Some(kind), None) {
+            if marked(&stored).is_some_and(|component| !component.is_built_in(registry)) {
+                result = result.and(ignore_race(workloads::resume(registry, kind, &stored).await));
+            }
+        }
+    }
+    result.and(ignore_race(storage_class::resume(registry).await))
+}
+
+/// Ignores the error of a write that lost against a client or another server.
+pub(crate) fn ignore_race(result: Result<(), ApiError>) -> Result<(), ApiError> {
+    result.or_else(|error| match error.reason {
+        Reason::AlreadyExists | Reason::Conflict | Reason::NotFound => Ok(()),
+        _ => Err(error),
+    })
+}
+
+/// Marks a Service that only suspended pods would serve, so that `svcnet status` expects no endpoints.
+fn mark_service(registry: &Registry, service: &mut Value) {
+    match Component::of_service(service) {
+        Some(component) if component.is_built_in(registry) => mark(service, component),
+        Some(_) => unmark(service),
+        None => {}
+    }
+}
+
+/// The warning for a custom kind that extends a built-in API.
+fn unread_kind(registry: &Registry, kind: &Kind) -> Option<String> {
+    let name = kind.kind;
+    match kind.group {
+        GROUP_METALLB
+            if definitions::built_in(kind.group, kind.plural).is_none()
+                && Component::LoadBalancer.is_built_in(registry) =>
+        {
+            Some(format!(
+                "this {name} has no effect: svcnet's load balancer only supports layer 2. {}",
+                Component::LoadBalancer.alternative()
+            ))
+        }
+        GROUP_GATEWAY_EXPERIMENTAL if Component::Ingress.is_built_in(registry) => Some(format!(
+            "this {name} has no effect on Gateways of the class svcnet"
+        )),
+        _ => None,
+    }
+}
+
+fn annotation<'a>(object: &'a Value, name: &str) -> &'a str {
+    object["metadata"]["annotations"].text(name)
+}
+
+/// Sets a key of a map of strings, such as labels, and creates the map if necessary.
+fn set_entry(parent: &mut Value, map: &str, key: &str, value: &str) {
+    let Some(parent) = parent.as_object_mut() else {
+        return;
+    };
+    match parent.get_mut(map).and_then(Value::as_object_mut) {
+        Some(entries) => entries.insert(key.to_string(), value.into()),
+        None => parent.insert(map.to_string(), json!({key: value})),
+    };
+}
+
+fn annotate(object: &mut Value, name: &str, value: &str) {
+    set_entry(&mut object["metadata"], "annotations", name, value);
+}
+
+/// Adds the metadata without which Helm refuses to install over an object, unless a release owns it already.
+fn offer_to_helm(object: &mut Value, release: &str, namespace: &str) {
+    const RELEASE_NAME: &str = "meta.helm.sh/release-name";
+    if annotation(object, RELEASE_NAME).is_empty() {
+        annotate(object, RELEASE_NAME, release);
+        annotate(object, "meta.helm.sh/release-namespace", namespace);
+        set_entry(
+            &mut object["metadata"],
+            "labels",
+            "app.kubernetes.io/managed-by",
+            "Helm",
+        );
+    }
+}
+
+/// Sets an empty last applied configuration. `kubectl apply` warns about objects that have none.
+fn offer_to_kubectl(object: &mut Value) {
+    let applied = json!({
+        "apiVersion": object["apiVersion"], "kind": object["kind"],
+        "metadata": {"name": meta_text(object, "name")},
+    });
+    annotate(
+        object,
+        "kubectl.kubernetes.io/last-applied-configuration",
+        &applied.to_string(),
+    );
+}
+
+/// Managed fields by which no manager owns a field that a manifest sets, so that server-side apply has no
+/// conflicts. With an empty list, the first apply would attribute all fields to another manager.
+fn disown(object: &mut Value) {
+    let fields = json!({"f:metadata": {"f:annotations": {format!("f:{ANNOTATION_REPLACED}"): {}}}});
+    let entry = json!({
+        "manager": "svcnet", "operation": "Update", "apiVersion": object["apiVersion"],
+        "time": meta_text(object, "creationTimestamp"), "fieldsType": "FieldsV1", "fieldsV1": fields,
+    });
+    object::metadata(object).insert("managedFields".to_string(), json!([entry]));
+}
+
+fn mark(object: &mut Value, component: Component) {
+    annotate(object, ANNOTATION_REPLACED, component.name());
+}
+
+fn marked(object: &Value) -> Option<Component> {
+    let name = annotation(object, ANNOTATION_REPLACED);
+    Component::ALL
+        .into_iter()
+        .find(|component| component.name() == name)
+}
+
+fn unmark(object: &mut Value) {
+    let annotations = object.pointer_mut("/metadata/annotations");
+    if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
+        annotations.remove(ANNOTATION_REPLACED);
+        annotations.remove(ANNOTATION_ORIGINAL);
+    }
+}

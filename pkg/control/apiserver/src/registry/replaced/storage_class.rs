@@ -1,0 +1,151 @@
+//! The StorageClasses of local-path-provisioner. The provisioner of a class is immutable, and upstream's
+//! class has the name of the built-in one, so the manifest only applies if its provisioner is replaced.
+
+use serde_json::{Value, json};
+use svcnet_api::read::volume::{BUILT_IN_CLASS, BUILT_IN_PROVISIONER};
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Fields as _, Kind};
+
+use super::component::Component;
+use super::{
+    ANNOTATION_ORIGINAL, annotate, annotation, disown, mark, marked, offer_to_helm, offer_to_kubectl, unmark,
+    workloads,
+};
+use crate::object::{self, meta_text};
+use crate::registry::{DeleteOptions, Registry, WriteRequest};
+
+pub(super) const GROUP: &str = "storage.k8s.io";
+pub(super) const PLURAL: &str = "storageclasses";
+
+const COMPONENT: Component = Component::LocalStorage;
+const ANNOTATION_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+/// The release and the namespace in the instructions of upstream's chart.
+const HELM_RELEASE: &str = "local-path-storage";
+
+pub(crate) fn kind() -> Option<&'static Kind> {
+    by_resource(GROUP, "v1", PLURAL)
+}
+
+/// Returns the warning for the client.
+pub(super) fn admit(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<Option<String>, ApiError> {
+    let is_active = COMPONENT.is_built_in(registry);
+    if old.is_none() && is_built_in_class(new) {
+        if !is_active {
+            let why = "this name is reserved for local-path-provisioner, because the server runs with --disable \
+                       local-storage";
+            return Err(ApiError::forbidden(request.kind, &request.name, why));
+        }
+        offer(new);
+        return Ok(None);
+    }
+
+    let provisioner = new.text("provisioner").to_string();
+    if !is_active || !is_upstream(&provisioner) {
+        return Ok(None);
+    }
+    // A provisioner that runs keeps its classes.
+    let is_replaced = match old {
+        Some(old) => old["provisioner"] == BUILT_IN_PROVISIONER,
+        None => !workloads::is_running(registry, COMPONENT, None),
+    };
+    if !is_replaced {
+        return Ok(None);
+    }
+
+    new["provisioner"] = BUILT_IN_PROVISIONER.into();
+    annotate(new, ANNOTATION_ORIGINAL, &provisioner);
+    mark(new, COMPONENT);
+    Ok(Some(format!(
+        "{} serves this class, and ignores the paths and parameters of {}. {}",
+        COMPONENT.built_in(),
+        COMPONENT.upstream(),
+        COMPONENT.alternative()
+    )))
+}
+
+/// Gives the classes back to local-path-provisioner if the built-in one is disabled. Existing volumes do not
+/// depend on their class.
+pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
+    let Some(kind) = kind().filter(|_| !COMPONENT.is_built_in(registry)) else {
+        return Ok(());
+    };
+
+    for mut class in registry.objects(Some(kind), None) {
+        let original = annotation(&class, ANNOTATION_ORIGINAL).to_string();
+        let was_replaced = marked(&class).is_some() && is_upstream(&original);
+        if !was_replaced && !is_built_in_class(&class) {
+            continue;
+        }
+
+        let name = meta_text(&class, "name").to_string();
+        let request = |verb| WriteRequest::internal(verb, kind, "", &name);
+        let options = DeleteOptions {
+            uid: meta_text(&class, "uid").to_string(),
+            ..DeleteOptions::default()
+        };
+        registry.delete(request("delete"), &options).await?;
+
+        if was_replaced {
+            class["provisioner"] = original.into();
+            unmark(&mut class);
+            object::metadata(&mut class).remove("resourceVersion");
+            registry.create(request("create"), class).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether upstream's manifest has been applied to the built-in class. `None` if the class does not exist.
+pub(crate) fn is_adopted(registry: &Registry) -> Option<bool> {
+    let entry = registry.get(kind()?, "", BUILT_IN_CLASS)?;
+    Some(object::parse(&entry).is_ok_and(|class| marked(&class).is_some()))
+}
+
+/// Creates the built-in class after it was deleted with upstream's manifest.
+pub(crate) async fn recreate(registry: &Registry) -> Result<(), ApiError> {
+    let Some(kind) = kind().filter(|_| COMPONENT.is_built_in(registry)) else {
+        return Ok(());
+    };
+    let mut class = json!({
+        "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": BUILT_IN_CLASS},
+        "provisioner": BUILT_IN_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+    });
+
+    // The newest default class wins, so this one would displace the user's.
+    let mut classes = registry.objects(Some(kind), None);
+    if !classes.any(|other| annotation(&other, ANNOTATION_DEFAULT) == "true") {
+        annotate(&mut class, ANNOTATION_DEFAULT, "true");
+    }
+
+    let request = WriteRequest::internal("create", kind, "", BUILT_IN_CLASS);
+    registry.create(request, class).await.map(drop)
+}
+
+/// Lets kubectl and Helm adopt the built-in class, unless one of them creates it.
+fn offer(class: &mut Value) {
+    let mut managers = class["metadata"].list("managedFields").iter();
+    if managers.all(|entry| {
+        !["kubectl", "helm"]
+            .iter()
+            .any(|tool| entry.text("manager").starts_with(tool))
+    }) {
+        offer_to_helm(class, HELM_RELEASE, HELM_RELEASE);
+        offer_to_kubectl(class);
+        disown(class);
+    }
+}
+
+fn is_built_in_class(class: &Value) -> bool {
+    meta_text(class, "name") == BUILT_IN_CLASS && class["provisioner"] == BUILT_IN_PROVISIONER
+}
+
+/// The chart derives the name of the provisioner from the release.
+fn is_upstream(provisioner: &str) -> bool {
+    provisioner == "rancher.io/local-path"
+        || provisioner.starts_with("cluster.local/") && provisioner.ends_with("local-path-provisioner")
+}

@@ -1,0 +1,119 @@
+//! Suspends the workloads of replaced components. A suspended workload desires no pods, so rollouts and
+//! `helm --wait` complete.
+
+use serde_json::Value;
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Fields as _, Kind};
+
+use super::component::Component;
+use super::{
+    ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, marked, set_entry, unmark,
+};
+use crate::object::meta_text;
+use crate::registry::{DeleteOptions, Registry, WriteRequest};
+
+/// Returns the warning for the client.
+pub(super) fn admit(
+    registry: &Registry,
+    kind: &Kind,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Option<String> {
+    let active = Component::of_workload(new).filter(|component| component.is_built_in(registry));
+    let was_suspended = old.is_some_and(|old| marked(old).is_some());
+    let Some(component) = active else {
+        // The completions of a Job are immutable. A new object may be a copy of a suspended one.
+        if marked(new).is_some() && kind.plural != "jobs" {
+            restore(kind, new);
+        }
+        return None;
+    };
+
+    let (built_in, upstream, alternative) = (
+        component.built_in(),
+        component.upstream(),
+        component.alternative(),
+    );
+    if old.is_some() && !was_suspended {
+        let name = kind.kind;
+        return (kind.plural != "jobs").then(|| {
+            format!("{upstream} competes with {built_in}. To use only the latter, delete this {name}. {alternative}")
+        });
+    }
+
+    suspend(kind, old, new);
+    mark(new, component);
+    Some(format!(
+        "{built_in} is active, so {upstream} runs no pods. {alternative}"
+    ))
+}
+
+/// Whether a workload of the component exists that is not suspended.
+pub(super) fn is_running(registry: &Registry, component: Component, namespace: Option<&str>) -> bool {
+    let kinds = ["deployments", "daemonsets"].into_iter();
+    let mut workloads =
+        kinds.flat_map(|plural| registry.objects(by_resource("apps", "v1", plural), namespace));
+    workloads
+        .any(|workload| marked(&workload).is_none() && Component::of_workload(&workload) == Some(component))
+}
+
+/// Restores a marked object. A Job is deleted instead, so that applying its manifest runs it.
+pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Value) -> Result<(), ApiError> {
+    let (namespace, name) = (meta_text(stored, "namespace"), meta_text(stored, "name"));
+    let request = |verb| WriteRequest::internal(verb, kind, namespace, name);
+
+    if kind.plural == "jobs" {
+        if stored["spec"]["completions"] != 0 {
+            return Ok(());
+        }
+        let options = DeleteOptions {
+            uid: meta_text(stored, "uid").to_string(),
+            ..DeleteOptions::default()
+        };
+        return registry.delete(request("delete"), &options).await.map(drop);
+    }
+
+    let restored = |old: &Value| {
+        let mut new = old.clone();
+        restore(kind, &mut new);
+        Ok(new)
+    };
+    registry.modify(request("update"), restored).await.map(drop)
+}
+
+fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
+    match kind.plural {
+        "deployments" => {
+            // An update that does not specify the replicas has the zero of the stored object.
+            let replicas = match (new["spec"].number("replicas"), old) {
+                (0, Some(old)) => annotation(old, ANNOTATION_ORIGINAL).to_string(),
+                (replicas, _) => replicas.to_string(),
+            };
+            annotate(new, ANNOTATION_ORIGINAL, &replicas);
+            new["spec"]["replicas"] = 0.into();
+        }
+        // No node has this label.
+        "daemonsets" => set_entry(
+            &mut new["spec"]["template"]["spec"],
+            "nodeSelector",
+            ANNOTATION_REPLACED,
+            "svcnet",
+        ),
+        _ => new["spec"]["completions"] = 0.into(),
+    }
+}
+
+fn restore(kind: &Kind, object: &mut Value) {
+    if kind.plural == "deployments"
+        && object["spec"]["replicas"] == 0
+        && let Ok(replicas) = annotation(object, ANNOTATION_ORIGINAL).parse::<u16>()
+    {
+        object["spec"]["replicas"] = replicas.into();
+    }
+
+    let selector = object.pointer_mut("/spec/template/spec/nodeSelector");
+    if let Some(selector) = selector.and_then(Value::as_object_mut) {
+        selector.remove(ANNOTATION_REPLACED);
+    }
+    unmark(object);
+}

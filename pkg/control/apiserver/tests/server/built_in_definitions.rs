@@ -1,0 +1,91 @@
+//! The CustomResourceDefinitions of built-in kinds.
+
+use serde_json::{Value, json};
+
+use crate::collect::until;
+use crate::harness::Running;
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const POOLS: &str = "/apis/metallb.io/v1beta1/namespaces/metallb-system/ipaddresspools";
+
+/// A definition whose schema would reject every pool.
+const UPSTREAM: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: ipaddresspools.metallb.io}
+spec:
+  group: metallb.io
+  scope: Namespaced
+  names: {plural: ipaddresspools, kind: IPAddressPool}
+  versions:
+  - name: v9
+    served: true
+    storage: true
+    schema: {openAPIV3Schema: {type: object, required: [absent], properties: {absent: {type: string}}}}
+";
+
+async fn definition(server: &Running, name: &str) -> Value {
+    server.get(&format!("{DEFINITIONS}/{name}")).await.1
+}
+
+#[tokio::test]
+async fn built_in_kinds_are_listed_as_established() {
+    let server = Running::start().await;
+    server
+        .kubectl(&["wait", "--for=condition=established", "crd", "--all"])
+        .await;
+
+    let routes = definition(&server, "httproutes.gateway.networking.k8s.io").await;
+    assert_eq!(
+        routes["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"],
+        "v1.6.1"
+    );
+    assert_eq!(routes["spec"]["versions"][1]["name"], "v1beta1");
+    assert_eq!(routes["status"]["storedVersions"], json!(["v1"]));
+
+    let (_, all) = server.get(DEFINITIONS).await;
+    assert_eq!(all["items"].as_array().unwrap().len(), 13);
+    assert!(all.to_string().len() < 32_000);
+
+    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    assert_eq!(
+        definition(&server, "httproutes.gateway.networking.k8s.io").await,
+        routes
+    );
+}
+
+#[tokio::test]
+async fn an_upstream_definition_changes_nothing_and_deletes_no_objects() {
+    let server = Running::start().await;
+    let name = "ipaddresspools.metallb.io";
+    let before = definition(&server, name).await;
+
+    for command in [
+        &["apply", "-f-"][..],
+        &["apply", "--server-side", "-f-"],
+        &["replace", "-f-"],
+    ] {
+        let output = server.kubectl_full(command, UPSTREAM).await;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{command:?}: {errors}");
+        assert!(
+            errors.contains("have no effect") && errors.lines().count() == 1,
+            "{errors}"
+        );
+        assert_eq!(definition(&server, name).await, before, "{command:?}");
+    }
+
+    let pool = json!({
+        "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": {"name": "first"},
+        "spec": {"addresses": ["192.0.2.0/28"]},
+    });
+    assert_eq!(server.post(POOLS, &pool).await.0, 201);
+
+    server.kubectl_in(&["delete", "-f-"], UPSTREAM).await;
+    until("the definition is listed again", async || {
+        let now = definition(&server, name).await;
+        now["spec"] == before["spec"] && now["metadata"]["uid"] != before["metadata"]["uid"]
+    })
+    .await;
+    assert_eq!(server.get(&format!("{POOLS}/first")).await.0, 200);
+}

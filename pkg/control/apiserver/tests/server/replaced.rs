@@ -1,0 +1,213 @@
+//! The manifests of components that svcnet replaces.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use svcnet_apiserver::ApiServer;
+use tokio_util::sync::CancellationToken;
+
+use crate::collect::until;
+use crate::harness::{Running, config};
+
+const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/metallb-system/deployments/controller";
+const DAEMON_SET: &str = "/apis/apps/v1/namespaces/metallb-system/daemonsets/speaker";
+const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+
+const METALLB: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: controller, namespace: metallb-system}
+spec:
+  replicas: 2
+  selector: {matchLabels: {component: controller}}
+  template:
+    metadata: {labels: {component: controller}}
+    spec: {containers: [{name: main, image: 'quay.io/metallb/controller:v1'}]}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: speaker, namespace: metallb-system}
+spec:
+  selector: {matchLabels: {component: speaker}}
+  template:
+    metadata: {labels: {component: speaker}}
+    spec:
+      nodeSelector: {kubernetes.io/os: linux}
+      containers: [{name: main, image: 'quay.io/metallb/speaker:v1'}]
+";
+
+const CERTIFICATE_JOB: &str = "
+apiVersion: v1
+kind: Namespace
+metadata: {name: ingress-nginx}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: create
+  namespace: ingress-nginx
+  labels: {app.kubernetes.io/name: ingress-nginx, app.kubernetes.io/instance: ingress-nginx}
+spec:
+  template:
+    spec:
+      restartPolicy: OnFailure
+      containers: [{name: main, image: 'registry.k8s.io/ingress-nginx/kube-webhook-certgen:v1'}]
+";
+
+const CLASS: &str = "
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local-path}
+provisioner: rancher.io/local-path
+volumeBindingMode: WaitForFirstConsumer
+reclaimPolicy: Delete
+";
+
+const APPLY: [&[&str]; 2] = [&["apply", "-f-"], &["apply", "--server-side", "-f-"]];
+
+/// Returns the warnings.
+async fn run(server: &Running, command: &[&str], manifest: &str) -> String {
+    let output = server.kubectl_full(command, manifest).await;
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{command:?}: {errors}");
+    errors
+}
+
+async fn pod_counts(server: &Running) -> (Value, Value) {
+    let (deployment, daemon_set) = (server.get(DEPLOYMENT).await.1, server.get(DAEMON_SET).await.1);
+    (
+        deployment["spec"]["replicas"].clone(),
+        daemon_set["spec"]["template"]["spec"]["nodeSelector"].clone(),
+    )
+}
+
+async fn class(server: &Running) -> Value {
+    server.get(&format!("{CLASSES}/local-path")).await.1
+}
+
+/// Creates the built-in class, as the volume controller does.
+async fn create_class(server: &Running) -> u16 {
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local-path"},
+        "provisioner": "svcnet.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    server.post(CLASSES, &class).await.0
+}
+
+/// Restarts the server with disabled components, until `check` returns.
+async fn with_disabled(server: Running, components: &[&str], check: impl AsyncFnOnce(&Running)) -> Running {
+    // This value only serves as a client.
+    let mut client = Running::start().await;
+    let dir = server.stop().await;
+    let restarted = ApiServer::start(config(dir.path()))
+        .await
+        .unwrap()
+        .with_disabled(components);
+    client.plain = format!("http://{}", restarted.plain_address().unwrap());
+    client.kubeconfig = restarted.admin_kubeconfig().to_path_buf();
+
+    let shutdown = CancellationToken::new();
+    let task = tokio::spawn(restarted.run(shutdown.clone()));
+    check(&client).await;
+    shutdown.cancel();
+    task.await.unwrap().unwrap();
+    Running::start_with(Arc::clone(&dir), Vec::new()).await
+}
+
+#[tokio::test]
+async fn workloads_run_no_pods_however_often_they_are_applied() {
+    for command in APPLY {
+        let server = Running::start().await;
+        for _ in 0..2 {
+            let warnings = run(&server, command, METALLB).await;
+            assert!(
+                warnings.contains("MetalLB runs no pods") && warnings.contains("--disable loadbalancer"),
+                "{warnings}"
+            );
+            let (replicas, selector) = pod_counts(&server).await;
+            assert_eq!(
+                (replicas, &selector["svcnet.io/replaced-by"]),
+                (json!(0), &json!("svcnet"))
+            );
+
+            run(&server, command, CERTIFICATE_JOB).await;
+            let (_, job) = server
+                .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
+                .await;
+            assert_eq!(job["spec"]["completions"], 0);
+        }
+
+        run(
+            &server,
+            &[
+                "-n",
+                "metallb-system",
+                "scale",
+                "deployment/controller",
+                "--replicas=3",
+            ],
+            "",
+        )
+        .await;
+        assert_eq!(pod_counts(&server).await.0, 0);
+    }
+}
+
+#[tokio::test]
+async fn disabling_a_component_resumes_upstream_and_enabling_it_stops_no_pods() {
+    let server = Running::start().await;
+    assert_eq!(create_class(&server).await, 201);
+    for manifest in [METALLB, CERTIFICATE_JOB, CLASS] {
+        run(&server, APPLY[0], manifest).await;
+    }
+
+    let running = (json!(2), json!({"kubernetes.io/os": "linux"}));
+    let all = ["loadbalancer", "ingress", "local-storage"];
+    let server = with_disabled(server, &all, async |server| {
+        until("the class is upstream's", async || {
+            class(server).await["provisioner"] == "rancher.io/local-path"
+        })
+        .await;
+        assert_eq!(pod_counts(server).await, running);
+
+        for manifest in [METALLB, CERTIFICATE_JOB, CLASS] {
+            assert_eq!(run(server, APPLY[0], manifest).await, "");
+        }
+        let (_, job) = server
+            .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
+            .await;
+        assert_eq!(job["spec"]["completions"], 1);
+
+        run(server, &["delete", "-f-"], CLASS).await;
+        assert_eq!(create_class(server).await, 403);
+    })
+    .await;
+
+    let warnings = run(&server, APPLY[0], &METALLB.replace(":v1", ":v2")).await;
+    assert!(warnings.contains("MetalLB competes with"), "{warnings}");
+    assert_eq!(pod_counts(&server).await, running);
+}
+
+#[tokio::test]
+async fn the_storage_class_keeps_its_provisioner_and_returns_after_a_deletion() {
+    let server = Running::start().await;
+    assert_eq!(create_class(&server).await, 201);
+    assert_eq!(
+        class(&server).await["metadata"]["labels"]["app.kubernetes.io/managed-by"],
+        "Helm"
+    );
+
+    for command in [APPLY[1], APPLY[0], APPLY[0], APPLY[1]] {
+        let warnings = run(&server, command, CLASS).await;
+        assert!(warnings.contains("--disable local-storage"), "{warnings}");
+        assert_eq!(class(&server).await["provisioner"], "svcnet.io/local-path");
+    }
+
+    run(&server, &["delete", "-f-"], CLASS).await;
+    until("the class exists again", async || {
+        class(&server).await["provisioner"] == "svcnet.io/local-path"
+    })
+    .await;
+    let annotations = &class(&server).await["metadata"]["annotations"];
+    assert_eq!(annotations["storageclass.kubernetes.io/is-default-class"], "true");
+}
