@@ -21,6 +21,7 @@ mod account_secrets;
 mod aggregation;
 mod auth;
 mod bootstrap;
+mod built_in_definitions;
 mod compat;
 mod config;
 mod data_dir;
@@ -173,6 +174,7 @@ impl ApiServer {
         // Failures are logged, and repaired while the server runs.
         bootstrap::repair(&started.server, port).await;
         _ = default_roles::reconcile(&started.server.registry).await;
+        built_in_definitions::publish(&started.server).await;
         namespace_objects::Publisher::default()
             .publish(&started.server)
             .await;
@@ -222,6 +224,7 @@ impl ApiServer {
             spawn(garbage_collector::run(registry.clone(), stopping.clone())),
             spawn(namespace_objects::run(server.clone())),
             spawn(account_secrets::run(server.clone())),
+            spawn(built_in_definitions::run(server.clone())),
             spawn(quota::run(registry.clone(), stopping.clone())),
             spawn(compaction::run(registry.clone(), stopping.clone())),
             spawn(default_roles::run(registry.clone(), stopping.clone())),
@@ -245,6 +248,15 @@ impl ApiServer {
     #[must_use]
     pub fn with_kind_warning(self, warning: fn(&svcnet_api::Kind) -> Option<String>) -> Self {
         _ = self.server.kind_warning.set(warning);
+        self
+    }
+
+    /// Lets upstream implementations run instead of these built-in components: `ingress`, `loadbalancer` and
+    /// `local-storage`. Other names are ignored.
+    #[must_use]
+    pub fn with_disabled(self, components: &[&str]) -> Self {
+        let names = components.iter().map(ToString::to_string).collect();
+        _ = self.server.registry.disabled.set(names);
         self
     }
 

@@ -15,6 +15,7 @@ mod namespace;
 mod notes;
 mod pod_security;
 pub(crate) mod quota;
+pub(crate) mod replaced;
 mod runtime_class;
 mod servers;
 pub(crate) mod service_account;
@@ -54,6 +55,7 @@ pub(crate) struct Registry {
     pub(crate) store: Store,
     pub(crate) servers: Servers,
     pub(crate) authorizer: Authorizer,
+    pub(crate) disabled: replaced::Disabled,
     pub(crate) catalog: catalog::Catalog,
     pub(crate) interceptors: interception::Interceptors,
     pub(crate) outbound: Outbound,
@@ -96,6 +98,7 @@ impl Registry {
             collections: collections.collect(),
             servers: Servers::new(&store, config.advertise_address),
             authorizer: Authorizer::new(&store, config.ingress_secrets.clone()),
+            disabled: replaced::Disabled::new(),
             allocations: SharedAllocations::new(&store, config.clone()),
             catalog: catalog::Catalog,
             interceptors: interception::Interceptors::new(&store),
