@@ -3,6 +3,10 @@ use svcnet_api::types::CidrList;
 use crate::alloc::ServiceAllocator;
 use crate::selection::Selection;
 
+/// As [`Config::load_balancer_class`], leaves all LoadBalancer Services and the status of the pools to another
+/// implementation. It is not a valid class name.
+pub const NO_LOAD_BALANCER: &str = "(none)";
+
 #[derive(Clone)]
 pub struct Config {
     /// `--cluster-cidr`: nodes get their pod networks from it, a /24 (IPv4) and a /64 (IPv6) each.

@@ -92,8 +92,10 @@ impl Controllers {
         all.add(TaintController::default());
         all.add(SchedulerController::default());
         let (class, is_guest) = (config.load_balancer_class, config.selection.is_guest());
-        all.add(LoadBalancerController::new(recorder, class.clone(), is_guest));
-        all.add(UsageController::new(class));
+        if class.as_deref() != Some(crate::config::NO_LOAD_BALANCER) {
+            all.add(LoadBalancerController::new(recorder, class.clone(), is_guest));
+            all.add(UsageController::new(class));
+        }
         all.add(NamespaceController::default());
         Ok(all)
     }

@@ -27,7 +27,7 @@ mod taints;
 mod versioned_index;
 
 pub use compat::*;
-pub use config::Config;
+pub use config::{Config, NO_LOAD_BALANCER};
 pub use controllers::Controllers;
 pub use leader::{Companion, LEASE, lead};
 pub use loadbalancer::{AddressObjects, MissingAddress, Note, missing_addresses, notes};
