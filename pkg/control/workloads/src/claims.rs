@@ -2,6 +2,7 @@
 //! dependents that it no longer matches, as `ControllerRefManager` of kube-controller-manager does.
 
 use serde_json::json;
+use svcnet_api::wellknown::ANNOTATION_MIRROR;
 use svcnet_runtime::ResourceName;
 
 use crate::kind::Kind;
@@ -38,7 +39,9 @@ impl Controller<'_> {
         let mut adoptions = Vec::new();
         for object in objects.orphans_in(&self.meta.namespace) {
             let meta = object.meta();
-            if !meta.is_terminating && self.selector.matches(&meta.labels) {
+            // The Pods of the built-in ingress match the selector of a suspended ingress-nginx DaemonSet.
+            let is_agent = meta.annotation(ANNOTATION_MIRROR) == Some("svcnet");
+            if !meta.is_terminating && !is_agent && self.selector.matches(&meta.labels) {
                 let mut adopt = json!({"metadata": {"ownerReferences": [self.reference()]}});
                 if self.kind == Kind::Job {
                     // A Job only counts pods that have its finalizer.
