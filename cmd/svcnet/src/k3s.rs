@@ -50,9 +50,9 @@ pub(crate) fn hint(name: &str, prefix: &str) -> Option<String> {
 pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
     match name {
         "traefik" => Some("the equivalent of k3s's traefik is ingress"),
-        "servicelb" => Some("the equivalent of k3s's servicelb is announcer"),
+        "servicelb" => Some("the equivalent of k3s's servicelb is loadbalancer"),
         "coredns" => Some("the equivalent of k3s's coredns is dns"),
-        "metrics-server" | "local-storage" => Some("this is a component of k3s: remove it from the list"),
+        "metrics-server" => Some("this is a component of k3s: remove it from the list"),
         _ => None,
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
-use svcnet_controller::Selection;
+use svcnet_controller::{NO_LOAD_BALANCER, Selection};
 use svcnet_netlink::Rtnl;
 use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
@@ -117,6 +117,7 @@ async fn start(
         default_certificate: args.agent.serving.default_ssl_certificate.clone(),
     };
     let (server, allocator) = apiserver::start(process, options).await?;
+    let server = server.with_disabled(args.agent.disabled());
     let controller_config = server.controller_kubeconfig().to_path_buf();
     let agent_config = server.agent_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
@@ -129,7 +130,7 @@ async fn start(
         cluster_cidr: args.cluster.cluster_cidr.clone(),
         allocator: Some(allocator),
         selection: Selection::All,
-        load_balancer_class: None,
+        load_balancer_class: (!args.agent.runs("loadbalancer")).then(|| NO_LOAD_BALANCER.to_string()),
     };
     controller::start(process, &ctx, config)?;
     if args.agent.runs("ingress") {

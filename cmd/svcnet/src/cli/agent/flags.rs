@@ -12,14 +12,19 @@ use crate::flags::{List, list, list_of};
 use crate::k3s;
 use crate::settings::Problems;
 
-/// The values of `--disable`.
+/// The roles of an agent, which are values of `--disable`.
 pub(super) const ROLES: [&str; 7] = ["overlay", "policy", "cni", "proxy", "dns", "announcer", "ingress"];
+/// A value of `--disable`: the announcer, and on a server also the assignment of addresses.
+const LOADBALANCER: &str = "loadbalancer";
+/// A value of `--disable` that only affects servers.
+const LOCAL_STORAGE: &str = "local-storage";
 
 /// Flags of an agent, whether alone or inside a server process.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Node")]
 pub(crate) struct AgentFlags {
-    /// Roles to disable, comma-separated: overlay, policy, cni, proxy, dns, announcer, ingress
+    /// Roles to disable, comma-separated: overlay, policy, cni, proxy, dns, announcer, ingress; loadbalancer
+    /// to run MetalLB, local-storage to run local-path-provisioner
     #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
           value_parser = |text: &str| list_of(text, role))]
     disable: List<&'static str>,
@@ -62,7 +67,10 @@ pub(super) struct RuntimeFlags {
 }
 
 fn role(name: &str) -> Result<&'static str, String> {
-    let known = ROLES.into_iter().find(|role| *role == name);
+    let known = ROLES
+        .into_iter()
+        .chain([LOADBALANCER, LOCAL_STORAGE])
+        .find(|role| *role == name);
     let hint = k3s::component_hint(name).map_or(String::new(), |hint| format!("; {hint}"));
     known.ok_or_else(|| format!("{name:?} is not a role of an agent ({}){hint}", ROLES.join(", ")))
 }
@@ -74,7 +82,12 @@ impl AgentFlags {
     }
 
     pub(crate) fn runs(&self, role: &str) -> bool {
-        !self.disable.contains(&role)
+        let is_implied = role == "announcer" && self.disable.contains(&LOADBALANCER);
+        !(is_implied || self.disable.contains(&role))
+    }
+
+    pub(crate) fn disabled(&self) -> &[&'static str] {
+        &self.disable
     }
 
     /// Rejects flags that this build lacks. Returns a warning if the environment or the file has such
