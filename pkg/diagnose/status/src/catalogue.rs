@@ -42,6 +42,7 @@ pub(crate) enum Section {
     Certificate,
     UndeclaredPort,
     WithoutEffect,
+    Extension,
 }
 
 macro_rules! catalogue {
@@ -157,6 +158,12 @@ catalogue! {
     RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with permission to list them";
 
     ClaimSplit: Error, Claim, "Volume claim has data on several nodes", "merge the directories, and remove the copies";
+
+    WebhookDown: Error, Extension, "Admission webhook is down", "repair the webhook, or delete its configuration";
+    ConversionWebhookDown: Error, Extension, "Conversion webhook is down", "repair the operator that serves the webhook";
+    ApiServiceUnavailable: Error, Extension, "APIService is unavailable", "repair its server, or delete the APIService";
+    WebhookBypassed: Warning, Extension, "Admission webhook is bypassed", "repair the webhook, or delete its configuration";
+    WebhookCallFailed: Warning, Extension, "Last call of a webhook failed", "check the webhook's log and its certificate";
 }
 
 impl FindingId {

@@ -176,6 +176,7 @@ impl fmt::Display for ClusterFindings {
         write_lines(f, self.section(Section::Service))?;
 
         for (section, title) in [
+            (Section::Extension, "Webhooks and APIServices:"),
             (Section::Route, "Ingresses, Gateways and routes:"),
             (Section::LoadBalancer, "LoadBalancer addresses:"),
             (Section::NotAnnounced, "Not announced, as configured:"),

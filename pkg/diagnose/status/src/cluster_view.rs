@@ -12,6 +12,7 @@ use svcnet_runtime::Status;
 use svcnet_why::gather::{self, Objects, Settings};
 
 use crate::evidence::{Evidence, Inquiry};
+use crate::extensions::Extensions;
 use crate::node_report::{NodeReport, Reports};
 use crate::routing_objects::RoutingObjects;
 use crate::split_claims;
@@ -29,18 +30,21 @@ pub(crate) struct ClusterView {
     /// Nodes that joined with the server's own token; only administrators can list them.
     pub(crate) with_server_token: Vec<String>,
     pub(crate) volumes: Vec<Volume>,
+    pub(crate) extensions: Extensions,
 }
 
 impl ClusterView {
     pub(crate) async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
-        let (view, with_server_token, volumes) = tokio::join!(
+        let (view, with_server_token, volumes, extensions) = tokio::join!(
             Self::read_as_node(client, true),
             joined_with_server_token(client),
             split_claims::volumes(client),
+            Extensions::read(client),
         );
         Ok(Self {
             with_server_token,
             volumes,
+            extensions,
             ..view?
         })
     }
@@ -73,6 +77,7 @@ impl ClusterView {
             dns: Vec::new(),
             with_server_token: Vec::new(),
             volumes: Vec::new(),
+            extensions: Extensions::default(),
         }
     }
 

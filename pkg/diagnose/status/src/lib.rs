@@ -4,7 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
-//! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
+//! | `cluster_view`, `routing_objects`, `extensions` | the input of the checks: the objects of the API, and the responses of the agents |
 //! | `evidence` | queries the agents |
 //! | `node_report`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
 //! | `checks` | derives the findings: pure |
@@ -28,6 +28,7 @@ mod cluster;
 mod cluster_findings;
 mod cluster_view;
 mod evidence;
+mod extensions;
 mod finding;
 mod gauge;
 mod host;

@@ -133,7 +133,9 @@ impl Cluster {
         let is_served =
             |service: &Service| served.contains(&(namespace(&service.metadata), name(&service.metadata)));
         services
-            .filter(|service| service::selector(service).is_some() && !is_served(service))
+            .filter(|service| {
+                service::selector(service).is_some() && !is_served(service) && !is_replaced(service)
+            })
             .collect()
     }
 
@@ -274,4 +276,10 @@ impl Cluster {
 
 fn contains(nets: &[IpNet], address: IpAddr) -> bool {
     nets.iter().any(|net| net.contains(&address))
+}
+
+/// Whether a Service belongs to an upstream component that runs no pods, because svcnet replaces it.
+pub fn is_replaced(service: &Service) -> bool {
+    let annotations = service.metadata.annotations.as_ref();
+    annotations.is_some_and(|all| all.contains_key("svcnet.io/replaced-by"))
 }

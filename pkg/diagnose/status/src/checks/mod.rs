@@ -1,6 +1,7 @@
 //! Derives all findings from a [`ClusterView`]. Pure: every output of findings goes through [`all`].
 
 pub(crate) mod addresses;
+mod extensions;
 #[cfg(feature = "ingress")]
 mod gateways;
 mod nodes;
@@ -39,6 +40,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(addresses::check(view, &index));
     found.extend(routes::check(view, &index, &policies));
     found.extend(split_claims.iter().flat_map(SplitClaim::findings));
+    found.extend(extensions::check(&view.extensions, &index));
 
     finding::sort(&mut found);
     found

@@ -29,7 +29,10 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
         let ignored = findings::without_effect(service).into_iter();
         found.extend(ignored.map(|reason| of_reason(Id::SettingWithoutEffect, reason)));
 
-        if service::external_name(service).is_some() || is_answered_by_agents(view, service, &key) {
+        if service::external_name(service).is_some()
+            || svcnet_why::cluster::is_replaced(service)
+            || is_answered_by_agents(view, service, &key)
+        {
             continue;
         }
         if without_endpoints.contains(&key) {

@@ -1,0 +1,235 @@
+//! Webhooks and APIServices that are down, and the requests that fail as a result.
+
+use svcnet_api::read::service;
+use svcnet_api::types::ObjectKey;
+use svcnet_why::cluster::is_replaced;
+
+use super::ServiceIndex;
+use crate::abbreviated_list;
+use crate::catalogue::FindingId as Id;
+use crate::extensions::{Conversion, Extensions, UnavailableApi, Webhook};
+use crate::finding::{Finding, ObjectRef};
+
+/// Why a webhook is considered down.
+enum Outage {
+    /// Its Service cannot receive calls.
+    Service(String),
+    /// It may have recovered since the server last called it.
+    LastCall(String),
+}
+
+pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for webhook in &extensions.webhooks {
+        let outage = outage(extensions, index, &webhook.name, webhook.service.as_ref());
+        found.extend(outage.map(|outage| of_webhook(webhook, outage)));
+    }
+    for conversion in &extensions.conversions {
+        let outage = outage(
+            extensions,
+            index,
+            &conversion.definition,
+            conversion.service.as_ref(),
+        );
+        found.extend(outage.map(|outage| of_conversion(conversion, outage)));
+    }
+    found.extend(extensions.unavailable_apis.iter().map(of_api));
+    found
+}
+
+fn outage(
+    extensions: &Extensions,
+    index: &ServiceIndex<'_>,
+    name: &str,
+    key: Option<&ObjectKey>,
+) -> Option<Outage> {
+    if let Some(key) = key {
+        let Some(found) = index.get(key) else {
+            return Some(Outage::Service(format!("its Service {key} does not exist")));
+        };
+        if service::external_name(found).is_none() && !index.has_endpoints(key) {
+            // The server does not call the webhooks of components that it replaces.
+            return (!is_replaced(found))
+                .then(|| Outage::Service(format!("its Service {key} has no ready endpoint")));
+        }
+    }
+
+    let is_name = |word: &str| word.trim_matches('"') == name;
+    let mut failures = extensions.failures.iter();
+    let failure = failures.find(|failure| failure.caller.split([' ', '/']).any(is_name))?;
+    Some(Outage::LastCall(format!(
+        "its last call failed: {}",
+        failure.message
+    )))
+}
+
+fn of_webhook(webhook: &Webhook, outage: Outage) -> Finding {
+    let (id, cause) = match outage {
+        Outage::Service(cause) if webhook.ignores_failure => (Id::WebhookBypassed, cause),
+        Outage::Service(cause) => (Id::WebhookDown, cause),
+        Outage::LastCall(cause) => (Id::WebhookCallFailed, cause),
+    };
+    let resources = if webhook
+        .resources
+        .iter()
+        .any(|resource| resource == "*" || resource == "*/*")
+    {
+        "all resources".to_string()
+    } else {
+        abbreviated_list(&webhook.resources)
+    };
+    let effect = if webhook.ignores_failure {
+        "bypass it"
+    } else {
+        "are rejected"
+    };
+
+    let Webhook {
+        configuration_kind: kind,
+        configuration,
+        name,
+        ..
+    } = webhook;
+    let cause = format!("webhook {name}: {cause}. Matching writes of {resources} {effect}");
+    Finding::new(id, ObjectRef::new(kind, configuration), cause).remedy(format!(
+        "repair the webhook, or remove it: kubectl delete {} {configuration}",
+        kind.to_lowercase()
+    ))
+}
+
+fn of_conversion(conversion: &Conversion, outage: Outage) -> Finding {
+    let (id, cause) = match outage {
+        Outage::Service(cause) => (Id::ConversionWebhookDown, cause),
+        Outage::LastCall(cause) => (Id::WebhookCallFailed, cause),
+    };
+    let name = &conversion.definition;
+    let cause =
+        format!("conversion webhook of {name}: {cause}. Requests fail unless they use the stored version");
+    // Deleting the definition would delete its objects.
+    Finding::new(id, ObjectRef::new("CustomResourceDefinition", name), cause)
+        .remedy("repair the operator that serves the webhook")
+}
+
+fn of_api(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
+    let cause = format!(
+        "APIService {name} is unavailable: {message}. Requests for its API fail, and discovery is incomplete"
+    );
+    Finding::new(
+        Id::ApiServiceUnavailable,
+        ObjectRef::new("APIService", name),
+        cause,
+    )
+    .remedy(format!(
+        "repair its server, or remove it: kubectl delete apiservice {name}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+    use svcnet_why::Cluster;
+
+    use super::*;
+    use crate::extensions::Failure;
+
+    /// Checks against the Services `up`, `down` and `replaced`.
+    fn findings(extensions: &Extensions) -> Vec<Finding> {
+        let service = |name: &str, annotations: Value| {
+            let metadata = json!({"namespace": "ops", "name": name, "annotations": annotations});
+            Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
+        };
+        let slice = json!({
+            "metadata": {"namespace": "ops", "labels": {"kubernetes.io/service-name": "up"}},
+            "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.0.2"]}],
+        });
+        let cluster = Cluster {
+            services: vec![
+                service("up", json!({})),
+                service("down", json!({})),
+                service("replaced", json!({"svcnet.io/replaced-by": "ingress"})),
+            ],
+            slices: vec![Arc::new(serde_json::from_value(slice).unwrap())],
+            ..Cluster::default()
+        };
+        check(extensions, &ServiceIndex::of(&cluster))
+    }
+
+    #[test]
+    fn a_webhook_is_reported_with_its_cause_and_effect() {
+        let missing = "ops/gone does not exist. Matching writes of pods are rejected";
+        for (service, policy, caller, expected) in [
+            ("up", "Fail", "webhook other.check.test", None),
+            ("replaced", "Fail", "", None),
+            ("gone", "Fail", "", Some((Id::WebhookDown, missing))),
+            (
+                "down",
+                "Fail",
+                "",
+                Some((Id::WebhookDown, "has no ready endpoint")),
+            ),
+            (
+                "down",
+                "Ignore",
+                "",
+                Some((Id::WebhookBypassed, "pods bypass it")),
+            ),
+            (
+                "up",
+                "Fail",
+                "webhook \"check.test\"",
+                Some((Id::WebhookCallFailed, "unknown issuer")),
+            ),
+        ] {
+            let configuration = json!({"metadata": {"name": "guard"}, "webhooks": [{
+                "name": "check.test", "failurePolicy": policy, "rules": [{"resources": ["pods"]}],
+                "clientConfig": {"service": {"namespace": "ops", "name": service}},
+            }]});
+            let found = findings(&Extensions {
+                webhooks: Webhook::all("ValidatingWebhookConfiguration", &configuration),
+                failures: vec![Failure {
+                    caller: caller.to_string(),
+                    message: "unknown issuer".to_string(),
+                }],
+                ..Extensions::default()
+            });
+
+            assert_eq!(
+                found.first().map(|finding| finding.id),
+                expected.map(|(id, _)| id),
+                "{service}"
+            );
+            if let Some((_, words)) = expected {
+                assert!(found[0].text.contains(words), "{}", found[0].text);
+                assert_eq!(
+                    found[0].command.as_deref(),
+                    Some("kubectl delete validatingwebhookconfiguration guard")
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn conversion_webhooks_and_api_services_are_reported() {
+        let api = |status: &str| {
+            let conditions = json!([{"type": "Available", "status": status, "message": "no endpoints"}]);
+            UnavailableApi::of(
+                &json!({"metadata": {"name": "v1.shop.test"}, "status": {"conditions": conditions}}),
+            )
+        };
+        let conversion = |service| Conversion {
+            definition: "carts.shop.test".to_string(),
+            service: Some(ObjectKey::new("ops", service)),
+        };
+        let found = findings(&Extensions {
+            conversions: vec![conversion("up"), conversion("down")],
+            unavailable_apis: [api("True"), api("False")].into_iter().flatten().collect(),
+            ..Extensions::default()
+        });
+
+        let ids: Vec<_> = found.iter().map(|finding| finding.id).collect();
+        assert_eq!(ids, [Id::ConversionWebhookDown, Id::ApiServiceUnavailable]);
+        assert_eq!(found[0].command, None);
+    }
+}
