@@ -13,6 +13,8 @@ mod headers;
 mod options;
 #[path = "ingress/secrets.rs"]
 mod secrets;
+#[path = "ingress/upstream.rs"]
+mod upstream;
 
 use svcnet_e2e::{Lab, binary, until};
 

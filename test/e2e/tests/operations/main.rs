@@ -8,6 +8,7 @@
 
 mod convergence;
 mod exposure;
+mod extensions;
 mod install;
 mod neighbours;
 mod readiness;

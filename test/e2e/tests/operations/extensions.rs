@@ -1,0 +1,130 @@
+//! Custom resources and webhooks in a running cluster.
+
+use k8s_openapi::ByteString;
+use serde_json::{Value, json};
+use svcnet_e2e::{Lab, binary, until};
+
+const OPERATOR: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: recipes.kitchen.test}
+spec:
+  group: kitchen.test
+  scope: Namespaced
+  names: {plural: recipes, kind: Recipe}
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        properties: {spec: {type: object, properties: {salt: {type: boolean, default: false}}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: kitchen}
+spec: {selector: {app: kitchen}, ports: [{port: 443, targetPort: 8443}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: kitchen, labels: {app: kitchen}}
+spec:
+  nodeName: n2
+  volumes: [{name: tls, secret: {secretName: kitchen}}]
+  containers:
+  - name: webhook
+    image: python
+    command: [python3, /tls/webhook.py]
+    volumeMounts: [{name: tls, mountPath: /tls}]
+    readinessProbe: {tcpSocket: {port: 8443}}
+";
+
+/// A webhook behind the Service `kitchen`, for all resources of a group.
+fn configuration(group: &str, ca: &str) -> String {
+    let service = json!({"namespace": "default", "name": "kitchen"});
+    let rule = json!({"apiGroups": [group], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]});
+    let configuration: Value = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "metadata": {"name": "kitchen"},
+        "webhooks": [{
+            "name": "check.kitchen.test", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
+            "clientConfig": {"service": service, "caBundle": ByteString(ca.as_bytes().to_vec())},
+        }],
+    });
+    configuration.to_string()
+}
+
+fn recipe(name: &str, spec: &str) -> String {
+    format!("apiVersion: kitchen.test/v1\nkind: Recipe\nmetadata: {{name: {name}}}\nspec: {spec}\n")
+}
+
+#[test]
+fn a_pod_on_another_node_admits_custom_resources() {
+    let lab = Lab::up(&["--nodes", "2"]);
+    let identity = rcgen::generate_simple_self_signed(["kitchen.default.svc".to_string()]).unwrap();
+    let files = json!({
+        "tls.crt": identity.cert.pem(), "tls.key": identity.signing_key.serialize_pem(),
+        "webhook.py": include_str!("webhook.py"),
+    });
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "kitchen"}, "stringData": files});
+    lab.apply(&secret.to_string());
+    lab.apply(OPERATOR);
+    lab.apply(&configuration("kitchen.test", &identity.cert.pem()));
+
+    until("the webhook admits a recipe", || {
+        lab.try_apply(&recipe("cake", "{}")).ok.then_some(())
+    });
+    assert_eq!(lab.value("recipe/cake", "{.spec.salt}").as_deref(), Some("false"));
+
+    let denied = lab.try_apply(&recipe("soup", "{salt: true}"));
+    assert!(!denied.ok && denied.err.contains("too salty"), "{}", denied.err);
+}
+
+#[test]
+fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_working() {
+    let lab = Lab::up(&["--nodes", "3"]);
+    lab.pod("web", "n2", "app=web");
+    assert!(lab.kubectl(&["expose", "pod", "web", "--port=80"]).ok);
+    let url = format!("http://{}/", lab.cluster_ip("web"));
+    lab.apply(&configuration("*", ""));
+    let create = || lab.kubectl(&["create", "configmap", "settings"]);
+    let refused = create();
+    assert!(refused.err.contains("failed calling webhook"), "{}", refused.err);
+
+    let renewed = || {
+        let lease = [
+            "-n",
+            "kube-node-lease",
+            "get",
+            "lease/n2",
+            "-o",
+            "jsonpath={.spec.renewTime}",
+        ];
+        Some(lab.kubectl(&lease)).filter(|ran| ran.ok).map(|ran| ran.out)
+    };
+    let before = renewed().unwrap();
+    until("n2 renews its Lease", || renewed().filter(|time| *time != before));
+
+    for verb in ["stop", "start"] {
+        let ran = lab.lab(&["node", verb], &["n3"]);
+        assert!(ran.ok, "{verb}: {}", ran.err);
+    }
+    until("the restarted node reaches the Service", || {
+        lab.curl("n3", &url).ok.then_some(())
+    });
+
+    let status = lab.exec("n1", &[&binary().to_string_lossy(), "status"]);
+    assert!(
+        !status.ok && status.out.contains("[WebhookDown] webhook check.kitchen.test"),
+        "{}",
+        status.out
+    );
+
+    assert!(
+        lab.kubectl(&["delete", "validatingwebhookconfiguration", "kitchen"])
+            .ok
+    );
+    until("writes succeed again", || create().ok.then_some(()));
+}
