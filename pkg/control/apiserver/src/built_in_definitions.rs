@@ -49,9 +49,10 @@ async fn restore(registry: &Registry) {
     loop {
         let revision = registry.store.revision();
         let kinds = [definitions::kind(), storage_class::kind()].into_iter().flatten();
-        let mut watchers: Vec<_> = kinds
-            .filter_map(|kind| registry.store.watch(registry.collection(kind), revision).ok())
+        let watchers: Result<Vec<_>, _> = kinds
+            .map(|kind| registry.store.watch(registry.collection(kind), revision))
             .collect();
+        let mut watchers = watchers.unwrap_or_default();
 
         let missing: Vec<_> = definitions::defined_kinds()
             .filter(|kind| !definitions::exists(registry, kind))
@@ -61,7 +62,11 @@ async fn restore(registry: &Registry) {
         let lacks_class = was_adopted && is_adopted.is_none();
 
         if missing.is_empty() && !lacks_class && !watchers.is_empty() {
-            _ = select_all(watchers.iter_mut().map(|watcher| Box::pin(watcher.changed()))).await;
+            let changes = watchers.iter_mut().map(|watcher| Box::pin(watcher.changed()));
+            if select_all(changes).await.0.is_err() {
+                // The store is closed.
+                return;
+            }
             continue;
         }
 
@@ -72,7 +77,7 @@ async fn restore(registry: &Registry) {
             was_adopted = result.is_err();
         }
         match result {
-            Ok(()) => backoff.reset(),
+            Ok(()) => _ = backoff.reset(),
             Err(error) => {
                 let delay = backoff.failed("cannot restore a built-in object, retrying", &error.message);
                 tokio::time::sleep(delay).await;

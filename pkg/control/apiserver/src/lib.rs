@@ -171,13 +171,7 @@ impl ApiServer {
         registry.servers.announce(port);
         let repaired = registry.repair_allocations().await;
         repaired.context(NOT_WRITTEN)?;
-        // Failures are logged, and repaired while the server runs.
-        bootstrap::repair(&started.server, port).await;
-        _ = default_roles::reconcile(&started.server.registry).await;
-        built_in_definitions::publish(&started.server).await;
-        namespace_objects::Publisher::default()
-            .publish(&started.server)
-            .await;
+        publish_built_in_objects(&started.server, port).await;
         Ok(started)
     }
 
@@ -286,6 +280,14 @@ impl ApiServer {
     pub fn agent_kubeconfig(&self) -> &Path {
         &self.kubeconfigs.agent
     }
+}
+
+/// Failures are logged, and repaired while the server runs.
+async fn publish_built_in_objects(server: &Arc<Server>, port: u16) {
+    bootstrap::repair(server, port).await;
+    _ = default_roles::reconcile(&server.registry).await;
+    built_in_definitions::publish(server).await;
+    namespace_objects::Publisher::default().publish(server).await;
 }
 
 /// Opens the local store, or the shared one of the cluster.

@@ -66,18 +66,19 @@ impl Component {
         !disabled.any(|name| name == self.name())
     }
 
+    /// Whether a workload runs upstream's implementation, even as an installation that does not compete.
+    pub(super) fn is_run_by(self, workload: &Value) -> bool {
+        let containers = workload["spec"]["template"]["spec"].list("containers");
+        Self::of_workload(workload) == Some(self)
+            || (self == Self::Ingress && containers.iter().any(is_ingress_controller))
+    }
+
+    /// The component that a workload would compete with.
     pub(super) fn of_workload(workload: &Value) -> Option<Self> {
         let containers = workload["spec"]["template"]["spec"].list("containers");
         containers.iter().find_map(|container| {
-            // The registry is ignored, because it may be a mirror.
-            let image = repository(container.text("image"));
-            let is = |name: &str| {
-                image
-                    .strip_suffix(name)
-                    .is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
-            };
-
-            if is("ingress-nginx/controller") || is("ingress-nginx/controller-chroot") {
+            let is = |name: &str| has_image(container, name);
+            if is_ingress_controller(container) {
                 (is_default_ingress(workload) || has_served_class(container)).then_some(Self::Ingress)
             } else if is("ingress-nginx/kube-webhook-certgen") {
                 // Other charts use this image for their own webhooks.
@@ -115,6 +116,17 @@ impl Component {
     }
 }
 
+fn is_ingress_controller(container: &Value) -> bool {
+    has_image(container, "ingress-nginx/controller")
+        || has_image(container, "ingress-nginx/controller-chroot")
+}
+
+/// Ignores the registry, because it may be a mirror.
+fn has_image(container: &Value, name: &str) -> bool {
+    let registry = repository(container.text("image")).strip_suffix(name);
+    registry.is_some_and(|registry| registry.is_empty() || registry.ends_with('/'))
+}
+
 /// An image without its tag and digest.
 fn repository(image: &str) -> &str {
     let named = image.split_once('@').map_or(image, |(named, _)| named);
@@ -125,7 +137,7 @@ fn repository(image: &str) -> &str {
 }
 
 /// Whether an object belongs to the installation whose Service selects the built-in ingress.
-fn is_default_ingress(object: &Value) -> bool {
+pub(super) fn is_default_ingress(object: &Value) -> bool {
     let labels = &object["metadata"]["labels"];
     meta_text(object, "namespace") == INGRESS_NGINX
         && labels["app.kubernetes.io/name"] == INGRESS_NGINX
@@ -176,6 +188,7 @@ mod tests {
             let workload =
                 json!({"spec": {"template": {"spec": {"containers": [{"image": image, "args": args}]}}}});
             assert_eq!(Component::of_workload(&workload), expected, "{image} {args}");
+            assert_eq!(Component::Ingress.is_run_by(&workload), image == nginx, "{image}");
         }
     }
 }

@@ -109,7 +109,11 @@ fn describe(defined: &Kind, definition: &mut Value) {
     });
 
     let created = meta_text(definition, "creationTimestamp");
-    let condition = |type_: &str, reason: &str, message: &str| json!({"type": type_, "status": "True", "reason": reason, "message": message, "lastTransitionTime": created});
+    let condition = |type_: &str, reason: &str, message: &str| {
+        json!({
+            "type": type_, "status": "True", "reason": reason, "message": message, "lastTransitionTime": created,
+        })
+    };
     let conditions = [
         condition("NamesAccepted", "NoConflicts", "no conflicts found"),
         condition("Established", "BuiltIn", "the kind is built into svcnet"),
@@ -155,4 +159,26 @@ fn version(kind: &Kind) -> Value {
         version["subresources"] = json!({"status": {}});
     }
     version
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_crd::definition;
+
+    use super::*;
+
+    #[test]
+    fn built_in_definitions_are_valid_and_have_all_defaults() {
+        for defined in defined_kinds() {
+            let name = defined.resource();
+            let mut new = json!({"metadata": {"name": name, "creationTimestamp": object::now()}});
+            describe(defined, &mut new);
+            assert_eq!(definition::validate(&new, None), [], "{name}");
+            assert_eq!(definition::validate(&new, Some(&new)), [], "{name}");
+
+            let mut defaulted = new.clone();
+            definition::default(&mut defaulted, Some(&new));
+            assert_eq!(defaulted, new, "{name}");
+        }
+    }
 }

@@ -65,13 +65,32 @@ pub(super) fn admit(
 }
 
 /// Whether a webhook belongs to a replaced component that does not run, and would reject every request.
-pub(crate) fn skips_webhook(registry: &Registry, _configuration_name: &str, webhook: &Value) -> bool {
+pub(crate) fn skips_webhook(registry: &Registry, webhook: &Value) -> bool {
     let namespace = webhook["clientConfig"]["service"].text("namespace");
     Component::of_webhook(webhook.text("name")).is_some_and(|component| {
         !namespace.is_empty()
             && component.is_built_in(registry)
             && !workloads::is_running(registry, component, Some(namespace))
     })
+}
+
+/// The webhooks that are not called, as `CONFIGURATION/WEBHOOK`.
+pub(crate) fn skipped_webhooks(registry: &Registry) -> Vec<String> {
+    let kind = by_resource(
+        "admissionregistration.k8s.io",
+        "v1",
+        "validatingwebhookconfigurations",
+    );
+    let mut skipped = Vec::new();
+    for configuration in registry.objects(kind, None) {
+        let name = meta_text(&configuration, "name");
+        for webhook in configuration.list("webhooks") {
+            if skips_webhook(registry, webhook) {
+                skipped.push(format!("{name}/{}", webhook.text("name")));
+            }
+        }
+    }
+    skipped
 }
 
 /// Reverts the changes to the objects of disabled components. Attempts every write, and returns the first

@@ -5,7 +5,7 @@ use serde_json::Value;
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Fields as _, Kind};
 
-use super::component::Component;
+use super::component::{Component, is_default_ingress};
 use super::{
     ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, marked, set_entry, unmark,
 };
@@ -43,8 +43,15 @@ pub(super) fn admit(
 
     suspend(kind, old, new);
     mark(new, component);
+
+    // The Service of any other installation has no endpoints.
+    let entry = if component == Component::Ingress && !is_default_ingress(new) {
+        " Ingresses are served by the Service ingress-nginx/ingress-nginx-controller."
+    } else {
+        ""
+    };
     Some(format!(
-        "{built_in} is active, so {upstream} runs no pods. {alternative}"
+        "{built_in} is active, so {upstream} runs no pods.{entry} {alternative}"
     ))
 }
 
@@ -53,8 +60,7 @@ pub(super) fn is_running(registry: &Registry, component: Component, namespace: O
     let kinds = ["deployments", "daemonsets"].into_iter();
     let mut workloads =
         kinds.flat_map(|plural| registry.objects(by_resource("apps", "v1", plural), namespace));
-    workloads
-        .any(|workload| marked(&workload).is_none() && Component::of_workload(&workload) == Some(component))
+    workloads.any(|workload| marked(&workload).is_none() && component.is_run_by(&workload))
 }
 
 /// Restores a marked object. A Job is deleted instead, so that applying its manifest runs it.
