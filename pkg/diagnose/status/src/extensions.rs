@@ -9,7 +9,7 @@ use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 
 /// Only svcnet's API server has this endpoint.
-const FAILURES_PATH: &str = "/svcnet/v1/extensions";
+const CALLS_PATH: &str = "/svcnet/v1/extensions";
 
 #[derive(Debug, Default)]
 pub(crate) struct Extensions {
@@ -57,8 +57,11 @@ struct List<T> {
 }
 
 #[derive(Deserialize)]
-struct Failures {
+struct Calls {
     failures: Vec<Failure>,
+    /// The webhooks of replaced components, as `CONFIGURATION/WEBHOOK`.
+    #[serde(default)]
+    skipped: Vec<String>,
 }
 
 /// A CustomResourceDefinition without its schemas, which can have megabytes.
@@ -81,16 +84,17 @@ struct DefinitionSpec {
 
 impl Extensions {
     pub(crate) async fn read(client: &kube::Client) -> Self {
-        let list = async |path: &str| {
-            get::<List<Value>>(client, path)
-                .await
-                .map_or_else(Vec::new, |list| list.items)
-        };
         let (mutating, validating, apis, definitions) = tokio::join!(
-            list("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"),
-            list("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"),
-            list("/apis/apiregistration.k8s.io/v1/apiservices"),
-            get::<List<Definition>>(client, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"),
+            list::<Value>(
+                client,
+                "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+            ),
+            list::<Value>(
+                client,
+                "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
+            ),
+            list::<Value>(client, "/apis/apiregistration.k8s.io/v1/apiservices"),
+            list::<Definition>(client, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"),
         );
 
         let mutating = mutating
@@ -99,17 +103,19 @@ impl Extensions {
         let validating = validating
             .iter()
             .flat_map(|object| Webhook::all("ValidatingWebhookConfiguration", object));
-        let definitions = definitions.into_iter().flat_map(|list| list.items);
         let mut found = Self {
             webhooks: mutating.chain(validating).collect(),
-            conversions: definitions.filter_map(Conversion::of).collect(),
+            conversions: definitions.into_iter().filter_map(Conversion::of).collect(),
             unavailable_apis: apis.iter().filter_map(UnavailableApi::of).collect(),
             failures: Vec::new(),
         };
 
         if !(found.webhooks.is_empty() && found.conversions.is_empty())
-            && let Some(Failures { failures }) = get(client, FAILURES_PATH).await
+            && let Some(Calls { failures, skipped }) = get(client, CALLS_PATH).await
         {
+            let is_called =
+                |webhook: &Webhook| !skipped.contains(&format!("{}/{}", webhook.configuration, webhook.name));
+            found.webhooks.retain(is_called);
             found.failures = failures;
         }
         found
@@ -164,6 +170,11 @@ fn service_of(client_config: &Value) -> Option<ObjectKey> {
         .get("service")
         .filter(|service| service.is_object())?;
     Some(ObjectKey::new(service.text("namespace"), service.text("name")))
+}
+
+async fn list<T: DeserializeOwned>(client: &kube::Client, path: &str) -> Vec<T> {
+    let list: Option<List<T>> = get(client, path).await;
+    list.map_or_else(Vec::new, |list| list.items)
 }
 
 async fn get<T: DeserializeOwned>(client: &kube::Client, path: &str) -> Option<T> {

@@ -35,7 +35,9 @@ impl Problem {
             Section::Service => (ProblemKind::Service, finding.service.clone()),
             Section::LoadBalancer | Section::NotAnnounced => (ProblemKind::LoadBalancer, None),
             Section::Certificate => (ProblemKind::Certificate, None),
-            Section::Route | Section::UndeclaredPort | Section::WithoutEffect => (ProblemKind::Setting, None),
+            Section::Route | Section::UndeclaredPort | Section::WithoutEffect | Section::Extension => {
+                (ProblemKind::Setting, None)
+            }
         };
         Self {
             kind,

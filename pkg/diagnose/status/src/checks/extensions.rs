@@ -21,16 +21,17 @@ enum Outage {
 pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for webhook in &extensions.webhooks {
-        let outage = outage(extensions, index, &webhook.name, webhook.service.as_ref());
+        // Names of webhooks are only unique within their configuration.
+        let caller = format!(
+            "admission webhook {} of {} {}",
+            webhook.name, webhook.configuration_kind, webhook.configuration
+        );
+        let outage = outage(extensions, index, &caller, webhook.service.as_ref());
         found.extend(outage.map(|outage| of_webhook(webhook, outage)));
     }
     for conversion in &extensions.conversions {
-        let outage = outage(
-            extensions,
-            index,
-            &conversion.definition,
-            conversion.service.as_ref(),
-        );
+        let caller = format!("conversion webhook of {}", conversion.definition);
+        let outage = outage(extensions, index, &caller, conversion.service.as_ref());
         found.extend(outage.map(|outage| of_conversion(conversion, outage)));
     }
     found.extend(extensions.unavailable_apis.iter().map(of_api));
@@ -40,7 +41,7 @@ pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Fi
 fn outage(
     extensions: &Extensions,
     index: &ServiceIndex<'_>,
-    name: &str,
+    caller: &str,
     key: Option<&ObjectKey>,
 ) -> Option<Outage> {
     if let Some(key) = key {
@@ -54,9 +55,8 @@ fn outage(
         }
     }
 
-    let is_name = |word: &str| word.trim_matches('"') == name;
     let mut failures = extensions.failures.iter();
-    let failure = failures.find(|failure| failure.caller.split([' ', '/']).any(is_name))?;
+    let failure = failures.find(|failure| failure.caller == caller)?;
     Some(Outage::LastCall(format!(
         "its last call failed: {}",
         failure.message
@@ -160,7 +160,12 @@ mod tests {
     fn a_webhook_is_reported_with_its_cause_and_effect() {
         let missing = "ops/gone does not exist. Matching writes of pods are rejected";
         for (service, policy, caller, expected) in [
-            ("up", "Fail", "webhook other.check.test", None),
+            (
+                "up",
+                "Fail",
+                "admission webhook check.test of ValidatingWebhookConfiguration other",
+                None,
+            ),
             ("replaced", "Fail", "", None),
             ("gone", "Fail", "", Some((Id::WebhookDown, missing))),
             (
@@ -178,7 +183,7 @@ mod tests {
             (
                 "up",
                 "Fail",
-                "webhook \"check.test\"",
+                "admission webhook check.test of ValidatingWebhookConfiguration guard",
                 Some((Id::WebhookCallFailed, "unknown issuer")),
             ),
         ] {
