@@ -7,7 +7,7 @@ use serde_json::json;
 use svcnet_api::types::ObjectKey;
 
 use crate::kind::Kind;
-use crate::object::autoscaler::{Autoscaler, Status};
+use crate::object::autoscaler::{Autoscaler, Status, Target};
 use crate::object::meta::Meta;
 use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
@@ -17,12 +17,21 @@ use crate::view::View;
 /// each one.
 const RESCALE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 const NO_METRICS: &str =
-    "svcnet reads no metrics: the number of pods stays between minReplicas and maxReplicas";
+    "svcnet does not scale by metrics: the number of pods stays between minReplicas and maxReplicas";
+const UNSUPPORTED_TARGET: &str =
+    "svcnet only scales Deployments, ReplicaSets, StatefulSets and ReplicationControllers";
 
 pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let spec = &autoscaler.spec;
-    let Some((kind, meta, size)) = target(view, autoscaler) else {
+    let Some(kind) = scalable_kind(&spec.scale_target_ref) else {
+        let mut status = autoscaler.status.clone();
+        let condition = Condition::new("AbleToScale", false, "FailedGetScale", UNSUPPORTED_TARGET, now);
+        status::set(&mut status.conditions, condition);
+        update_status(autoscaler, &status, &mut outcome);
+        return outcome;
+    };
+    let Some((meta, size)) = target(view, autoscaler, kind) else {
         return outcome;
     };
     let (wanted, reason) = match size {
@@ -50,21 +59,36 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
     }
     let condition = Condition::new("ScalingActive", false, "NoMetrics", NO_METRICS, now);
     status::set(&mut status.conditions, condition);
-    if let Some(patch) = difference(&autoscaler.status, &status) {
+    status::remove(&mut status.conditions, "AbleToScale");
+    update_status(autoscaler, &status, &mut outcome);
+    outcome
+}
+
+fn update_status(autoscaler: &Autoscaler, status: &Status, outcome: &mut Outcome) {
+    if let Some(patch) = difference(&autoscaler.status, status) {
         outcome.add(Operation::status(
             Kind::HorizontalPodAutoscaler,
             &autoscaler.meta,
             patch,
         ));
     }
-    outcome
+}
+
+/// `None` for a custom kind, which may have the same name as a built-in one.
+fn scalable_kind(target: &Target) -> Option<Kind> {
+    let group = target.api_version.split_once('/').map_or("", |(group, _)| group);
+    let kind = Kind::named(&target.kind)?;
+    let has_scale = matches!(
+        kind,
+        Kind::Deployment | Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet
+    );
+    (has_scale && matches!(group, "" | "apps" | "extensions")).then_some(kind)
 }
 
 /// The workload to scale, and its current size.
-fn target<'a>(view: &'a View, autoscaler: &Autoscaler) -> Option<(Kind, &'a Meta, i32)> {
+fn target<'a>(view: &'a View, autoscaler: &Autoscaler, kind: Kind) -> Option<(&'a Meta, i32)> {
     let target = &autoscaler.spec.scale_target_ref;
     let key = ObjectKey::new(&autoscaler.meta.namespace, &target.name);
-    let kind = Kind::named(&target.kind)?;
     let (meta, size) = match kind {
         Kind::Deployment => view
             .deployments
@@ -84,7 +108,7 @@ fn target<'a>(view: &'a View, autoscaler: &Autoscaler) -> Option<(Kind, &'a Meta
             .map(|one| (&one.meta, one.spec.replicas))?,
         _ => return None,
     };
-    meta.undecodable.is_none().then_some((kind, meta, size))
+    meta.undecodable.is_none().then_some((meta, size))
 }
 
 #[cfg(test)]
@@ -124,5 +148,20 @@ mod tests {
             cluster.settle();
             assert_eq!(size(&cluster), Some(expected), "{given}");
         }
+
+        // A custom kind with the same name is not the built-in one.
+        cluster.edit(Kind::HorizontalPodAutoscaler.resource(), "web", |autoscaler| {
+            autoscaler["spec"]["scaleTargetRef"]["apiVersion"] = json!("example.org/v1")
+        });
+        cluster.wait(15);
+        cluster.edit(Kind::Deployment.resource(), "web", |web| {
+            web["spec"]["replicas"] = json!(9)
+        });
+        cluster.settle();
+        assert_eq!(size(&cluster), Some(9));
+        assert_eq!(
+            cluster.get(Kind::HorizontalPodAutoscaler, "web")["status"]["conditions"][1]["reason"],
+            "FailedGetScale"
+        );
     }
 }

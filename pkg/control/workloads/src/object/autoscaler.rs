@@ -24,8 +24,9 @@ pub(crate) struct Spec {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub(crate) struct Target {
+    pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) name: String,
 }
