@@ -72,7 +72,10 @@ fn role(name: &str) -> Result<&'static str, String> {
         .chain([LOADBALANCER, LOCAL_STORAGE])
         .find(|role| *role == name);
     let hint = k3s::component_hint(name).map_or(String::new(), |hint| format!("; {hint}"));
-    known.ok_or_else(|| format!("{name:?} is not a role of an agent ({}){hint}", ROLES.join(", ")))
+    known.ok_or_else(|| {
+        let roles = ROLES.join(", ");
+        format!("{name:?} is not a role of an agent ({roles}), {LOADBALANCER} or {LOCAL_STORAGE}{hint}")
+    })
 }
 
 impl AgentFlags {
