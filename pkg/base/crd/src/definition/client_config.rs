@@ -131,9 +131,10 @@ fn validate_url(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_service(service: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
-    for field in ["name", "namespace"] {
+    // kube-apiserver swaps the two fields in the errors of a conversion webhook.
+    for (field, reported) in [("namespace", "name"), ("name", "namespace")] {
         if service.text(field).is_empty() {
-            errors.push(FieldError::required(path.child(field), ""));
+            errors.push(FieldError::required(path.child(reported), ""));
         }
     }
     let port = service.number("port");

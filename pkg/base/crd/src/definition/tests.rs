@@ -159,6 +159,18 @@ fn a_placeholder_ca_bundle_is_rejected_only_in_an_established_definition() {
 }
 
 #[test]
+fn a_missing_service_name_has_the_path_that_kubernetes_reports() {
+    let mut new = widgets();
+    new["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+        "conversionReviewVersions": ["v1"], "clientConfig": {"service": {"namespace": "b"}},
+    }});
+    assert_eq!(
+        paths(new, None),
+        ["spec.conversion.webhookClientConfig.service.namespace"]
+    );
+}
+
+#[test]
 fn long_lists_yield_one_error() {
     for (pointer, field) in [
         ("/spec", "versions"),
@@ -184,6 +196,9 @@ fn only_new_unrecognized_formats_are_reported() {
         "b": {"type": "array", "items": {"type": "string", "format": "k8s-short-name"}},
         "c": {"type": "integer", "format": "int32"},
     });
-    assert_eq!(warnings(&definition, None), ["unrecognized format \"k8s-short-name\""]);
+    assert_eq!(
+        warnings(&definition, None),
+        ["unrecognized format \"k8s-short-name\""]
+    );
     assert_eq!(warnings(&definition, Some(&definition)), [""; 0]);
 }

@@ -175,6 +175,8 @@ impl Evaluator<'_> {
             }
             let programs = match programs {
                 Ok(programs) => programs,
+                // A missing expression is reported as such, not for the default of its node.
+                Err(_) if rule.expression.trim().is_empty() => continue,
                 Err(error) => {
                     self.report.push(invalid(format!("rule compile error: {error}")));
                     continue;

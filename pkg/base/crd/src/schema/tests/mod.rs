@@ -100,6 +100,16 @@ fn the_status_subresource_restricts_the_root() {
 }
 
 #[test]
+fn an_empty_rule_is_not_evaluated_for_a_default() {
+    let schema = with_spec(&json!({"type": "boolean", "default": true, RULES: [{"rule": ""}]}));
+    let errors = check_texts(&schema, None, false);
+    assert!(
+        errors.len() == 1 && errors[0].ends_with("rule is not specified"),
+        "{errors:?}"
+    );
+}
+
+#[test]
 fn an_unchanged_schema_may_keep_an_expensive_rule() {
     let text = json!({"type": "string", RULES: [{"rule": "self.contains('a')"}]});
     let schema = with_spec(&json!({"type": "array", "maxItems": 100, "items": text}));
