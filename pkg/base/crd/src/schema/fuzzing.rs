@@ -36,3 +36,16 @@ pub fn custom_schema(data: &[u8]) {
         assert!(schema.validate(&object, input.get(2), part).len() <= super::limits::ERRORS_MAX);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    include!(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../fuzz/over_seeds.rs"
+    ));
+
+    #[test]
+    fn seeds_pass() {
+        over_seeds("custom_schema", super::custom_schema);
+    }
+}
