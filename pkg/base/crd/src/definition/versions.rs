@@ -8,7 +8,7 @@ use svcnet_api::{FieldError, FieldPath, Fields, names};
 
 use super::selectable;
 use crate::columns::PATH_BYTES_MAX;
-use crate::schema;
+use crate::schema::{self, RegexBudget};
 
 /// Limits that Kubernetes lacks. Popular charts have up to a dozen versions and 20 columns.
 const VERSIONS_MAX: usize = 64;
@@ -58,6 +58,7 @@ pub(super) struct Versions<'a> {
     old: &'a [Value],
     /// The parts that are equal in all versions.
     shared: Vec<Part>,
+    regexes: RegexBudget,
 }
 
 impl<'a> Versions<'a> {
@@ -79,6 +80,7 @@ impl<'a> Versions<'a> {
             all,
             old: old.map_or(&[], |old| old["spec"].list("versions")),
             shared: PARTS.into_iter().filter(is_shared).collect(),
+            regexes: RegexBudget::default(),
         })
     }
 
@@ -199,7 +201,13 @@ impl<'a> Versions<'a> {
         if old.is_some_and(|old| schema_of(old) == schema && (self::has_status(old) || !has_status)) {
             return;
         }
-        errors.extend(schema::check(schema, old.map(schema_of), path, has_status));
+        errors.extend(schema::check_within(
+            schema,
+            old.map(schema_of),
+            path,
+            has_status,
+            &self.regexes,
+        ));
     }
 
     /// Kubernetes looks for the schema in the place to which the fields have moved, so it rejects equal fields

@@ -1,5 +1,7 @@
 //! Limits that Kubernetes does not have. Each is far above what real charts need.
 
+use std::cell::Cell;
+
 use serde_json::Value;
 
 use super::shape::{RULES, subschemas};
@@ -18,6 +20,34 @@ pub(super) const UNKNOWN_FIELDS_MAX: usize = 1000;
 pub(super) const STEPS_MAX: usize = 20_000_000;
 /// The JSON size of the defaults added to one object. A request has at most 3 MiB.
 pub(super) const DEFAULTS_BYTES_MAX: usize = 4 << 20;
+
+/// The compiled size of the regular expressions in patterns and rules. One of ten bytes can take megabytes.
+const REGEX_BYTES_MAX: usize = 256 << 20;
+/// What a regular expression that does not compile counts as. The attempt may have been as expensive as any.
+pub(super) const FAILED_REGEX_BYTES: usize = 8 << 20;
+
+/// Bounds the time and memory that the regular expressions of one definition take.
+#[derive(Default)]
+pub(crate) struct RegexBudget {
+    spent_bytes: Cell<usize>,
+}
+
+impl RegexBudget {
+    pub(super) fn charge(&self, bytes: usize) {
+        self.spent_bytes.set(self.spent_bytes.get().saturating_add(bytes));
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.spent_bytes.get() <= REGEX_BYTES_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "the regular expressions of a definition must be valid and compile to at most {} MiB (try smaller \
+             repetition counts and character classes)",
+            REGEX_BYTES_MAX >> 20
+        ))
+    }
+}
 
 pub(super) fn check_size(schema: &Value) -> Result<(), String> {
     let mut pending = vec![(schema, 1, 0)];

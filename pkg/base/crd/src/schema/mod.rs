@@ -26,7 +26,9 @@ use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath};
 
 pub use check::check;
+pub(crate) use check::check_within;
 pub(crate) use formats::is_validated_format;
+pub(crate) use limits::RegexBudget;
 pub use node::Node;
 
 use report::{Location, Report};

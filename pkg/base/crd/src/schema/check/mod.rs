@@ -8,8 +8,9 @@ mod structural;
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields};
 
-use super::limits;
+use super::limits::{self, RegexBudget};
 use super::report::{Location, Report};
+use super::rules;
 use super::shape::{self, EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE};
 
 /// The keywords that a root with the `status` subresource may not have.
@@ -46,6 +47,17 @@ pub fn check(
     path: &FieldPath,
     has_status: bool,
 ) -> Vec<FieldError> {
+    check_within(open_api_v3, old, path, has_status, &RegexBudget::default())
+}
+
+/// Like [`check`], with a budget that the versions of a definition share.
+pub(crate) fn check_within(
+    open_api_v3: &Value,
+    old: Option<&Value>,
+    path: &FieldPath,
+    has_status: bool,
+    regexes: &RegexBudget,
+) -> Vec<FieldError> {
     let base = path.to_string();
     let at = Location::Field(&Location::Root, &base);
     if let Err(detail) = limits::check_size(open_api_v3) {
@@ -65,7 +77,13 @@ pub fn check(
     let unsupported = structural::unsupported_keyword(open_api_v3);
     let mut structure = Report::default();
     if unsupported.is_none() {
-        structure = structural::check(open_api_v3, &at);
+        structure = structural::check(open_api_v3, &at, regexes);
+        if structure.is_empty() {
+            rules::compile_all(&root, true, regexes);
+        }
+        if let Err(detail) = regexes.check() {
+            return vec![FieldError::forbidden(at.path(), detail)];
+        }
         if structure.is_empty() {
             defaults::check(&root, &at, &mut structure);
         }

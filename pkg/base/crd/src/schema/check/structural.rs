@@ -6,6 +6,7 @@ use serde_json::Value;
 use svcnet_api::Fields;
 use svcnet_cel::Pattern;
 
+use crate::schema::limits::{FAILED_REGEX_BYTES, RegexBudget};
 use crate::schema::report::{Location, Report};
 use crate::schema::shape::{
     EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot, subschemas,
@@ -77,8 +78,12 @@ pub(super) fn unsupported_keyword(schema: &Value) -> Option<String> {
     subschemas(schema).find_map(|(_, _, child)| unsupported_keyword(child))
 }
 
-pub(super) fn check(schema: &Value, at: &Location<'_>) -> Report {
-    let mut checker = Checker::default();
+pub(super) fn check(schema: &Value, at: &Location<'_>, regexes: &RegexBudget) -> Report {
+    let mut checker = Checker {
+        report: Report::default(),
+        valid_patterns: HashSet::new(),
+        regexes,
+    };
     checker.node(schema, Level::Root, at);
     // Kubernetes checks this only for the junctors of the root.
     for (keyword, slot, nested) in subschemas(schema).filter(|(keyword, ..)| JUNCTORS.contains(keyword)) {
@@ -95,10 +100,10 @@ enum Level {
     Field,
 }
 
-#[derive(Default)]
 struct Checker<'a> {
     report: Report,
     valid_patterns: HashSet<&'a str>,
+    regexes: &'a RegexBudget,
 }
 
 impl<'a> Checker<'a> {
@@ -219,12 +224,17 @@ impl<'a> Checker<'a> {
 
     fn pattern(&mut self, schema: &'a Value, at: &Location<'_>) {
         let text = schema.text("pattern");
-        if text.is_empty() || self.valid_patterns.contains(text) || self.report.is_full() {
+        let is_known = text.is_empty() || self.valid_patterns.contains(text);
+        if is_known || self.report.is_full() || self.regexes.check().is_err() {
             return;
         }
         match Pattern::new(text) {
-            Ok(_) => _ = self.valid_patterns.insert(text),
+            Ok(pattern) => {
+                self.regexes.charge(pattern.compiled_bytes());
+                self.valid_patterns.insert(text);
+            }
             Err(error) => {
+                self.regexes.charge(FAILED_REGEX_BYTES);
                 let detail = format!("must be a valid regular expression, but isn't: {error}");
                 self.report
                     .invalid(at.child("pattern"), &schema["pattern"], detail);

@@ -10,7 +10,7 @@ use svcnet_cel::{Budget, Env, EvalError, Program, Type, Value as CelValue};
 pub(super) use declared::REQUEST_BYTES_MAX;
 
 use super::correlation::{OldItems, is_unchanged};
-use super::limits::ERRORS_MAX;
+use super::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
 use super::report::{Location, Report};
 use super::shape::{Compiled, Programs, Rule, Shape};
 
@@ -20,20 +20,40 @@ const NO_FURTHER: &str = "no further validation rules will be run";
 
 /// The rules of one node, compiled on first use. `None` if the node has no CEL type.
 pub(super) fn compiled(shape: &Shape, is_root: bool) -> Option<&Compiled> {
+    compiled_within(shape, is_root, &RegexBudget::default())
+}
+
+/// Compiles the rules of a whole schema, until the budget is exceeded.
+pub(super) fn compile_all(shape: &Shape, is_root: bool, regexes: &RegexBudget) {
+    if !shape.has_rules || regexes.check().is_err() {
+        return;
+    }
+    if !shape.constraints().rules.is_empty() {
+        compiled_within(shape, is_root, regexes);
+    }
+
+    let properties = shape.properties.iter().map(|(_, child)| &**child);
+    for child in properties.chain(shape.values()).chain(shape.items.as_deref()) {
+        compile_all(child, false, regexes);
+    }
+}
+
+fn compiled_within<'a>(shape: &'a Shape, is_root: bool, regexes: &RegexBudget) -> Option<&'a Compiled> {
     let constraints = shape.constraints();
     let compiled = constraints.compiled.get_or_init(|| {
         let declared = declared::declare(shape, is_root)?;
         let programs = constraints
             .rules
             .iter()
-            .map(|rule| compile(rule, &declared.type_))
+            .map(|rule| compile(rule, &declared.type_, regexes))
             .collect();
         Some(Box::new(Compiled { declared, programs }))
     });
     compiled.as_deref()
 }
 
-fn compile(rule: &Rule, type_: &Type) -> Result<Programs, String> {
+fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs, String> {
+    regexes.check()?;
     let old_type = match rule.optional_old_self {
         Some(true) => Type::optional(type_.clone()),
         _ => type_.clone(),
@@ -42,19 +62,25 @@ fn compile(rule: &Rule, type_: &Type) -> Result<Programs, String> {
         .time_zones(svcnet_api::types::time_zone)
         .variable("self", type_.clone())
         .variable("oldSelf", old_type);
+    let compile = |source: &str| {
+        let program = env.compile(source);
+        regexes.charge(match &program {
+            Ok(program) => program.pattern_bytes(),
+            Err(_) if source.contains("matches") || source.contains("find") => FAILED_REGEX_BYTES,
+            Err(_) => 0,
+        });
+        program
+    };
 
-    let program = env
-        .compile(&rule.expression)
-        .map_err(|error| format!("compilation failed: {error}"))?;
+    let program = compile(&rule.expression).map_err(|error| format!("compilation failed: {error}"))?;
     if *program.result_type() != Type::Bool {
         return Err("cel expression must evaluate to a bool".to_string());
     }
-    let message =
-        (!rule.message_expression.is_empty()).then(|| match env.compile(&rule.message_expression) {
-            Ok(program) if *program.result_type() == Type::String => Ok(program),
-            Ok(_) => Err("messageExpression must evaluate to a string".to_string()),
-            Err(error) => Err(format!("messageExpression compilation failed: {error}")),
-        });
+    let message = (!rule.message_expression.is_empty()).then(|| match compile(&rule.message_expression) {
+        Ok(program) if *program.result_type() == Type::String => Ok(program),
+        Ok(_) => Err("messageExpression must evaluate to a string".to_string()),
+        Err(error) => Err(format!("messageExpression compilation failed: {error}")),
+    });
     Ok(Programs {
         uses_old_self: program.uses("oldSelf"),
         rule: program,

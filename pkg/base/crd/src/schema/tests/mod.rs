@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use svcnet_api::{FieldError, FieldPath, Fields};
 
 use super::shape::{LIST_KEYS, LIST_TYPE, RULES};
-use super::{Part, Schema, check, fuzzing};
+use super::{Part, RegexBudget, Schema, check, check_within, fuzzing};
 
 const DEFINITIONS: &str = include_str!("definitions.jsonl");
 /// Each schema of `spec` is followed by its cases.
@@ -147,6 +147,46 @@ fn oversized_schemas_are_refused() {
             [format!("Forbidden root: Forbidden: {expected}")]
         );
         assert_eq!(Schema::compile(&schema).unwrap_err(), expected);
+    }
+}
+
+#[test]
+fn regular_expressions_cannot_take_unbounded_memory() {
+    // Each counts as 2 MiB.
+    let regex = |number: usize| format!("[a-z]{{1,1000}}[0-9]{{1,1000}}{number}");
+    let patterns = |count| -> Value {
+        (0..count)
+            .map(|number| json!({"pattern": regex(number)}))
+            .collect()
+    };
+    let rules = |count| -> Value {
+        let rule = |number| json!({"rule": format!("self.matches('{}')", regex(number))});
+        (0..count).map(rule).collect()
+    };
+
+    for (keyword, few, many) in [
+        ("allOf", patterns(3), patterns(5000)),
+        (RULES, rules(3), rules(5000)),
+    ] {
+        let errors = |list| {
+            // As if other versions had left 10 MiB, which keeps the test quick.
+            let regexes = RegexBudget::default();
+            regexes.charge(246 << 20);
+            let schema = with_spec(&json!({"type": "string", "maxLength": 9, keyword: list}));
+            texts(&check_within(
+                &schema,
+                None,
+                &FieldPath::new("root"),
+                false,
+                &regexes,
+            ))
+        };
+        assert_eq!(errors(few), [""; 0]);
+        let errors = errors(many);
+        assert!(
+            errors.len() == 1 && errors[0].contains("at most 256 MiB"),
+            "{errors:?}"
+        );
     }
 }
 
