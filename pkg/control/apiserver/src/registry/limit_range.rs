@@ -1,26 +1,221 @@
-//! SKELETON
+//! Applies the LimitRanges of a namespace to Pods and PersistentVolumeClaims (kube-apiserver's admission
+//! plugin `LimitRanger`).
+
+use std::collections::HashSet;
 
 use serde_json::Value;
-use svcnet_api::ApiError;
+use svcnet_api::quota::{declared, listed};
+use svcnet_api::registry::by_resource;
+use svcnet_api::types::{Total, Usage};
+use svcnet_api::{ApiError, Fields as _};
 
 use super::{Registry, WriteRequest};
+use crate::auth::Role;
 
-/// Called for every create and update, before the mutating webhooks.
+/// Lists the defaults that a Pod has received.
+const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+/// The lists of containers, and their names in the annotation.
+const LISTS: [(&str, &str); 2] = [("containers", "container"), ("initContainers", "init container")];
+
+/// The amounts that a limit applies to.
+struct Amounts {
+    requests: Usage,
+    limits: Usage,
+}
+
+/// Fills in the default requests and limits of a Pod's containers.
 pub(super) fn set(
-    _: &Registry,
-    _: &WriteRequest,
-    _old: Option<&Value>,
-    _new: &mut Value,
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &mut Value,
 ) -> Result<(), ApiError> {
+    if !request.kind.is_pod() {
+        return Ok(());
+    }
+
+    let mut is_changed = false;
+    for range in ranges(registry, request, old) {
+        let limits = range["spec"].list("limits").iter();
+        let notes: Vec<String> = limits
+            .filter(|limit| limit["type"] == "Container")
+            .flat_map(|limit| set_defaults(&mut new["spec"], limit))
+            .collect();
+        is_changed |= !notes.is_empty();
+        // A resize does not change annotations.
+        if old.is_none() && !notes.is_empty() {
+            let note = format!("LimitRanger plugin set: {}", notes.join("; "));
+            new["metadata"]["annotations"][ANNOTATION] = note.into();
+        }
+    }
+
+    // The QoS class depends on the resources.
+    if is_changed {
+        (request.kind.default)(new, old);
+    }
     Ok(())
 }
 
-/// Called for every create and update, after validation.
+/// Refuses an object that violates a LimitRange.
 pub(super) fn check(
-    _: &Registry,
-    _: &WriteRequest,
-    _old: Option<&Value>,
-    _new: &Value,
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
 ) -> Result<(), ApiError> {
+    for range in ranges(registry, request, old) {
+        let mut violations = Vec::new();
+        for limit in range["spec"].list("limits") {
+            for amounts in subjects(request.kind.kind, &new["spec"], limit.text("type")) {
+                violations.extend(amounts.violations(limit));
+            }
+        }
+
+        let mut seen = HashSet::new();
+        violations.retain(|violation| seen.insert(violation.clone()));
+        let why = match &violations[..] {
+            [] => continue,
+            [only] => only.clone(),
+            all => format!("[{}]", all.join(", ")),
+        };
+        return Err(ApiError::forbidden(request.kind, &request.name, &why));
+    }
     Ok(())
+}
+
+/// The LimitRanges that apply to a write.
+fn ranges(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+) -> impl Iterator<Item = Value> + use<> {
+    let is_limited = match (
+        request.kind.group,
+        request.kind.plural,
+        request.subresource.as_str(),
+    ) {
+        // A node's Pods represent containers that are already running.
+        ("", "pods", "") => old.is_none() && !matches!(request.user.role, Role::Node(_)),
+        ("", "pods", "resize") | ("", "persistentvolumeclaims", "") => true,
+        _ => false,
+    };
+    // The finalizers of a terminating object must remain removable.
+    let applies = is_limited && old.is_none_or(|old| !old["metadata"].has("deletionTimestamp"));
+    let kind = applies.then(|| by_resource("", "v1", "limitranges")).flatten();
+    registry.objects(kind, Some(&request.namespace))
+}
+
+/// Returns a note for each list of amounts that has changed.
+fn set_defaults(spec: &mut Value, limit: &Value) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (list, noun) in LISTS {
+        let containers = spec.get_mut(list).and_then(Value::as_array_mut);
+        for container in containers.into_iter().flatten() {
+            for (defaults, part, what) in [
+                ("defaultRequest", "requests", "request"),
+                ("default", "limits", "limit"),
+            ] {
+                let mut names = Vec::new();
+                for (name, amount) in limit.entries(defaults) {
+                    if !container["resources"][part].has(name) {
+                        container["resources"][part][name] = amount.into();
+                        names.push(name.as_str());
+                    }
+                }
+                if !names.is_empty() {
+                    notes.push(format!(
+                        "{} {what} for {noun} {}",
+                        names.join(", "),
+                        container.text("name")
+                    ));
+                }
+            }
+        }
+    }
+    notes
+}
+
+/// The parts of an object that a type of limit applies to.
+fn subjects(kind: &str, spec: &Value, type_: &str) -> Vec<Amounts> {
+    match (kind, type_) {
+        ("Pod", "Container") => {
+            let containers = LISTS.iter().flat_map(|(list, _)| spec.list(list));
+            let amounts = |container: &Value| Amounts {
+                requests: listed(&container["resources"], "requests"),
+                limits: listed(&container["resources"], "limits"),
+            };
+            containers.map(amounts).collect()
+        }
+        ("Pod", "Pod") => vec![Amounts {
+            requests: declared(spec, "requests"),
+            limits: declared(spec, "limits"),
+        }],
+        ("PersistentVolumeClaim", "PersistentVolumeClaim") => vec![Amounts {
+            requests: listed(&spec["resources"], "requests"),
+            limits: Usage::new(),
+        }],
+        _ => Vec::new(),
+    }
+}
+
+impl Amounts {
+    fn violations(&self, limit: &Value) -> Vec<String> {
+        let type_ = limit.text("type");
+        let is_claim = type_ == "PersistentVolumeClaim";
+        let of = |name: &str| {
+            let request = ("request", self.requests.get(name).copied());
+            (request, ("limit", self.limits.get(name).copied()))
+        };
+
+        let mut violations = Vec::new();
+        for (name, min) in limit.entries("min") {
+            let (request, limit) = of(name);
+            let why = beyond(request, limit, &|millis| millis < Total::of(min).millis());
+            violations.extend(why.map(|why| format!("minimum {name} usage per {type_} is {min}{why}")));
+        }
+        for (name, max) in limit.entries("max") {
+            let (request, limit) = of(name);
+            let required = if is_claim { request } else { limit };
+            let why = beyond(required, request, &|millis| millis > Total::of(max).millis());
+            violations.extend(why.map(|why| format!("maximum {name} usage per {type_} is {max}{why}")));
+        }
+        for (name, max) in limit.entries("maxLimitRequestRatio").filter(|_| !is_claim) {
+            let ((_, request), (_, limit)) = of(name);
+            let why = beyond_ratio(
+                request.unwrap_or_default(),
+                limit.unwrap_or_default(),
+                Total::of(max),
+            );
+            violations.extend(
+                why.map(|why| format!("{name} max limit to request ratio per {type_} is {max}, but {why}")),
+            );
+        }
+        violations
+    }
+}
+
+/// The end of the message if the required amount is missing, or either amount is beyond a bound. Like
+/// kube-apiserver, this compares thousandths.
+fn beyond(
+    required: (&str, Option<Total>),
+    optional: (&str, Option<Total>),
+    is_beyond: &dyn Fn(u128) -> bool,
+) -> Option<String> {
+    if let (what, None) = required {
+        return Some(format!(".  No {what} is specified"));
+    }
+    [required, optional].into_iter().find_map(|(what, amount)| {
+        let amount = amount.filter(|amount| is_beyond(amount.millis()))?;
+        Some(format!(", but {what} is {amount}"))
+    })
+}
+
+fn beyond_ratio(request: Total, limit: Total, max: Total) -> Option<String> {
+    for (what, amount) in [("request", request), ("limit", limit)] {
+        if amount.millis() == 0 {
+            return Some(format!("no {what} is specified or {what} is 0"));
+        }
+    }
+    let ratio = limit.millis() as f64 / request.millis() as f64;
+    (ratio * 1000.0 > max.millis() as f64).then(|| format!("provided ratio is {ratio:.6}"))
 }

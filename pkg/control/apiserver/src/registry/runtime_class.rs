@@ -4,8 +4,8 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
+use svcnet_api::quota::listed;
 use svcnet_api::registry::by_resource;
-use svcnet_api::types::Total;
 use svcnet_api::{ApiError, Fields as _};
 
 use super::{Registry, WriteRequest};
@@ -15,54 +15,67 @@ use crate::object;
 /// has the same effect on scheduling.
 const PAIRWISE_MAX: usize = 100;
 
+const OTHER_OVERHEAD: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+
 pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
     if !request.kind.is_pod() {
         return Ok(());
     }
-    let forbidden = |why: String| ApiError::forbidden(request.kind, &request.name, &why);
+    let forbidden = |why: &str| ApiError::forbidden(request.kind, &request.name, why);
+    let (class, spec) = (class_of(registry, request, new)?, &mut new["spec"]);
 
-    let class = match new["spec"]["runtimeClassName"].as_str() {
-        None => Value::Null,
-        Some(name) => {
-            let classes = by_resource("node.k8s.io", "v1", "runtimeclasses");
-            let entry = classes.and_then(|kind| registry.get(kind, "", name));
-            let missing = || forbidden(format!("pod rejected: RuntimeClass {name:?} not found"));
-            object::parse(&entry.ok_or_else(missing)?)?
-        }
-    };
-
-    set_overhead(&mut new["spec"], &class).map_err(forbidden)?;
-    set_scheduling(&mut new["spec"], &class["scheduling"]).map_err(forbidden)
+    if class.has("overhead") && has_overhead(spec) && !has_overhead_of(spec, &class) {
+        return Err(forbidden(OTHER_OVERHEAD));
+    }
+    if class["overhead"].entries("podFixed").next().is_some() {
+        spec["overhead"] = class["overhead"]["podFixed"].clone();
+    }
+    set_scheduling(spec, &class["scheduling"]).map_err(|why| forbidden(&why))
 }
 
-fn set_overhead(spec: &mut Value, class: &Value) -> Result<(), String> {
-    let amounts = |owner: &Value, field: &str| -> Vec<(String, Total)> {
-        let entries = owner.entries(field);
-        entries
-            .map(|(name, amount)| (name.clone(), Total::of(amount)))
-            .collect()
-    };
-    let (given, fixed) = (amounts(spec, "overhead"), amounts(&class["overhead"], "podFixed"));
-
-    if given.is_empty() {
-        if !fixed.is_empty() {
-            spec["overhead"] = class["overhead"]["podFixed"].clone();
-        }
+/// Requires the overhead of the class, either of which a mutating webhook may have changed.
+pub(super) fn check(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    if !request.kind.is_pod() || old.is_some() {
         return Ok(());
     }
-    if !class.has("overhead") {
-        return Err(
-            "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into(),
-        );
-    }
 
-    let is_same =
-        |(a, b): (&(String, Total), &(String, Total))| a.0 == b.0 && !a.1.exceeds(b.1) && !b.1.exceeds(a.1);
-    if given.len() != fixed.len() || !given.iter().zip(&fixed).all(is_same) {
-        return Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
-    }
-    spec["overhead"] = class["overhead"]["podFixed"].clone();
-    Ok(())
+    let class = class_of(registry, request, new)?;
+    let why = if has_overhead_of(&new["spec"], &class) {
+        return Ok(());
+    } else if class.has("overhead") {
+        OTHER_OVERHEAD
+    } else {
+        "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"
+    };
+    Err(ApiError::forbidden(request.kind, &request.name, why))
+}
+
+/// Null for a Pod without a class.
+fn class_of(registry: &Registry, request: &WriteRequest, pod: &Value) -> Result<Value, ApiError> {
+    let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
+        return Ok(Value::Null);
+    };
+    let classes = by_resource("node.k8s.io", "v1", "runtimeclasses");
+    let Some(entry) = classes.and_then(|kind| registry.get(kind, "", name)) else {
+        let why = format!("pod rejected: RuntimeClass {name:?} not found");
+        return Err(ApiError::forbidden(request.kind, &request.name, &why));
+    };
+    object::parse(&entry)
+}
+
+fn has_overhead(spec: &Value) -> bool {
+    spec.entries("overhead").next().is_some()
+}
+
+fn has_overhead_of(spec: &Value, class: &Value) -> bool {
+    let (given, fixed) = (listed(spec, "overhead"), listed(&class["overhead"], "podFixed"));
+    let mut pairs = given.values().zip(fixed.values());
+    given.keys().eq(fixed.keys()) && pairs.all(|(a, b)| !a.exceeds(*b) && !b.exceeds(*a))
 }
 
 fn set_scheduling(spec: &mut Value, scheduling: &Value) -> Result<(), String> {

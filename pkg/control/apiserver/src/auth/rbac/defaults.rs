@@ -251,6 +251,12 @@ fn system_roles() -> Vec<(&'static str, Vec<PolicyRule>)> {
         ("system:public-info-viewer", vec![health()]),
         ("system:service-account-issuer-discovery", vec![issuer]),
     ];
+    let approver = PolicyRule::new("approve", "certificates.k8s.io", "signers")
+        .named("kubernetes.io/kube-apiserver-client");
+    roles.push((
+        "system:certificates.k8s.io:kube-apiserver-client-approver",
+        vec![approver],
+    ));
     roles.extend(FOR_ADD_ONS.map(|(name, table)| (name, rules(table))));
     roles
 }

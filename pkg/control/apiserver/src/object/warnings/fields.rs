@@ -124,11 +124,6 @@ pub(super) static ROWS: &[Row] = &[
         Rule::NoEffect(NO_METRICS),
     ),
     (
-        "LimitRange",
-        "spec",
-        Rule::NoEffect("svcnet neither sets nor enforces namespace limits: set limits on the containers"),
-    ),
-    (
         "PriorityClass",
         "value",
         Rule::NoEffect("svcnet does not preempt pods"),

@@ -70,9 +70,9 @@ impl Registry {
         new: &Value,
     ) -> Result<Charge<'_>, ApiError> {
         let kind = request.kind;
+        let is_charged = matches!(request.subresource.as_str(), "" | "resize");
         // A node's Pods represent containers that are already running.
-        let is_exempt =
-            !kind.namespaced || !request.subresource.is_empty() || matches!(request.user.role, Role::Node(_));
+        let is_exempt = !kind.namespaced || !is_charged || matches!(request.user.role, Role::Node(_));
         let Some(quotas) = by_resource("", "v1", "resourcequotas").filter(|_| !is_exempt) else {
             return Ok(Charge::default());
         };
@@ -92,7 +92,7 @@ impl Registry {
             let quota = &increase.quota;
             let used = self.quotas.index.used(self, quota, kind, Timestamp::now());
             let why = unstated(quota, new)
-                .filter(|_| kind.is_pod() && old.is_none())
+                .filter(|_| sets_resources(request, old))
                 .map(|why| format!("failed quota: {}: {why}", meta_text(quota, "name")));
             if let Some(why) = why.or_else(|| exceeded(quota, &increase.requested, &used)) {
                 return Err(ApiError::forbidden(kind, &request.name, &why));
@@ -132,7 +132,7 @@ impl Registry {
             }
 
             let requested = requested(&quota, kind, old, new);
-            let is_incomplete = kind.is_pod() && old.is_none() && unstated(&quota, new).is_some();
+            let is_incomplete = sets_resources(request, old) && unstated(&quota, new).is_some();
             if is_incomplete || !requested.is_empty() {
                 increases.push(Increase {
                     quota,
@@ -158,6 +158,11 @@ impl Increase {
         quota["status"] = json!({"hard": quota["spec"]["hard"], "used": shown});
         quota
     }
+}
+
+/// Whether a write sets the resources of a Pod's containers.
+fn sets_resources(request: &WriteRequest, old: Option<&Value>) -> bool {
+    request.kind.is_pod() && (old.is_none() || request.subresource == "resize")
 }
 
 /// By how much a write increases the amounts that a quota limits. An update that moves an object into the
